@@ -1,7 +1,9 @@
 """Which brokers hold a partition: new ones, those that get another number of replicas, those that a user places.
 
-New replicas are spread over racks, then over machines, then over brokers; leaders over brokers. Pure and deterministic:
-the same input gives the same answer, so two controllers at once want the same.
+New replicas are spread over racks, then over machines, then over brokers; leaders over brokers. An election takes the first
+replica that is in sync, so the second replica is the leader's *successor*: the successors of each broker are spread over
+all others, and so is its work when it dies. Pure and deterministic: the same input gives the same answer, so two
+controllers at once want the same.
 
 Users can place the replicas of new partitions themselves, as with Kafka's manual assignment, by an annotation of the
 Topic:
@@ -81,25 +83,40 @@ class Domains:
 
 @dataclass(slots=True)
 class Load:
-    """How many replicas, and how many preferred leaderships (first replicas), each broker has already."""
+    """How many replicas, and how many preferred leaderships (first replicas), each broker has already.
+
+    `successions` counts partitions by their first and their second replica.
+    """
 
     replicas: Counter[int] = field(default_factory=Counter)
     leaders: Counter[int] = field(default_factory=Counter)
+    successions: Counter[tuple[int, ...]] = field(default_factory=Counter)
 
     @classmethod
     def of(cls, partition_sets: Iterable[PartitionSet]) -> Load:
         """Count what is placed. Replicas on their way out do not count, those asked for do."""
         load = cls()
         for part in partition_sets:
-            for state, number in part.groups:
-                target = state.target or [b for b in state.replicas if b not in state.removing]
-                load.replicas.update(dict.fromkeys(target, number))
-                load.leaders.update(dict.fromkeys(target[:1], number))
+            load.count_set(part)
         return load
+
+    def count_set(self, part: PartitionSet, times: int = 1) -> None:
+        """Count the partitions of a PartitionSet as `of` does; -1 `times` takes them back."""
+        for state, number in part.groups:
+            self.count(state.target or [b for b in state.replicas if b not in state.removing], times * number)
+
+    def count(self, replicas: Sequence[int], times: int = 1) -> None:
+        """Count partitions with these replicas; -1 `times` takes one back."""
+        for broker_id in replicas:
+            self.replicas[broker_id] += times
+        if replicas:
+            self.leaders[replicas[0]] += times
+        if len(replicas) > 1:
+            self.successions[replicas[0], replicas[1]] += times
 
     def copy(self) -> Load:
         """Return an independent copy."""
-        return Load(self.replicas.copy(), self.leaders.copy())
+        return Load(self.replicas.copy(), self.leaders.copy(), self.successions.copy())
 
 
 def assign(
@@ -158,7 +175,7 @@ def assign_replicas(
     """Return the replicas of each new partition, the preferred leader first.
 
     A partition uses as many racks and machines as it can; within that, brokers with the fewest replicas are filled up, and
-    brokers that share many partitions already are kept apart, so that what a dead broker led spreads over many. Raises
+    brokers that share many partitions already are kept apart, so that what a dead broker led can spread over many. Raises
     NotEnoughBrokers, and ValueError for a factor below one.
     """
     if replication_factor < 1:
@@ -168,18 +185,32 @@ def assign_replicas(
     domains = Domains(brokers)
     broker_ids = sorted(broker.broker_id for broker in brokers)
     placed = load.copy() if load is not None else Load()
+    successions = placed.successions.copy()
     together: Counter[tuple[int, int]] = Counter()
     result = []
     for _ in range(partition_count):
         chosen = _choose(replication_factor, broker_ids, domains, placed, together)
         for broker_id in chosen:
             together.update((broker_id, other) for other in chosen if other != broker_id)
-        leader = min(chosen, key=lambda broker_id: placed.leaders[broker_id])
-        placed.replicas.update(chosen)
-        placed.leaders[leader] += 1
-        result.append(_led(chosen, leader))
+        orders = [with_successor(_led(chosen, leader), placed.successions) for leader in chosen]
+        result.append(
+            min(orders, key=lambda order: (placed.leaders[order[0]], placed.successions[order[:2]]))
+        )
+        placed.count(result[-1])
     even_out_leaders(result, placed.leaders)
+    # Some have another leader now.
+    for index, replicas in enumerate(result):
+        result[index] = with_successor(replicas, successions)
+        successions[result[index][:2]] += 1
     return result
+
+
+def with_successor(replicas: tuple[int, ...], successions: Counter[tuple[int, ...]]) -> tuple[int, ...]:
+    """Return the replicas with that follower in second place which succeeds their leader in the fewest partitions."""
+    leader, *followers = replicas
+    if len(followers) < 2:
+        return replicas
+    return (leader, *_led(followers, min(followers, key=lambda follower: successions[leader, follower])))
 
 
 def _led(replicas: Sequence[int], leader: int) -> tuple[int, ...]:
@@ -201,6 +232,7 @@ def _choose(
             key=lambda broker_id: (
                 sharing(broker_id),
                 placed.replicas[broker_id],
+                placed.successions[chosen[0], broker_id] if chosen else 0,
                 sum(together[broker_id, other] for other in chosen),
                 # The first of the chosen is to lead, so who leads little comes first; who follows may lead much.
                 -placed.leaders[broker_id] if chosen else placed.leaders[broker_id],
@@ -315,7 +347,7 @@ def with_factor(
             ),
         )
         result.remove(leaving)
-    return tuple(result)
+    return with_successor(tuple(result), load.successions) if added else tuple(result)
 
 
 def format_assignment(assignment: Mapping[int, Sequence[int]]) -> str:

@@ -499,8 +499,7 @@ def make_objects(
             len(epochs), min(factor, brokers), [BrokerIdentity(b, 0, "") for b in range(brokers)], load=load
         )
         for chosen in replicas:
-            load.replicas.update(chosen)
-            load.leaders.update(chosen[:1])
+            load.count(chosen)
         states = [
             PartitionState(replicas=chosen, isr=(), leader_epoch=epoch, recovering=True)
             for chosen, epoch in zip(replicas, epochs, strict=True)

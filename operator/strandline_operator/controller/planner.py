@@ -6,7 +6,7 @@ A plan takes these steps, each over all partitions:
 2. **Separate.** Where copies of a partition share a machine or a rack and need not, one of them moves.
 3. **Even out.** Replicas go from brokers above the average to brokers below it, in bytes and in number. So no more moves
    than lies above the average. Partitions that are cheap to copy go first.
-4. **Order.** Preferred leaderships even out. That copies nothing.
+4. **Order.** Preferred leaderships even out, and so do their successors. That copies nothing.
 
 Each step takes the emptiest broker that has room and shares machine and rack with the fewest other copies. Only the first
 step, and the order of what it moved, belong to a wish that does not ask for spreading.
@@ -24,7 +24,14 @@ from uuid import UUID
 from strandline_broker.cluster import transitions
 from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS
 from strandline_broker.cluster.model import BrokerIdentity, Move, PartitionSet
-from strandline_broker.cluster.placement import Domains, Load, NotEnoughBrokers, even_out_leaders, with_factor
+from strandline_broker.cluster.placement import (
+    Domains,
+    Load,
+    NotEnoughBrokers,
+    even_out_leaders,
+    with_factor,
+    with_successor,
+)
 from strandline_operator.validation.quantity import size
 
 MOVES_MAX: Final = 2000
@@ -429,6 +436,15 @@ class _Draft:
             others = [one for one in self._partitions if one.free]
             self._order(others, self._load.leaders, MOVES_MAX - len(self.moved))
         self._forget_returned()
+        self._order_followers()
+
+    def _order_followers(self) -> None:
+        """Spread the successors of each leader, among the partitions that move anyway."""
+        for one in self.moved:
+            self._load.count(one.after, -1)
+        for one in self.moved:
+            one.after = with_successor(one.after, self._load.successions)
+            self._load.count(one.after)
 
     def cut(self) -> int:
         """Take back the moves that do not fit into a plan, and return how many that are.
@@ -501,11 +517,10 @@ class _Draft:
         self._count(one, 1)
 
     def _count(self, one: _Partition, sign: int) -> None:
+        self._load.count(one.after, sign)
         for broker_id in one.after:
-            self._load.replicas[broker_id] += sign
             self._stored[broker_id] += sign * one.stored
             self._held[broker_id, one.topic] += sign
-        self._load.leaders[one.after[0]] += sign
 
 
 def _read(partition_sets: Iterable[PartitionSet], sizes: Sizes) -> Iterator[_Partition]:

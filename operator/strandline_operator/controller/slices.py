@@ -51,8 +51,7 @@ class Placer:
         """Return the first states of new partitions. Raises NotEnoughBrokers."""
         states = placement.assign(partition_count, factor, self._world.usable, load=self.load)
         for state in states:
-            self.load.replicas.update(state.replicas)
-            self.load.leaders.update(state.replicas[:1])
+            self.load.count(state.replicas)
         return states
 
     def place_chosen(
@@ -75,8 +74,7 @@ class Placer:
             and self._world.closed.isdisjoint(chosen[number])
         }
         for state in fixed.values():
-            self.load.replicas.update(state.replicas)
-            self.load.leaders.update(state.replicas[:1])
+            self.load.count(state.replicas)
         others = iter(self.place(len(numbers) - len(fixed), factor))
         return [fixed[number] if number in fixed else next(others) for number in numbers]
 
@@ -86,10 +84,8 @@ class Placer:
         live = self._world.live_by_id
         in_sync = {ref.broker_id for ref in state.isr if transitions.RULES.generation_matches(ref, live)}
         after = placement.with_factor(before, factor, self._world.usable, in_sync=in_sync, load=self.load)
-        self.load.replicas.subtract(before)
-        self.load.replicas.update(after)
-        self.load.leaders.subtract(before[:1])
-        self.load.leaders.update(after[:1])
+        self.load.count(before, -1)
+        self.load.count(after)
         return after
 
 

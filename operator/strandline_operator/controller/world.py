@@ -219,10 +219,8 @@ class Inventory:
             else:
                 del self.deleted[sets.topic_id]
             return
-        load = Load.of(sets.slices)
-        for total, part in ((self.load.replicas, load.replicas), (self.load.leaders, load.leaders)):
-            for broker_id, number in part.items():
-                total[broker_id] += sign * number
+        for slice_ in sets.slices:
+            self.load.count_set(slice_, sign)
         self.partitions += sign * sets.partition_count
         self.replicas += sign * sum(map(replicas_in, sets.slices))
 

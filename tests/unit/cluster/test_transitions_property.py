@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.unit.cluster.support import broker, partition_set
@@ -304,12 +305,28 @@ def test_many_small_topics_spread_as_one_large_one_would(count: int, factor: int
         placed = assign_replicas(partitions, min(factor, count), brokers, load=load)
         states = assign(partitions, min(factor, count), brokers, load=load)
         assert [state.replicas for state in states] == placed
-        more = Load.of([partition_set(*states)])
-        load.replicas.update(more.replicas)
-        load.leaders.update(more.leaders)
+        load.count_set(partition_set(*states))
     for counter, slack in ((load.replicas, 1), (load.leaders, 2)):
         values = [counter[broker_id] for broker_id in range(count)]
         assert max(values) - min(values) <= slack
+
+
+@pytest.mark.parametrize("partitions", [1, 3, 10, 120])
+@pytest.mark.parametrize(("count", "factor"), [(3, 2), (3, 3), (4, 3), (5, 2), (5, 3), (6, 3), (9, 3)])
+def test_what_a_dead_broker_led_goes_evenly_to_all_others(count: int, factor: int, partitions: int) -> None:
+    brokers = {broker_id: broker(broker_id) for broker_id in range(count)}
+    load, states = Load(), []
+    while len(states) < 10 * count * (count - 1):
+        states += assign(partitions, factor, list(brokers.values()), load=load)
+        for state in states[-partitions:]:
+            load.count(state.replicas)
+    for dead in brokers:
+        live = {broker_id: one for broker_id, one in brokers.items() if broker_id != dead}
+        taken = Counter(
+            elect(state, live=live, min_isr=1).state.leader for state in states if state.leader == dead
+        )
+        fair = taken.total() / len(live)
+        assert all(abs(taken[broker_id] - fair) <= 0.3 * fair for broker_id in live), taken
 
 
 @settings(max_examples=200, deadline=None)

@@ -274,8 +274,8 @@ def test_alike_partitions_spread_evenly_with_as_few_copies_as_can_be(
     load, sets = Load(), []
     for index, count in enumerate(topics):
         placed = assign_replicas(count, factor, brokers(*range(old)), load=load)
-        load.replicas.update(b for replicas in placed for b in replicas)
-        load.leaders.update(replicas[0] for replicas in placed)
+        for replicas in placed:
+            load.count(replicas)
         sets.append(topic(f"t{index}", *placed))
     wish = Wish(brokers(*range(old + new)))
     found = plan(sets, wish, stored(sets, 3 * GIB))
@@ -289,3 +289,11 @@ def test_alike_partitions_spread_evenly_with_as_few_copies_as_can_be(
             assert abs(leaders[broker.broker_id] - average_led) < max(1, average_led * 0.105) + 1e-9
     least = sum(max(0, replicas_of(sets)[b] - math.floor(average)) for b in range(old))
     assert found.to_copy <= least * 3 * GIB
+
+
+def test_after_a_plan_no_broker_has_one_successor_for_all_that_it_leads() -> None:
+    sets = [topic("t", *assign_replicas(100, 3, brokers(0, 1, 2)))]
+    after = Load.of(carried_out(sets, plan(sets, Wish(brokers(*range(5))), stored(sets, GIB)).moves))
+    for leader in range(5):
+        successions = [after.successions[leader, other] for other in range(5) if other != leader]
+        assert max(successions) <= 0.55 * sum(successions), successions
