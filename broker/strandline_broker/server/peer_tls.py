@@ -25,6 +25,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import ctypes
 import logging
 import os
 import ssl
@@ -47,6 +48,7 @@ KEY_FILE: Final = "inter-broker.pem"
 LOOK_INTERVAL_S: Final = 10.0
 """Strangers can have the Leases listed anew, but not more often than this."""
 _MAX_FILE_BYTES: Final = 64 * 1024
+_MFD_CLOEXEC: Final = 1
 
 
 def plain_brokers(leases: Iterable[BrokerLease], own_id: int) -> list[int]:
@@ -125,7 +127,7 @@ class PeerTls:
         context = ssl.SSLContext(protocol)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         # `ssl` takes keys from files only. This one is in memory, so that a disk that hangs stops nobody here.
-        with open(os.memfd_create(KEY_FILE), "wb") as file:
+        with open(_file_in_memory(), "wb") as file:
             file.write(self._pem)
             file.flush()
             context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
@@ -144,6 +146,14 @@ class PeerTls:
                     "a Lease names something that is no certificate, %.40s...: %s", certificate, error
                 )
         return context
+
+
+def _file_in_memory() -> int:
+    """Return the descriptor of a new one. Conda's Python lacks `os.memfd_create`. Raises OSError."""
+    descriptor: int = ctypes.CDLL(None, use_errno=True).memfd_create(KEY_FILE.encode(), _MFD_CLOEXEC)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return descriptor
 
 
 def load_or_make_key(data_dir: str, broker_id: int) -> bytes:

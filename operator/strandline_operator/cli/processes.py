@@ -8,6 +8,7 @@ that ran for 10 s starts the count anew.
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import logging
 import os
 import signal
@@ -15,6 +16,7 @@ import sys
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -36,6 +38,8 @@ logger = logging.getLogger(__name__)
 
 S3_SCHEME = "s3://"
 DEFAULT_BROKERS = 3
+# Numbers of system calls, the same on every processor.
+_PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434
 # Defaults of brokers that suit one machine: three replicas of a new topic, where there are as many brokers, and no wait for
 # more members before the first rebalance of a group, as in the configuration that Kafka ships for trying it out. Brokers
 # reach each other by the loopback interface alone, so encryption would only cost processor time.
@@ -299,26 +303,15 @@ class BrokerProcess:
         self.ending = False
 
     def start(self) -> None:
-        """Start the process in a session of its own, so that ctrl-C reaches only the supervisor."""
+        """Start the process apart from this one, so that ctrl-C reaches only the supervisor."""
         assert self.pid is None, "one process at a time"
         self.data_dir.broker_dir(self.broker_id).mkdir(exist_ok=True)
         log_fd = self.data_dir.open_log(self.broker_id)
         try:
-            self.pid = os.posix_spawn(
-                self.command[0],
-                self.command,
-                self.environment,
-                file_actions=[
-                    (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
-                    (os.POSIX_SPAWN_DUP2, log_fd, 1),
-                    (os.POSIX_SPAWN_DUP2, log_fd, 2),
-                ],
-                setsid=True,
-                setsigdef=[signal.SIGINT, signal.SIGTERM, signal.SIGPIPE],
-            )
+            self.pid = _spawn(self.command, self.environment, log_fd)
         finally:
             os.close(log_fd)
-        self.pidfd = os.pidfd_open(self.pid)
+        self.pidfd = _system_call(_PIDFD_OPEN, self.pid, 0)
         self.started_at = time.monotonic()
         try:
             _write_whole(self.data_dir.pid_file(self.broker_id), f"{self.pid}\n")
@@ -330,7 +323,7 @@ class BrokerProcess:
         """Send a signal to the process, if it still runs."""
         if self.pid is not None:
             with contextlib.suppress(ProcessLookupError):
-                signal.pidfd_send_signal(self.pidfd, number)
+                _send_signal(self.pidfd, number)
 
     def reap(self) -> int:
         """Collect the ended process; return its exit code, negative for the signal that ended it."""
@@ -487,18 +480,54 @@ def _stop_process(pid: int) -> None:
     import select
 
     try:
-        pidfd = os.pidfd_open(pid)
+        pidfd = _system_call(_PIDFD_OPEN, pid, 0)
     except ProcessLookupError:
         return
     try:
-        signal.pidfd_send_signal(pidfd, signal.SIGTERM)
+        _send_signal(pidfd, signal.SIGTERM)
         if not select.select([pidfd], [], [], ORPHAN_PATIENCE_S)[0]:
-            signal.pidfd_send_signal(pidfd, signal.SIGKILL)
+            _send_signal(pidfd, signal.SIGKILL)
             select.select([pidfd], [], [], ORPHAN_PATIENCE_S)
     except ProcessLookupError:
         pass
     finally:
         os.close(pidfd)
+
+
+# Pythons that are built to run on any Linux, such as conda's, lack what came with newer C libraries.
+
+
+def _spawn(command: Sequence[str], environment: dict[str, str], log_fd: int) -> int:
+    """Start a process in a session of its own, or at least in a process group; return its id. Raises OSError."""
+    spawn = partial(
+        os.posix_spawn,
+        command[0],
+        list(command),
+        environment,
+        file_actions=[
+            (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
+            (os.POSIX_SPAWN_DUP2, log_fd, 1),
+            (os.POSIX_SPAWN_DUP2, log_fd, 2),
+        ],
+        setsigdef=[signal.SIGINT, signal.SIGTERM, signal.SIGPIPE],
+    )
+    try:
+        return spawn(setsid=True)
+    except NotImplementedError:
+        return spawn(setpgroup=0)
+
+
+def _send_signal(pidfd: int, number: int) -> None:
+    """Send a signal to the process of a descriptor. Raises ProcessLookupError."""
+    _system_call(_PIDFD_SEND_SIGNAL, pidfd, number, 0, 0)
+
+
+def _system_call(number: int, *arguments: int) -> int:
+    """Return the result of a system call of Linux. Raises OSError."""
+    result: int = ctypes.CDLL(None, use_errno=True).syscall(*map(ctypes.c_long, (number, *arguments)))
+    if result < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return result
 
 
 def _write_whole(path: Path, text: str) -> None:

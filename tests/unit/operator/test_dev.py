@@ -35,6 +35,7 @@ from strandline_broker.server.config import BrokerConfig, load
 from strandline_operator.cli.dev import is_loopback, warn_of_strangers
 from strandline_operator.cli.layout import DataDir, LayoutError, choose_ports
 from strandline_operator.cli.processes import (
+    BrokerProcess,
     DevOptions,
     Restarts,
     listener_of,
@@ -186,6 +187,29 @@ def test_ready_restart_and_graceful_end(tmp_path: Path) -> None:
         pids = [dev.pid(0), other]
     assert not any(alive(pid) for pid in pids if pid is not None)
     assert dev.pid(0) is None, "a pid file that outlives the process could name somebody else's"
+
+
+def test_a_python_that_is_built_for_old_c_libraries_will_do(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    spawn = os.posix_spawn
+
+    def without_sessions(*arguments: Any, **options: Any) -> int:
+        if options.get("setsid"):
+            raise NotImplementedError("posix_spawn: setsid unavailable on this platform")
+        return spawn(*arguments, **options)
+
+    monkeypatch.setattr(os, "posix_spawn", without_sessions)
+    monkeypatch.delattr(os, "pidfd_open", raising=False)
+    monkeypatch.delattr(signal, "pidfd_send_signal", raising=False)
+    process = BrokerProcess(
+        0, [sys.executable, "-c", "import time; time.sleep(60)"], DataDir(tmp_path), {}, ""
+    )
+    process.start()
+    group = os.getpgid(process.pid)
+    process.signal(signal.SIGTERM)
+    assert process.reap() == -signal.SIGTERM
+    assert group != os.getpgrp(), "ctrl-C would reach it"
 
 
 def test_brokers_are_added_while_it_runs_and_stay_for_the_next_start(tmp_path: Path) -> None:

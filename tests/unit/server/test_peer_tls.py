@@ -165,7 +165,11 @@ def run(scenario: Coroutine[Any, Any, None]) -> None:
     asyncio.run(main())
 
 
-def test_brokers_that_their_leases_name_encrypt(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_brokers_that_their_leases_name_encrypt(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delattr("os.memfd_create", raising=False)  # as in conda's Python
+
     async def scenario() -> None:
         async with nodes(tmp_path, True, True) as (one, two):
             assert await one.ask(two)
