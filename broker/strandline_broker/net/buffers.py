@@ -29,7 +29,9 @@ An `Inbox` knows where the received bytes of one connection are: in the shared b
 
 A small frame's rest is copied once more (at most 64 KiB) so that one recv still brings as many following frames as it
 can; a large frame is never copied except for the bytes that came with its length prefix, and those are kept few by
-receiving only 16 KiB first when the last frame was large. Frames handed out are slices of `view` and die with the burst.
+receiving only 16 KiB first when the last frame was larger than the shared buffer. Several frames that fit into it are
+worth the copy: handled together, they reach followers in one answer. Frames handed out are slices of `view` and die with
+the burst.
 
 *Answers.* A `SendQueue` has those of one connection: buffers are coalesced, and file ranges go out through sendfile.
 
@@ -407,7 +409,7 @@ class Inbox:
         buffer.view[:have] = self.view[position : self.end]
         self._refund()
         self._large = buffer
-        self._expect_large = True
+        self._expect_large = need > len(self._shared.whole)
         self.view = buffer.view
         self.start = 0
         self.end = have
