@@ -34,6 +34,8 @@ MAX_BROKER_PARTITIONS = "broker.max.partitions"
 AUTO_CREATE_TOPICS = "auto.create.topics.enable"
 DEFAULT_MAX_PARTITIONS = 200_000
 DEFAULT_MAX_BROKER_PARTITIONS = 20_000
+_HARDLY = 100
+"""What takes no more than one in so many of the free places hardly changes them."""
 
 
 def _setting(name: str, default: int, minimum: int, maximum: int, documentation: str) -> ConfigKey:
@@ -241,11 +243,16 @@ class PartitionRoom:
             self.add(len(part.partitions), replicas_in(part))
 
     def is_ample(self, partitions: int) -> bool:
-        """Say whether so many more leave half of it free, whatever their number of replicas."""
+        """Say whether so many more leave half of it free, or hardly change what is, whatever their number of replicas."""
         in_all = setting_or_default(self._config, MAX_PARTITIONS)
         each = setting_or_default(self._config, MAX_BROKER_PARTITIONS)
-        replicas = self._replicas + partitions * self._broker_count
-        return 2 * (self._partitions + partitions) <= in_all and 2 * replicas <= each * self._broker_count
+        return all(
+            2 * (used + more) <= most or _HARDLY * more <= most - used
+            for used, more, most in (
+                (self._partitions, partitions, in_all),
+                (self._replicas, partitions * self._broker_count, each * self._broker_count),
+            )
+        )
 
     def count(self, partitions: int, factor: int) -> None:
         """Count partitions that are asked for and not there yet."""

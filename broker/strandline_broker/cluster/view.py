@@ -172,10 +172,8 @@ class ClusterCache:
         self._objects: dict[str, dict[str, Typed]] = {kind: {} for kind in _PARSERS}
         # Kinds of which there was a whole list, from the store or the copy on disk.
         self._listed: set[str] = set()
-        # As stored, for the on-disk copy. PartitionSets are most of the memory and can be written from their
-        # values.
-        self._raw: dict[str, dict[str, Object]] = {kind: {} for kind in _PARSERS if kind != PARTITION_SET}
-        self._encoded: dict[str, tuple[PartitionSet, orjson.Fragment]] = {}
+        # As stored, for the on-disk copy: JSON takes less memory than objects, and is written as it is.
+        self._encoded: dict[str, dict[str, orjson.Fragment]] = {kind: {} for kind in _SAVED_KINDS}
         self._leases: dict[int, BrokerLease] = {}
         self._slices: dict[UUID, dict[int, PartitionSet]] = {}
         self._ids_by_name: dict[str, set[UUID]] = {}
@@ -312,8 +310,8 @@ class ClusterCache:
         if old is not None and old == new:
             return None
         self._objects[kind][name] = new
-        if kind != PARTITION_SET:
-            self._raw[kind][name] = obj
+        if kind in self._encoded:
+            self._encoded[kind][name] = _encode(obj)
         change = Change(kind, name, old, new, old is None or not _same_substance(old, new))
         self._index(change)
         return change
@@ -322,8 +320,8 @@ class ClusterCache:
         old = self._objects[kind].pop(name, None)
         if old is None:
             return None
-        if kind != PARTITION_SET:
-            self._raw[kind].pop(name, None)
+        if kind in self._encoded:
+            del self._encoded[kind][name]
         change = Change(kind, name, old, None, substantial=True)
         self._index(change)
         return change
@@ -396,39 +394,24 @@ class ClusterCache:
 
     def to_bytes(self) -> bytes:
         """Return everything a broker needs to go on serving without the store, checksummed (invariant 3)."""
-        objects: dict[str, list[Object] | list[orjson.Fragment]] = {}
-        for kind in _SAVED_KINDS:
-            if kind == ACCESS_RULES and kind not in self._listed:
-                continue
-            if kind == PARTITION_SET:
-                objects[kind] = self._encoded_partition_sets()
-            else:
-                objects[kind] = list(self._raw[kind].values())
+        objects = {
+            kind: list(encoded.values())
+            for kind, encoded in self._encoded.items()
+            if kind != ACCESS_RULES or kind in self._listed
+        }
         body = orjson.dumps({"cluster": self.cluster_name, "objects": objects})
         return b"%s %08x\n%s" % (_MAGIC, zlib.crc32(body), body)
 
-    def _encoded_partition_sets(self) -> list[orjson.Fragment]:
-        """Return every PartitionSet as JSON; what did not change since the last time is not encoded again."""
-        former = self._encoded
-        self._encoded = {
-            part.name: known
-            if (known := former.get(part.name)) is not None and known[0] is part
-            else (part, orjson.Fragment(orjson.dumps(part.to_object())))
-            for part in self.partition_sets()
-        }
-        return [encoded for _, encoded in self._encoded.values()]
-
     def changes_to_bytes(self, changes: Iterable[Changed]) -> bytes:
         """Return what to append to an earlier `to_bytes`, so that it says what became of these objects."""
-        objects: dict[str, list[Object]] = {ACCESS_RULES: []} if ACCESS_RULES in self._listed else {}
+        objects: dict[str, list[orjson.Fragment]] = {ACCESS_RULES: []} if ACCESS_RULES in self._listed else {}
         gone: dict[str, list[str]] = {}
         for _, kind, name, _topics in changes:
-            found = self._objects[kind].get(name)
-            if found is None:
+            encoded = self._encoded[kind].get(name)
+            if encoded is None:
                 gone.setdefault(kind, []).append(name)
             else:
-                obj = found.to_object() if isinstance(found, PartitionSet) else self._raw[kind][name]
-                objects.setdefault(kind, []).append(obj)
+                objects.setdefault(kind, []).append(encoded)
         line = orjson.dumps({"objects": objects, "gone": gone})
         return b"\n%08x %s" % (zlib.crc32(line), line)
 
@@ -461,6 +444,13 @@ class ClusterCache:
             yield from filter(None, (self._put(kind, obj) for obj in objects))
         for kind, names in saved["gone"].items():
             yield from filter(None, (self._remove(kind, name) for name in names))
+
+
+def _encode(obj: Object) -> orjson.Fragment:
+    """Return an object as JSON, without what Kubernetes notes of its writers."""
+    metadata = {key: value for key, value in obj["metadata"].items() if key != "managedFields"}
+    # Copied: what orjson returns keeps all the room that it had for writing.
+    return orjson.Fragment(bytes(memoryview(orjson.dumps({**obj, "metadata": metadata}))))
 
 
 def _cluster_of(value: Typed) -> str:

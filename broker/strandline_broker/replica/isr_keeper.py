@@ -60,7 +60,7 @@ WRITE_TIMEOUT_S = 10.0
 RETRY_MAX_S = 1.0
 WRITE_CONCURRENCY = 4
 # To look at everything that is led takes time: the next look comes later by this for each partition.
-_PAUSE_S = 0.0005
+_PAUSE_S = 0.001
 
 
 class _Change(NamedTuple):

@@ -123,8 +123,8 @@ class ReplicaManager:
         self.by_key: dict[str | bytes, TopicReplicas] = {}
         self.on_roles: Callable[[Collection[TopicIdPartition]], None] = _nothing
         """Called whenever partitions may have changed their roles (coordinators load and unload), with these."""
-        self.on_recovered: Callable[[], None] = _nothing
-        """Called when a partition that is led here, and is opened from now on, has recovered (`replica.partition`)."""
+        self.on_recovered: Callable[[Collection[TopicIdPartition]], None] = _nothing
+        """Called with a partition that is led here, and is opened from now on, when it has recovered."""
         self._partition_of: dict[Log, Partition] = {}
         # How many partitions led here each broker has to copy, and the replicas of each that were counted.
         self._followed_by: Counter[int] = Counter()
@@ -560,7 +560,7 @@ class ReplicaManager:
                 self._judge_late(topic, index, log)
             high_watermark = self._logs.high_watermark(name, index)
             partition = Partition(name, topic.topic_id.bytes, index, log, self._flush, high_watermark)
-            partition.on_recovered = self.on_recovered
+            partition.on_recovered = partial(self.on_recovered, ((topic.topic_id, index),))
             if (topic.topic_id, index) in self._deleted:
                 # The topic is back. Coordinators may have passed it over meanwhile.
                 self._deleted.remove((topic.topic_id, index))
@@ -853,7 +853,7 @@ def _start_tiering(partition: Partition) -> None:
         logger.error("%r is not tiered yet: %s", partition, error)
 
 
-def _nothing(_: object = None) -> None:
+def _nothing(_: object) -> None:
     """Stand in until somebody wants to know."""
 
 

@@ -34,7 +34,7 @@ MAX_TOPIC_TROUBLES = 5
 """Troubles that are told of one topic."""
 
 _Counts = tuple[int, int, int, int]
-_Sample = tuple[float, dict[tuple[str, int], tuple[Partition, _Counts]]]
+_Sample = tuple[float, dict[Partition, _Counts]]
 
 
 async def describe(
@@ -95,7 +95,7 @@ class RateSampler:
 
     def sample(self, partitions: Iterable[Partition], now: float) -> None:
         """Remember the counters; `now` in seconds of a monotonic clock."""
-        counters = {(p.topic, p.index): (p, _counts(p)) for p in partitions}
+        counters = {partition: _counts(partition) for partition in partitions}
         self._older, self._newer = self._newer, (now, counters)
 
     def rates(self, partition: Partition, now: float) -> Rates:
@@ -103,9 +103,7 @@ class RateSampler:
         sample = self._older or self._newer
         if sample is None or now <= sample[0]:
             return Rates(0.0, 0.0, 0.0, 0.0)
-        known, then = sample[1].get((partition.topic, partition.index), (None, (0, 0, 0, 0)))
-        if known is not partition:
-            then = (0, 0, 0, 0)  # opened since: its counters began anew
+        then = sample[1].get(partition, (0, 0, 0, 0))  # the counters of one that was opened since began anew
         seconds = now - sample[0]
         return Rates(
             *((count - before) / seconds for count, before in zip(_counts(partition), then, strict=True))

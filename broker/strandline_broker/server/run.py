@@ -43,6 +43,8 @@ logger = logging.getLogger(__name__)
 _M_TRIM_THRESHOLD = -1
 _M_MMAP_THRESHOLD = -3
 _KEPT_BYTES = 64 << 20
+# With Python's 700, the collector goes through thousands of partitions again and again while they are opened or elected.
+_OBJECTS_PER_COLLECTION = 10_000
 
 
 def run(config: BrokerConfig) -> int:
@@ -52,6 +54,7 @@ def run(config: BrokerConfig) -> int:
     )
     warn_of_open_listeners(config)
     _keep_memory_mapped()
+    gc.set_threshold(_OBJECTS_PER_COLLECTION)
     if not config.core_dumps:
         # It would hold records, the token between brokers, and the bucket's keys.
         resource.setrlimit(resource.RLIMIT_CORE, (0, resource.getrlimit(resource.RLIMIT_CORE)[1]))

@@ -29,7 +29,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING
 
 from strandline_broker.cluster.backoff import Backoff
-from strandline_broker.cluster.model import PARTITION_SET, BrokerPhase, PartitionSet
+from strandline_broker.cluster.model import CLUSTER_STATE, PARTITION_SET, BrokerPhase, PartitionSet
 from strandline_broker.cluster.transitions import target_of
 from strandline_tiered.keys import TopicKeys, TopicManifestName
 from strandline_tiered.newest_objects import collect_topic_manifests, sweep_purged, write_topic_manifest
@@ -83,6 +83,9 @@ class TopicRecorder:
         self._backoff = Backoff(rng, first_s=FIRST_RETRY_S, cap_s=LONGEST_RETRY_S)
         self._changed = asyncio.Event()
         self._stored: dict[UUID, TopicManifest] = {}
+        # Of the view at the last look, and what was due then.
+        self._version = -1
+        self._due_names: set[str] = set()
         # Of all topics and epochs together: so that no name is ever used twice by this start.
         self._sequence = itertools.count(1)
         self.written = 0
@@ -108,7 +111,7 @@ class TopicRecorder:
             stop_listening()
 
     def _on_change(self, change: Change) -> None:
-        # Not for ISRs and the other partitions' leaders, of which there is much news: all topics are looked at then.
+        # Not for ISRs and the other partitions' leaders, of which there is much news.
         if change.kind == PARTITION_SET and _recorded_facts(change.old) != _recorded_facts(change.new):
             self._changed.set()
 
@@ -120,16 +123,27 @@ class TopicRecorder:
         self.pending = len(self._due())
 
     def _due(self) -> list[TopicManifest]:
-        wanted = self._wanted()
-        self._stored = {topic_id: one for topic_id, one in self._stored.items() if topic_id in wanted}
+        """Return what is due, of the topics that changed since the last call or were due then."""
+        names = self._changed_names() | self._due_names
+        state = self._view.state
+        purged = frozenset(state.purged_topic_ids) if state is not None else frozenset()
+        sets = (part for part in self._view.partition_sets() if part.topic_name in names)
+        wanted = topics_to_record(sets, purged, self._broker_id, self._incarnation)
+        for gone in [key for key, one in self._stored.items() if one.topic in names and key not in wanted]:
+            del self._stored[gone]
         due = [one for topic_id, one in wanted.items() if not is_recorded(one, self._stored.get(topic_id))]
+        self._due_names = {one.topic for one in due}
         self.pending = len(due)
         return due
 
-    def _wanted(self) -> Mapping[UUID, TopicManifest]:
-        state = self._view.state
-        purged = frozenset(state.purged_topic_ids) if state is not None else frozenset()
-        return topics_to_record(self._view.partition_sets(), purged, self._broker_id, self._incarnation)
+    def _changed_names(self) -> set[str]:
+        changes = self._view.changed_since(self._version) if self._version >= 0 else None
+        self._version = self._view.version
+        if changes is not None and all(change.kind != CLUSTER_STATE for change in changes):
+            return {name for change in changes for name in change.topics}
+        # Any topic may have been purged.
+        stored = {one.topic for one in self._stored.values()}
+        return stored | {part.topic_name for part in self._view.partition_sets()}
 
     async def _write(self, wanted: TopicManifest) -> None:
         keys = TopicKeys(self._cluster_id, wanted.topic, wanted.topic_id)

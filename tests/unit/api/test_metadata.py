@@ -19,8 +19,9 @@ from tests.unit.api.support import (
 )
 
 from strandline_broker.api import authorization
+from strandline_broker.api.handlers import metadata
 from strandline_broker.api.handlers.metadata import MetadataHandler
-from strandline_broker.cluster.model import LEASE, TOPIC, BrokerPhase, new_object
+from strandline_broker.cluster.model import LEASE, PARTITION_SET, TOPIC, BrokerPhase, new_object
 from strandline_broker.errors import ErrorCode
 from strandline_broker.security.acl import ResourceType
 from strandline_broker.wire.apis import ApiKey
@@ -102,6 +103,28 @@ def test_answers_follow_the_cluster_state() -> None:
             await fake.store.create(LEASE, lease(1, rack="r"))
             await fake.view.wait_until(lambda view: view.version > before, 10)
             assert [(b.node_id, b.rack) for b in ask(handler, None).brokers] == [(0, None), (1, "r")]
+
+    run(main())
+
+
+def test_only_topics_that_changed_are_encoded_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    encoded, encode = [], metadata.encode_topic
+    monkeypatch.setattr(
+        metadata, "encode_topic", lambda version, topic: encoded.append(topic.name) or encode(version, topic)
+    )
+
+    async def main() -> None:
+        async with broker() as fake:
+            handler = MetadataHandler(fake)
+            for name in "ab":
+                await add_topic(fake, partition_set(name, [led(0)]))
+            ask(handler, None)
+            part = fake.view.topics["b"].slices[0]
+            await fake.store.delete_if(PARTITION_SET, part.name, uid=part.uid)
+            await fake.view.wait_until(lambda view: "b" not in view.topics, 10)
+            await add_topic(fake, partition_set("b", [led(0), led(0)]))
+            assert [len(topic.partitions) for topic in ask(handler, None).topics] == [1, 2]
+            assert encoded == ["a", "b", "b"]
 
     run(main())
 

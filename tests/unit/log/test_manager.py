@@ -324,6 +324,27 @@ class TestManager:
         stale.write()
         assert read_offsets(disk, "recovery-point-offset-checkpoint") == {("t", 0): 1}
 
+    def test_only_checkpoints_that_change_are_written(self, disk: FailingDisk, monkeypatch) -> None:
+        logs = manager(disk)
+        log = logs.open_or_create("t", 0, T1, LogConfig())
+        logs.checkpoint({("t", 0): 0}).write()
+        written, write = [], disk.write_atomic
+
+        def fail_after_writing(path: str, data: bytes) -> None:
+            write(path, data)
+            raise DiskError(errno.EIO, "the folder cannot be synced", path)
+
+        monkeypatch.setattr(FailingDisk, "write_atomic", staticmethod(fail_after_writing))
+        with pytest.raises(DiskError):
+            logs.checkpoint({("t", 0): 1}).write()
+        monkeypatch.setattr(
+            FailingDisk, "write_atomic", lambda _, *args: (written.append(args[0]), write(*args))
+        )
+        for _ in range(2):
+            logs.checkpoint({("t", 0): log.end_offset}).write()
+        assert written == ["replication-offset-checkpoint"]
+        assert read_offsets(disk, written[0]) == {("t", 0): 0}
+
     def test_sweep_applies_retention_and_names_what_wants_a_sync(self, disk: FailingDisk) -> None:
         logs = manager(disk)
         log = logs.open_or_create("t", 0, T1, LogConfig(segment_bytes=200, retention_ms=1000))

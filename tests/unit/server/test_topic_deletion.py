@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import random
 from dataclasses import replace
-from types import SimpleNamespace
 from typing import Any
 from uuid import UUID
 
@@ -20,6 +19,8 @@ from tests.unit.tiered.virtual_time import virtually
 
 from strandline_broker.cluster import transitions
 from strandline_broker.cluster.model import (
+    CLUSTER_STATE,
+    PARTITION_SET,
     SLICE_SIZE,
     BrokerLease,
     BrokerPhase,
@@ -27,6 +28,7 @@ from strandline_broker.cluster.model import (
     PartitionSet,
     new_partition_set,
 )
+from strandline_broker.cluster.view import ClusterCache
 from strandline_broker.seams.clock import ManualClock
 from strandline_broker.tiering.topic_records import SECOND_LOOK_S, TopicRecorder, TopicSweeper
 from strandline_tiered.keys import ClaimName, ManifestName, SegmentName, TopicKeys
@@ -72,6 +74,16 @@ STEPS: tuple[tuple[tuple[PartitionSet, ...], ClusterState], ...] = (
 FIRST_PURGED = 3
 
 
+class View(ClusterCache):
+    """Shows what a test puts there."""
+
+    leases: Any = None
+    silent_brokers = frozenset
+
+    def show(self, *sets: PartitionSet) -> None:
+        self.replace(PARTITION_SET, [part.to_object() for part in sets])
+
+
 class World:
     """Brokers that all see the same, and a bucket that holds the topic's records."""
 
@@ -80,7 +92,7 @@ class World:
         self.store = FaultyStore(self.bucket)
         self.clock = ManualClock()
         self.starts = 0
-        self.view: Any = SimpleNamespace(silent_brokers=frozenset)
+        self.view: Any = View("c")
         self.see(0)
         for index in (0, 102):
             self.land(index)
@@ -90,8 +102,9 @@ class World:
         }
 
     def see(self, step: int) -> None:
-        sets, self.view.state = STEPS[step]
-        self.view.partition_sets = lambda: iter(sets)
+        sets, state = STEPS[step]
+        self.view.show(*sets)
+        self.view.replace(CLUSTER_STATE, [state.to_object()])
 
     def land(self, index: int) -> None:
         keys = KEYS.partition(index)
@@ -216,7 +229,7 @@ def test_a_topic_that_is_brought_back_in_time_stays_whole_whoever_leads_it_then(
             world.see(step)
             await world.act()
         back = tuple(transitions.unmark_deleting(part) for part in STEPS[2][0])
-        world.view.partition_sets = lambda: iter(back)
+        world.view.show(*back)
         await world.act()
         newest = await world.newest()
         assert newest is not None
@@ -224,7 +237,7 @@ def test_a_topic_that_is_brought_back_in_time_stays_whole_whoever_leads_it_then(
         # Somebody else leads it next, of whom the tombstone may be late.
         first = replace(back[0].partitions[0], leader=1, leader_epoch=5, leader_incarnation="new")
         moved = replace(back[0], partitions=(first, *back[0].partitions[1:]))
-        world.view.partition_sets = lambda: iter((moved, back[1]))
+        world.view.show(moved, back[1])
         world.brokers[1] = world.start(1, "new")
         await world.act()
         newest = await world.newest()

@@ -159,7 +159,7 @@ NEWS_MS = 50
 """So long may a follower lag behind a high watermark that moved without new data."""
 WHOLE_INTERVAL_S = 0.25
 """So often a fetch looks at all partitions that it is for, if they are few."""
-LOOK_PAUSE_S = 0.0005
+LOOK_PAUSE_S = 0.002
 """With more of them it does so less often, by this for each: the looks take a hundredth of the leader's time."""
 WHOLE_INTERVAL_MAX_S = 7.5
 

@@ -11,24 +11,21 @@ REPLICA_NOT_AVAILABLE; v0-3 always auto-create if the broker allows it; v6 tells
 cluster operations (KIP-430); v10 topic ids, v12 asking by id (KIP-516); v13 an error for the whole answer
 (KIP-1102).
 
-Takes frames, not decoded requests: bytes of topics and whole answers are cached until the view's version
-changes.
+Takes frames, not decoded requests. The bytes of a topic are cached until it changes or a broker does, so one change among
+ten thousand partitions does not have all of them encoded again.
 
-One topic as Metadata shows it to a client of one listener. Pure.
+Topics that clients ask for are created in the background, a bounded number at a time. One that the operator refused,
+whoever declared it, answers INVALID_TOPIC_EXCEPTION until it is in order: clients would ask again for ever at
+LEADER_NOT_AVAILABLE.
 
 Source: Apache Kafka 4.2, `KRaftMetadataCache.getPartitionMetadata`.
-
-Creates topics because a client asked for their metadata: in the background, a bounded number at a time.
-
-A topic that the operator refused, whoever declared it, answers INVALID_TOPIC_EXCEPTION until it is in order: clients give
-up at that error, and would ask again for ever at LEADER_NOT_AVAILABLE.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 from uuid import UUID
 
@@ -46,9 +43,9 @@ from strandline_broker.api.topics import (
     room_of,
 )
 from strandline_broker.cluster.cluster_settings import AUTO_CREATE_TOPICS, PartitionRoom, setting_or_default
-from strandline_broker.cluster.model import NO_LEADER, PartitionState
+from strandline_broker.cluster.model import NO_LEADER, PARTITION_SET, PartitionState
 from strandline_broker.cluster.store import StoreError
-from strandline_broker.cluster.view import ClusterCache, TopicView
+from strandline_broker.cluster.view import Changed, ClusterCache, TopicView
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.security.acl import ResourceType
 from strandline_broker.wire.apis import ApiKey
@@ -229,7 +226,7 @@ _MAX_CREATIONS = 100
 
 
 class _Cache:
-    """Encoded bytes for one combination of version, listener and flags, at one version of the view."""
+    """Encoded bytes for one combination of version, listener and flags."""
 
     __slots__ = ("brokers", "controller_id", "everything", "silent", "topics")
 
@@ -237,10 +234,16 @@ class _Cache:
         self.brokers = brokers
         self.controller_id = controller
         self.silent = silent
-        # By name, and by what the client may do with the topic where it asked for that.
-        self.topics: dict[tuple[str, int], bytes] = {}
+        # By name, then by what the client may do with the topic where it asked for that.
+        self.topics: dict[str, dict[int, bytes]] = {}
         # The answer to "all topics" for clients that may know of all of them.
         self.everything: bytes | None = None
+
+    def forget(self, names: Iterable[str]) -> None:
+        """Forget topics that have changed."""
+        self.everything = None
+        for name in names:
+            self.topics.pop(name, None)
 
 
 class MetadataHandler:
@@ -272,10 +275,11 @@ class MetadataHandler:
     def _cache(self, answer: _Answer) -> _Cache:
         view = self._broker.view
         silent = view.silent_brokers()
-        known = (self._view_version, self._silent) == (view.version, silent)
-        if not known or len(self._caches) >= _MAX_CACHES:
+        if silent != self._silent or len(self._caches) >= _MAX_CACHES:
             self._caches.clear()
-            self._view_version, self._silent = view.version, silent
+        elif view.version != self._view_version:
+            self._forget(view.changed_since(self._view_version))
+        self._view_version, self._silent = view.version, silent
         cache = self._caches.get(answer.key)
         if cache is None:
             own_id = self._broker.config.broker_id
@@ -283,6 +287,15 @@ class MetadataHandler:
             controller = controller_id(view, answer.listener, own_id)
             cache = self._caches[answer.key] = _Cache(brokers, controller, silent)
         return cache
+
+    def _forget(self, changes: Sequence[Changed] | None) -> None:
+        """Forget the topics that changed; all of them if anything else did, or nobody knows what."""
+        if changes is None or any(change.kind != PARTITION_SET for change in changes):
+            self._caches.clear()
+            return
+        names = [name for change in changes for name in change.topics]
+        for cache in self._caches.values():
+            cache.forget(names)
 
     def close(self) -> None:
         """Stop waiting for topics that are being created."""
@@ -342,7 +355,8 @@ class _Answer:
     def topic(self, cache: _Cache, name: str) -> bytes:
         """Return the bytes of a topic that exists."""
         allowed = self._operations(name)
-        encoded = cache.topics.get((name, allowed))
+        known = cache.topics.setdefault(name, {})
+        encoded = known.get(allowed)
         if encoded is None:
             topic = self.broker.view.topics[name]
             described = describe_topic(
@@ -354,7 +368,7 @@ class _Answer:
                 silent=cache.silent,
                 authorized_operations=allowed,
             )
-            encoded = cache.topics[name, allowed] = encode_topic(self.version, described)
+            encoded = known[allowed] = encode_topic(self.version, described)
         return encoded
 
     def asked_for(
