@@ -23,7 +23,7 @@ from __future__ import annotations
 import logging
 import re
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple
 from uuid import UUID
 
@@ -234,6 +234,15 @@ class Access:
         refusal = self.refusal(connection, right, name)
         if refusal is not None:
             raise refusal
+
+    def is_known_to_write(self, connection: Connection, topics: Iterable[tuple[TopicKey, object]]) -> bool:
+        """Say whether a connection was found to have the right to write to these topics; if not, ask `refused_topics`."""
+        rights = self.rights(connection)
+        if rights is not None:
+            for key, _ in topics:
+                if key not in rights.writable:
+                    return False
+        return True
 
     def refused_topics(
         self, connection: Connection, right: Right, keys: Collection[TopicKey]

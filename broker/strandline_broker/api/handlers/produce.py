@@ -213,7 +213,8 @@ class ProduceHandler:
         timeout_s = min(max(request.timeout_ms, 0), self._max_timeout_ms) / 1000
         refusals = _NO_REFUSALS
         transactional = request.transactional_id is not None
-        if self._access.is_on or transactional or acks not in _ACKS:
+        may_write = not self._access.is_on or self._access.is_known_to_write(connection, request.topics)
+        if not may_write or transactional or acks not in _ACKS:
             refusals = self._refusals(connection, request)
         not_led = self._not_led(request.topics, refusals)
         if not_led and self._held.hold(connection, header.correlation_id, not_led, timeout_s):
