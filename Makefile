@@ -89,6 +89,7 @@ format: $(STAMP) ## let ruff format and fix
 .PHONY: bench
 bench: $(STAMP) ## CPU, latency, memory; beside Apache Kafka [java, mvn: skipped without]; then bench-tiering
 	$(BIN)/python -m benchmarks.run
+	$(BIN)/python -m benchmarks.rights
 	$(BIN)/python -m benchmarks.tiering
 
 .PHONY: bench-tiering
@@ -100,8 +101,9 @@ bench-replication: $(STAMP) ## failover, rolling restart, cost of replication at
 	$(BIN)/python -m benchmarks.replication
 
 .PHONY: bench-scale
-bench-scale: $(STAMP) ## what 100, 1,000 and 10,000 partitions cost brokers and controller, and how soon they are written after a failure
+bench-scale: $(STAMP) ## 100, 1,000 and 10,000 partitions; millions of small records a second, beside Kafka [java, mvn: skipped without]
 	$(BIN)/python -m benchmarks.partitions $(if $(PARTITIONS),--partitions $(PARTITIONS))
+	$(BIN)/python -m benchmarks.replication --only without-keys --only with-keys
 
 .PHONY: foreign
 foreign: $(STAMP) ## real clients from elsewhere: kcat, Kafka's Java tools, Debezium; FACTOR=3 [kcat, java, mvn, postgres]

@@ -1,4 +1,4 @@
-"""Rows about time without service: failover, rolling restart, and the way back of a broker into the in-sync replicas.
+"""Rows about time without service: failover, rolling restart, scaling, and a broker's way back into the in-sync replicas.
 
 Callers: `benchmarks.replication`.
 """
@@ -8,10 +8,11 @@ from __future__ import annotations
 import signal
 import statistics
 import time
+from itertools import pairwise
 
 from benchmarks import load, processes
 from benchmarks.cluster_view import Observer, await_full, topic_of
-from benchmarks.clusters import BROKERS, Cluster
+from benchmarks.clusters import BROKERS, Cluster, StrandlineCluster
 from benchmarks.experiments import Numbers
 from benchmarks.replicated import Scale, create_topics
 from benchmarks.steady_load import SteadyLoad
@@ -23,6 +24,7 @@ _AFTER_FAULT_S = 0.01
 # `strandline dev` delays the restart of what ran for less than 10 s, as a kubelet does; so must nobody's victim be younger.
 _VICTIM_AGE_S = 11.0
 _SETTLE_S = 1.0
+_STEPS = (5, 3, 2, 3)
 _CATCH_UP_TOPIC = "catch-up"
 _CATCH_UP_BATCH_BYTES = 1_000_000
 
@@ -116,6 +118,22 @@ def rolling_restart(cluster: Cluster, _scale: Scale) -> Numbers:
         "total_s": ended - began,
         "one_broker_s": statistics.median(down),
         "client_errors": steady.client_errors.total(),
+    }
+
+
+def scale_in_turn(cluster: Cluster, _scale: Scale) -> Numbers:
+    """Go to more brokers and to fewer under load, with as many replicas as the fewest can hold."""
+    assert isinstance(cluster, StrandlineCluster), "Kafka moves nothing by itself"
+    create_topics(cluster, [_TOPIC], _PARTITIONS, replicas=min(_STEPS))
+    with SteadyLoad(cluster.bootstrap, _TOPIC, _PARTITIONS, interval_s=_INTERVAL_S) as steady:
+        times = [time.monotonic()]
+        for brokers in _STEPS:
+            cluster.scale(brokers)
+            times.append(time.monotonic())
+    return {
+        "failed_records": steady.failures.total(),
+        "longest_gap_ms": 1000 * steady.longest_gap_s(times[0], times[-1]),
+        "slowest_step_s": max(later - earlier for earlier, later in pairwise(times)),
     }
 
 

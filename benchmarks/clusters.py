@@ -127,6 +127,10 @@ class StrandlineCluster(Cluster):
         self._dev.stop()
         self._dev.start()
 
+    def scale(self, brokers: int) -> None:
+        """Go to so many brokers, and wait until all partitions have moved. Raises BrokerFailedError."""
+        self._dev.scale(brokers)
+
     def discard(self) -> None:
         """End supervisor and brokers."""
         self._dev.discard()

@@ -106,6 +106,11 @@ def own_cpu_s(pid: int) -> float:
     return found.own_ticks / _TICKS_PER_S
 
 
+def main_thread_cpu_s(pid: int) -> float:
+    """Return for how long the first thread of a process has run, in seconds exact to the nanosecond. Raises OSError."""
+    return int((_PROC / str(pid) / "schedstat").read_text().split()[0]) / 1e9
+
+
 def machine_cpu_s() -> float:
     """Return the time that the machine's processors have worked since boot, for whomever, in seconds (proc_stat(5))."""
     # cpu user nice system idle iowait irq softirq steal; guests are counted as user already.

@@ -25,6 +25,7 @@ class Scale:
 
     records: int
     small_batch_records: int
+    small_records: int
     alone_requests: int
     saturated_requests: int
     faults: int
@@ -37,6 +38,7 @@ class Scale:
 FULL = Scale(
     records=400_000,
     small_batch_records=300_000,
+    small_records=5_000_000,
     alone_requests=8_000,
     saturated_requests=40_000,
     faults=3,
@@ -47,6 +49,7 @@ FULL = Scale(
 QUICK = Scale(
     records=40_000,
     small_batch_records=20_000,
+    small_records=500_000,
     alone_requests=1_000,
     saturated_requests=8_000,
     faults=1,
@@ -68,8 +71,8 @@ class ClusterExperiment:
     """Labels of the systems that it makes sense for."""
 
 
-def create_topics(cluster: Cluster, topics: list[str], partitions: int) -> None:
-    """Create topics with three replicas and min.insync.replicas 2, and wait until every replica is in sync.
+def create_topics(cluster: Cluster, topics: list[str], partitions: int, *, replicas: int = REPLICAS) -> None:
+    """Create topics with min.insync.replicas 2, and wait until every replica is in sync.
 
     Raises:
         LoadError: the cluster refused.
@@ -77,7 +80,7 @@ def create_topics(cluster: Cluster, topics: list[str], partitions: int) -> None:
     """
     admin = AdminClient({"bootstrap.servers": cluster.bootstrap, "log_level": 0})
     config = {"min.insync.replicas": str(_MIN_IN_SYNC)}
-    wanted = [NewTopic(topic, partitions, REPLICAS, config=config) for topic in topics]
+    wanted = [NewTopic(topic, partitions, replicas, config=config) for topic in topics]
     try:
         for future in admin.create_topics(wanted, operation_timeout=_CREATE_TIMEOUT_S).values():
             future.result(_CREATE_TIMEOUT_S)

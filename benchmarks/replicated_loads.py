@@ -48,7 +48,8 @@ class _Use:
 
 
 @contextmanager
-def _cpu_of(cluster: Cluster) -> Iterator[_Use]:
+def cpu_of(cluster: Cluster) -> Iterator[_Use]:
+    """Measure a block. Raises BrokerFailedError: a broker restarted meanwhile."""
     use = _Use()
     groups = [cluster.pids_of(broker) for broker in range(BROKERS)]
     controllers = cluster.controller_pids()
@@ -81,7 +82,7 @@ def _produce(cluster: Cluster, records: int, batch_bytes: int) -> Numbers:
     indexes = [partition.number for partition in partitions]
     load.produce(cluster.bootstrap, topic, indexes, records, batch_bytes)
     _await_replicated(cluster, topic, partitions, records)
-    with _cpu_of(cluster) as use:
+    with cpu_of(cluster) as use:
         moved = load.produce(cluster.bootstrap, topic, indexes, records, batch_bytes)
         _await_replicated(cluster, topic, partitions, 2 * records)
     gigabytes = moved.value_bytes / 1e9
@@ -148,7 +149,7 @@ def _requests(
     finally:
         client.close()
     run(cluster.port(leader), topic, indexes, value)
-    with _cpu_of(cluster) as use:
+    with cpu_of(cluster) as use:
         seen = run(cluster.port(leader), topic, indexes, value)
     return {
         "leader_us_per_request": use.leader_s(leader) / seen.requests * 1e6,
@@ -167,7 +168,7 @@ def idle(cluster: Cluster, scale: Scale) -> Numbers:
     _commit_an_offset(cluster, "idle-0")
     await_full(cluster)
     time.sleep(scale.settle_s / 2)
-    with _cpu_of(cluster) as use:
+    with cpu_of(cluster) as use:
         time.sleep(scale.settle_s)
     brokers = processes.memory([pid for broker in range(BROKERS) for pid in cluster.pids_of(broker)])
     other = processes.memory(cluster.controller_pids())

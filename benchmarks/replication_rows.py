@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from benchmarks import availability, moving, replicated_loads
+from benchmarks import availability, moving, replicated_loads, small_records
 from benchmarks.experiments import Metric
 from benchmarks.replicated import ClusterExperiment
 
@@ -48,6 +48,18 @@ def _request_metrics(what: str) -> tuple[Metric, ...]:
         Metric("p50_us", f"{what}: latency p50", "us"),
         Metric("p99_us", f"{what}: latency p99", "us"),
         Metric("p999_us", f"{what}: latency p99.9", "us"),
+    )
+
+
+def _small_metrics(what: str, per_s: int) -> tuple[Metric, ...]:
+    paced = f"{what}, {small_records.PACED_SHARE * per_s:,.0f} a second"
+    return (
+        Metric("records_per_s", f"{what}: most", "records/s", lower_is_better=False, budget=f"{per_s:,}"),
+        Metric("cpu_s_per_million", f"{what}: CPU of all three brokers", "s/million", budget="Kafka's / 4"),
+        Metric("paced_records_per_s", f"{paced}: reached", "records/s", lower_is_better=False),
+        Metric("paced_cpu_s_per_million", f"{paced}: CPU of all three brokers", "s/million"),
+        Metric("p50_ms", f"{paced}: latency p50", "ms"),
+        Metric("p99_ms", f"{paced}: latency p99", "ms", budget="10"),
     )
 
 
@@ -105,6 +117,22 @@ EXPERIMENTS = (
         _PAGE_CACHE,
     ),
     ClusterExperiment(
+        "scale",
+        "from 3 to 5, 3, 2 and 3 brokers under load",
+        availability.scale_in_turn,
+        (
+            Metric("failed_records", "3, 5, 3, 2, 3 brokers: records failed", "records", budget="0"),
+            Metric(
+                "longest_gap_ms",
+                "3, 5, 3, 2, 3 brokers: longest time without an acknowledgement on a partition",
+                "ms",
+                budget="500",
+            ),
+            Metric("slowest_step_s", "3, 5, 3, 2, 3 brokers: the slowest step", "s", budget="60"),
+        ),
+        frozenset({REPLICATED, FSYNC}),
+    ),
+    ClusterExperiment(
         "move",
         "a partition of 1.2 GB moves under load",
         moving.move,
@@ -131,6 +159,20 @@ EXPERIMENTS = (
         replicated_loads.produce_small,
         _produce_metrics("produce, 16 KB batches"),
         _LOADS,
+    ),
+    ClusterExperiment(
+        "without-keys",
+        "records of 100 bytes without keys",
+        small_records.without_keys,
+        _small_metrics("without keys", small_records.WITHOUT_KEYS_PER_S),
+        _PAGE_CACHE,
+    ),
+    ClusterExperiment(
+        "with-keys",
+        "records of 100 bytes, spread evenly by key",
+        small_records.with_keys,
+        _small_metrics("with keys", small_records.WITH_KEYS_PER_S),
+        _PAGE_CACHE,
     ),
     ClusterExperiment(
         "saturated",

@@ -35,7 +35,7 @@ def _key_file(directory: Path) -> Path:
     return path
 
 
-def _give_rights(broker: Broker, user: str) -> None:
+def give_rights(broker: Broker, user: str) -> None:
     """Let the user at the benchmark's topics and group by the last of many rules."""
 
     def rule(kind: ResourceType, prefix: str) -> AclBinding:
@@ -79,7 +79,7 @@ class SecuredStrandline(Strandline):
     def start(self) -> None:
         """Start it, and make the rules."""
         super().start()
-        _give_rights(self, self.login.user)
+        give_rights(self, self.login.user)
 
 
 class SecuredKafka(Kafka):
@@ -111,4 +111,4 @@ class SecuredKafka(Kafka):
     def start(self) -> None:
         """Start it, and make the rules."""
         super().start()
-        _give_rights(self, self.login.user)
+        give_rights(self, self.login.user)

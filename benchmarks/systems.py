@@ -28,6 +28,8 @@ from benchmarks.login import Login
 HOST = "127.0.0.1"
 _READY_TIMEOUT_S = 120.0
 _STOP_TIMEOUT_S = 90.0
+_SCALE_TIMEOUT_S = 900.0
+_SCALED_MAX = 5
 _PR_SET_PDEATHSIG = 1
 _LIBC = ctypes.CDLL(None)
 
@@ -265,10 +267,19 @@ class Strandline(Broker):
         # Kafka has no bucket here either, so no topic is tiered unless it says so: what is compared is the same work.
         self._config = {"remote.storage.enable": "false", **(config or {})}
         self._data = directory / "data"
+        self.store_file = self._data / "cluster.db"
 
     def prepare(self) -> None:
-        """Choose the ports (HTTP is 1,000 above Kafka's)."""
-        self.port = free_port(also_above=1000, count=self.brokers)
+        """Choose the ports (HTTP is 1,000 above Kafka's), also those of brokers that `scale` may add."""
+        self.port = free_port(also_above=1000, count=max(self.brokers, _SCALED_MAX))
+
+    def scale(self, brokers: int) -> None:
+        """Go to so many brokers; wait until partitions have moved and processes ended. Raises BrokerFailedError."""
+        assert brokers <= max(self.brokers, _SCALED_MAX), "there are no ports for more"
+        command = [strandline_executable(), "scale", str(brokers), "--wait", "--data-dir", str(self._data)]
+        done = subprocess.run(command, check=False, capture_output=True, text=True, timeout=_SCALE_TIMEOUT_S)
+        if done.returncode:
+            raise BrokerFailedError(f"{self.label} did not get {brokers} brokers: {done.stderr}{self.tail()}")
 
     def _command(self) -> list[str]:
         # fmt: off
