@@ -76,6 +76,7 @@ class Client:
                 "client.id": spec.name,
                 "transactional.id": spec.transactional_id,
                 "transaction.timeout.ms": TIMEOUT_MS,
+                "error_cb": lambda _: None,  # without one, `poll` raises nothing
                 "linger.ms": self.rng.choice((0, 5)),
                 "batch.num.messages": self.rng.choice((2, 20, 10_000)),
             }
@@ -100,6 +101,15 @@ class Client:
 
     def run(self, partitions: list[int], fill: Callable[[str], None]) -> None:
         """Do one transaction, whose records `fill` sends. Raises AbortedError; KafkaException: the client is of no use."""
+        try:
+            self._run(partitions, fill)
+        except KafkaException as error:
+            if error.args[0].code() in (KafkaError._FATAL, KafkaError._STATE):
+                # These say only that something ended the producer in the background; `poll` raises what that was.
+                self.producer.poll(1.0)
+            raise
+
+    def _run(self, partitions: list[int], fill: Callable[[str], None]) -> None:
         self._number += 1
         name = f"{self.spec.name}.{self._number}"
         self.note("begin", name, partitions)
