@@ -37,7 +37,9 @@ _COPIES = 2 * REPLICAS + 1
 _SEGMENTS = 20
 """Of a partition: the last one is open, so at most a twentieth is not in the bucket."""
 _INTERVAL_S = 0.05
-_CALM_S = 15.0
+_WARM_S = 15.0
+"""The disk is busy for a while after the topic was written; what producers wait then would flatter the ratio."""
+_CALM_S = 30.0
 _TIMEOUT_S = 900.0
 _FAILURES = (BrokerFailedError, LoadError, OSError, subprocess.SubprocessError)
 
@@ -128,6 +130,7 @@ def measure(directory: Path, bucket: Path, size_bytes: int, flush: str, *, tiere
         )
         stay = ",".join(broker.all_bootstrap.split(",")[:AFTER])
         with SteadyLoad(stay, _TOPIC, PARTITIONS, interval_s=_INTERVAL_S) as steady:
+            time.sleep(_WARM_S)
             calm = time.monotonic()
             time.sleep(_CALM_S)
             copied = _copied(broker)
