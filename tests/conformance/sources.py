@@ -13,6 +13,7 @@ import shutil
 import subprocess
 import sys
 import tarfile
+import threading
 from pathlib import Path
 from typing import Final
 
@@ -21,6 +22,7 @@ from tests.conformance.suites import PIP_TEST_TOOLS, SUITES, Suite
 REPOSITORY: Final = Path(__file__).resolve().parents[2]
 CACHE: Final = REPOSITORY / ".cache" / "conformance"
 _INSTALL_TIMEOUT_S: Final = 600
+_INSTALLING: Final = threading.Lock()  # suites run side by side, and share one virtualenv
 
 
 class SourceMissingError(Exception):
@@ -79,12 +81,13 @@ def python_environment() -> Path:
     digest = hashlib.sha256("\n".join([sys.version, *wanted]).encode()).hexdigest()[:12]
     environment = CACHE / f"venv-{digest}"
     stamp = environment / ".installed"
-    if not stamp.exists():
-        shutil.rmtree(environment, ignore_errors=True)
-        _run([sys.executable, "-m", "venv", str(environment)])
-        pip = [str(environment / "bin" / "python"), "-m", "pip", "install"]
-        _run([*pip, "--quiet", "--disable-pip-version-check", *wanted])
-        stamp.touch()
+    with _INSTALLING:
+        if not stamp.exists():
+            shutil.rmtree(environment, ignore_errors=True)
+            _run([sys.executable, "-m", "venv", str(environment)])
+            pip = [str(environment / "bin" / "python"), "-m", "pip", "install"]
+            _run([*pip, "--quiet", "--disable-pip-version-check", *wanted])
+            stamp.touch()
     return environment
 
 
