@@ -18,6 +18,7 @@ import json
 import os
 import random
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
@@ -30,6 +31,7 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.clusters import BROKERS, Cluster, KafkaCluster, StrandlineCluster
+from benchmarks.systems import HOST
 from confluent_kafka import Consumer, KafkaError, KafkaException, Message, TopicPartition
 from tests.crash.history import Read
 from tests.crash.kill_load import CLIENT, STUCK_S, Plan, create_topic_of, decode, end_offsets
@@ -201,6 +203,11 @@ def _ends(process: subprocess.Popen[bytes], deadline: float) -> bool:
     return ended
 
 
+def _listens(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex((HOST, port)) == 0
+
+
 class Faults:
     """Draws faults from the seed and undoes them in time."""
 
@@ -213,6 +220,7 @@ class Faults:
         self._counts = counts
         self._rng = random.Random(plan.seed)
         self._due: list[tuple[float, int, Callable[[], None]]] = []
+        self._killed: int | None = None
         self._later(self._hit_client)
         self._later(self._hit_broker)
 
@@ -253,11 +261,17 @@ class Faults:
         self._later(lambda: process.send_signal(signal.SIGCONT), length_s)
 
     def _hit_broker(self) -> None:
+        if self._killed is not None and not _listens(self._cluster.port(self._killed)):
+            # A busy machine starts brokers more slowly than they are hit. Then two are always away, and nothing is tested.
+            self._later(self._hit_broker, 2 * self._gap_s)
+            return
+        self._killed = None
         cluster, broker = self._cluster, self._rng.randrange(BROKERS)
         kind = self._rng.choice(("kill a broker", "pause a broker"))
         self._counts[kind] += 1
         if kind == "kill a broker":
             cluster.crash(broker)
+            self._killed = broker
             self._later(self._hit_broker, 2 * self._gap_s)
             return
         pid = cluster.signal(broker, signal.SIGSTOP)
