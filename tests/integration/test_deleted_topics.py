@@ -7,7 +7,18 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.integration.support import Cluster, batch, cluster, fetch, leads, produce, run, running, until
+from tests.integration.support import (
+    LOOK_INTERVAL_S,
+    Cluster,
+    batch,
+    cluster,
+    fetch,
+    leads,
+    produce,
+    run,
+    running,
+    until,
+)
 from tests.integration.test_produce_fetch import row
 
 from strandline_broker.cluster.model import TOPIC, new_object
@@ -39,6 +50,8 @@ class Scene:
         topic = await self.made.store.get(TOPIC, "topic")
         await self.made.store.delete_if(TOPIC, "topic", uid=topic["metadata"]["uid"])
         await until(lambda: self.name not in self.broker.replicas.by_key)
+        while (await self.made.store.list(TOPIC))[0]:  # its finalizer goes last
+            await asyncio.sleep(LOOK_INTERVAL_S)
 
     async def write(self, *values: bytes) -> None:
         client = await self.made.connect(self.broker)

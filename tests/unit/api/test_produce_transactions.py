@@ -219,7 +219,11 @@ def test_without_a_gate_or_the_right_nothing_is_taken() -> None:
         refused = bench.send(batch(), transactional_id="app")
         assert await outcome(bench, refused) == [(ErrorCode.UNSUPPORTED_FOR_MESSAGE_FORMAT, -1)]
         code = ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
-        access = SimpleNamespace(is_on=True, refusal=lambda connection, right, name: KafkaError(code, name))
+        access = SimpleNamespace(
+            is_on=True,
+            is_known_to_write=lambda connection, topics: True,
+            refusal=lambda connection, right, name: KafkaError(code, name),
+        )
         bench = Bench(gate=Gate(), access=access)
         assert await outcome(bench, bench.send(batch(), transactional_id="app")) == [(code, -1)]
 

@@ -203,7 +203,7 @@ def test_a_python_that_is_built_for_old_c_libraries_will_do(
     monkeypatch.delattr(os, "pidfd_open", raising=False)
     monkeypatch.delattr(signal, "pidfd_send_signal", raising=False)
     process = BrokerProcess(
-        0, [sys.executable, "-c", "import time; time.sleep(60)"], DataDir(tmp_path), {}, ""
+        0, [sys.executable, "-c", "import signal; signal.pause()"], DataDir(tmp_path), {}, ""
     )
     process.start()
     group = os.getpgid(process.pid)

@@ -33,7 +33,8 @@ PAGES = sorted(
     for path in ROOT.glob(pattern)
 )
 # Arguments of other people's programs, whose words they are: `ip link set PORT master BRIDGE`.
-FOREIGN_WORDS = ('"master", "bridge',)
+# And how Python says that its C library lacks something.
+FOREIGN_WORDS = ('"master", "bridge', "except NotImplementedError", 'NotImplementedError("posix_spawn')
 
 
 def relative(path: Path) -> str:
