@@ -1,4 +1,4 @@
-"""`kafka-acls.sh`: alice, a super user, gives bob what he needs to write and read, and takes it back."""
+"""`kafka-acls.sh` and `kafka-configs.sh`: alice, a super user, gives rights, logins and quotas, and takes them back."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ pytestmark = pytest.mark.foreign
 
 PROTOCOL = "SASL_PLAINTEXT"
 ACLS = f"{TOOLS}.AclCommand"
+CONFIGS = "kafka.admin.ConfigCommand"
 
 
 @pytest.fixture
@@ -64,3 +65,21 @@ def test_rules_are_made_listed_obeyed_and_removed(closed: Guarded) -> None:
         "match",
     )
     assert "User:bob" not in admin(ACLS, "--list")
+
+
+def test_users_and_quotas_are_made_described_and_removed(closed: Guarded) -> None:
+    alice = closed.properties(PROTOCOL, "SCRAM-SHA-512", PASSWORD)
+    carol = closed.properties(PROTOCOL, "SCRAM-SHA-512", "secret", "carol")
+
+    def configs(*arguments: str) -> str:
+        entity = ("--entity-type", "users", "--entity-name", "carol")
+        return closed.java(PROTOCOL, CONFIGS, "--command-config", alice, *entity, *arguments)
+
+    configs("--alter", "--add-config", "SCRAM-SHA-512=[password=secret]")
+    configs("--alter", "--add-config", "producer_byte_rate=1048576")
+    described = configs("--describe")
+    assert "producer_byte_rate=1048576" in described
+    assert "SCRAM-SHA-512=iterations=4096" in described
+    closed.java(PROTOCOL, f"{TOOLS}.TopicCommand", "--command-config", carol, "--list")
+    configs("--alter", "--delete-config", "SCRAM-SHA-512")
+    closed.java(PROTOCOL, f"{TOOLS}.TopicCommand", "--command-config", carol, "--list", ok=False)
