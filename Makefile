@@ -10,6 +10,9 @@ FACTOR ?= 1
 PRODUCT := $(VENV)/.product
 STAMP := $(VENV)/.installed
 
+# Many container images set it. Each of the hundreds of brokers that tests start would then compile its source anew.
+unexport PYTHONDONTWRITEBYTECODE
+
 .DEFAULT_GOAL := help
 
 .PHONY: help
