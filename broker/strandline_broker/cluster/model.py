@@ -33,9 +33,12 @@ import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
+from functools import lru_cache
 from ipaddress import ip_address
 from typing import Any, Final, NamedTuple
 from uuid import UUID, uuid5
+
+import orjson
 
 from strandline_broker.cluster.topic_config import texts_of
 from strandline_broker.security.acl import AclRule
@@ -595,6 +598,16 @@ class PartitionState:
         }
 
 
+@lru_cache(maxsize=4_096)
+def _shared_state(encoded: bytes) -> PartitionState:
+    """Return the one value of all partitions that are stored alike. Raises `MALFORMED`.
+
+    Most partitions of a slice that changed are as they were, and thousands are like some other: they are not read again,
+    take no memory of their own, and compare at once.
+    """
+    return PartitionState.from_object(orjson.loads(encoded))
+
+
 def _ref(entry: dict[str, int]) -> ReplicaRef:
     return ReplicaRef(entry["broker"], entry["generation"])
 
@@ -709,7 +722,7 @@ class PartitionSet:
             deleting=bool(spec.get("deleting", False)),
             deleting_since=spec.get("deletingSince"),
             topic_epoch=spec["topicEpoch"],
-            partitions=tuple(PartitionState.from_object(entry) for entry in spec["partitions"]),
+            partitions=tuple(map(_shared_state, map(orjson.dumps, spec["partitions"]))),
             creation_timestamp=metadata.get("creationTimestamp") or "",
         )
 

@@ -130,17 +130,17 @@ def patched(
     result = apply_operations(kind, old, operations)
     if subresource == "status":
         status = result.get("status")
-        result = json_patch.copied(old)
+        result = json_patch.copy_of_stored(old)
         _set_or_drop(result, "status", status)
     elif info.status:
-        _set_or_drop(result, "status", json_patch.copied(old.get("status")))
+        _set_or_drop(result, "status", json_patch.copy_of_stored(old.get("status")))
     _check_envelope(kind, result)
     _check_metadata_change(old["metadata"], result["metadata"])
     if validator is not None:
         validator(kind, result, old)
-    if json_patch.equal(old, result):
+    if not _differ(old, result):
         return None
-    if info.generation and not json_patch.equal(_counted(kind, old), _counted(kind, result)):
+    if info.generation and _differ(_counted(kind, old), _counted(kind, result)):
         result["metadata"]["generation"] = old["metadata"]["generation"] + 1
     return result
 
@@ -161,6 +161,11 @@ def is_finished(obj: Object) -> bool:
     """Return whether nothing keeps an object whose deletion was requested."""
     metadata = obj["metadata"]
     return bool(metadata.get("deletionTimestamp")) and not metadata.get("finalizers")
+
+
+def _differ(old: Object, new: Object) -> bool:
+    # Python finds nearly every difference, and far sooner; but it takes `true` for 1.
+    return old != new or not json_patch.equal(old, new)
 
 
 def _set_or_drop(obj: Object, key: str, value: Any) -> None:

@@ -584,6 +584,8 @@ def target_of(state: PartitionState) -> tuple[int, ...]:
 
 
 def _moving_to(state: PartitionState) -> tuple[int, ...]:
+    if not state.removing:
+        return state.replicas
     return tuple(broker_id for broker_id in state.replicas if broker_id not in state.removing)
 
 

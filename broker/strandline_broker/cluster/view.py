@@ -179,6 +179,8 @@ class ClusterCache:
         self._ids_by_name: dict[str, set[UUID]] = {}
         self._by_id: dict[UUID, TopicView] = {}
         self._by_name: dict[str, TopicView] = {}
+        # Topics that have slices and are not visible.
+        self._hidden: dict[UUID, None] = {}
 
     # -- lookups --
 
@@ -218,7 +220,7 @@ class ClusterCache:
     def deleted_topics(self) -> dict[UUID, list[PartitionSet]]:
         """Return the topics that are deleted and may be brought back."""
         found = {}
-        for topic_id in self._slices.keys() - self._by_id.keys():
+        for topic_id in self._hidden:
             if slices := [part for part in self._slices[topic_id].values() if part.deleting]:
                 found[topic_id] = slices
         return found
@@ -382,6 +384,10 @@ class ClusterCache:
             same_name.discard(topic_id)
         if not by_index:
             self._slices.pop(topic_id, None)
+        if by_index and topic_id not in self._by_id:
+            self._hidden[topic_id] = None
+        else:
+            self._hidden.pop(topic_id, None)
         if same_name:
             # Two at once happen only through a mistake; then everybody must see the same one: the oldest.
             candidates = [self._by_id[candidate] for candidate in same_name]

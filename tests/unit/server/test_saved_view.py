@@ -12,6 +12,7 @@ from tests.doubles.sim_disk import SimDisk
 from tests.unit.cluster.support import partition, partition_set
 
 from strandline_broker.cluster.model import PARTITION_SET
+from strandline_broker.cluster.store import Event, EventType
 from strandline_broker.cluster.view import ClusterCache
 from strandline_broker.server.volume import STATE_FILE, Identity, Volume
 
@@ -46,8 +47,7 @@ class Bench:
     def change(self, topic: int, leader_epoch: int) -> int:
         """Let a topic have another leader epoch, keep that, and return by how much the file grew."""
         before = len(self.disk.read_bytes(STATE_FILE))
-        others = [part.to_object() for part in self.view.partition_sets() if part.topic_name != f"t{topic}"]
-        self.view.replace(PARTITION_SET, [*others, stored(topic, leader_epoch)])
+        self.view.apply(PARTITION_SET, Event(EventType.MODIFIED, stored(topic, leader_epoch)))
         self.save()
         return len(self.disk.read_bytes(STATE_FILE)) - before
 
