@@ -16,7 +16,6 @@ Source: Apache Kafka 4.2, `CoordinatorLoaderImpl`.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import gc
 import logging
 from typing import TYPE_CHECKING, Generic, TypeAlias, cast
@@ -144,18 +143,6 @@ class _Pause:
         """Let everybody else have a turn."""
         await asyncio.sleep(0)
         self._end = self._loop.time() + SLICE_S
-
-
-@contextlib.contextmanager
-def collector_at_rest() -> Iterator[None]:
-    """Let the garbage collector do nothing within."""
-    enabled = gc.isenabled()
-    gc.disable()
-    try:
-        yield
-    finally:
-        if enabled:
-            gc.enable()
 
 
 class Recoveries(Generic[M]):

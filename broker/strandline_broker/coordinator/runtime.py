@@ -28,11 +28,12 @@ import logging
 from collections import deque
 from typing import TYPE_CHECKING, Generic, NamedTuple, cast
 
-from strandline_broker.coordinator.loading import collector_at_rest, replay_log
+from strandline_broker.coordinator.loading import replay_log
 from strandline_broker.coordinator.slot import M, PendingBatch, Phase, Slot
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import RateLimitedLog
 from strandline_broker.replica.partition import Marker, Recovery
+from strandline_broker.seams.collector import collector_at_rest
 from strandline_broker.wire.batch import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, Record, build_batch
 
 if TYPE_CHECKING:

@@ -25,6 +25,7 @@ from strandline_broker.cluster.lease_keeper import LeaseThread
 from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_broker.cluster.store import StoreError
 from strandline_broker.seams.clock import SystemClock
+from strandline_broker.seams.collector import collect_rarely
 from strandline_broker.seams.local_disk import LocalDisk
 from strandline_broker.seams.local_network import LocalNetwork
 from strandline_broker.seams.randomness import system_random
@@ -43,8 +44,6 @@ logger = logging.getLogger(__name__)
 _M_TRIM_THRESHOLD = -1
 _M_MMAP_THRESHOLD = -3
 _KEPT_BYTES = 64 << 20
-# With Python's 700, the collector goes through thousands of partitions again and again while they are opened or elected.
-_OBJECTS_PER_COLLECTION = 10_000
 
 
 def run(config: BrokerConfig) -> int:
@@ -54,7 +53,7 @@ def run(config: BrokerConfig) -> int:
     )
     warn_of_open_listeners(config)
     _keep_memory_mapped()
-    gc.set_threshold(_OBJECTS_PER_COLLECTION)
+    collect_rarely()
     if not config.core_dumps:
         # It would hold records, the token between brokers, and the bucket's keys.
         resource.setrlimit(resource.RLIMIT_CORE, (0, resource.getrlimit(resource.RLIMIT_CORE)[1]))

@@ -25,6 +25,7 @@ from strandline_broker.cluster.model import CLUSTER, CLUSTER_STATE, BrokerPhase,
 from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_broker.cluster.store import AlreadyExists, Conflict, NotFound, StoreError
 from strandline_broker.cluster.view import Change, ClusterView
+from strandline_broker.seams.collector import collect_rarely
 from strandline_broker.server.listeners import parse_protocol_map
 from strandline_broker.server.tasks import Tasks
 from strandline_operator.cli import summary
@@ -408,6 +409,7 @@ def run_session(options: DevOptions, processes: Sequence[BrokerProcess], former:
     logging.basicConfig(
         level=logging.WARNING, format="%(levelname)s %(name)s: %(message)s", stream=sys.stderr
     )
+    collect_rarely()
 
     async def session() -> int:
         return await DevSession(options, processes, former).run()

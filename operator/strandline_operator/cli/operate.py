@@ -32,6 +32,7 @@ def operator(liveness: str, log_level: str) -> None:
     $KUBECONFIG.
     """
     from strandline_broker.cluster.kubernetes_access import AccessError, find_access
+    from strandline_broker.seams.collector import collect_rarely
     from strandline_operator.kubernetes.blueprint import OperatorSettings, SettingsError
 
     logging.basicConfig(
@@ -46,6 +47,7 @@ def operator(liveness: str, log_level: str) -> None:
         raise click.ClickException(str(error)) from error
     from strandline_operator.kopf_app.handlers import run_operator
 
+    collect_rarely()
     run_operator(settings, on_all_addresses(liveness, os.environ.get("KUBERNETES_SERVICE_HOST", "")) or None)
 
 
