@@ -100,7 +100,7 @@ class LogManager:
         self._recovery_points: dict[TopicPartition, int] = {}
         self._starts: dict[TopicPartition, int] = {}
         self._high_watermarks: dict[TopicPartition, int] = {}
-        self._written: dict[str, dict[TopicPartition, int]] = {}
+        self._written: dict[str, Mapping[TopicPartition, int]] = {}
         self._topic_ids: dict[TopicPartition, UUID] = {}
         # Of logs that were closed: the last leader epoch in them.
         self._last_epochs: dict[TopicPartition, int] = {}
@@ -579,11 +579,15 @@ class LogManager:
         return dict(self._recovery_points), dict(self._starts)
 
     def write_offsets(self, name: str, offsets: Mapping[TopicPartition, int]) -> None:
-        """Write one checkpoint file, unless it says just that already. Raises DiskError."""
+        """Write one checkpoint file, unless it says just that already. Raises DiskError.
+
+        Offset 0 is what a log without an entry has, so logs that come and go empty write nothing.
+        """
+        offsets = {key: offset for key, offset in offsets.items() if offset or name == CLEANER_OFFSETS}
         # Taken out meanwhile: after a failure nobody knows what the file holds.
         if self._written.pop(name, None) != offsets:
             self._disk.write_atomic(self._path(name), encode_offsets(offsets))
-        self._written[name] = dict(offsets)
+        self._written[name] = offsets
 
     def recovery_point_falls(self, log: Log, offset: int) -> None:
         """Lower the recorded recovery point before a truncation (see `log.RecoveryPointKeeper`)."""

@@ -424,7 +424,11 @@ class _Loader:
             epochs = LeaderEpochs(read_epochs(self.disk, path))
             changes = self.epoch_changes
         except (FileNotFoundError, CorruptCheckpoint) as error:
-            if self.segments[-1].next_offset > self.segments[0].base_offset:
+            # The file is written with a log's first sync. Before that, nothing is amiss.
+            if (
+                isinstance(error, CorruptCheckpoint)
+                or self.report.recovery_point > self.segments[0].base_offset
+            ):
                 logger.warning("%s: rebuilding the leader epochs: %s", self.directory, error)
             epochs = LeaderEpochs()
             changes = self._scan_epochs()

@@ -107,6 +107,8 @@ class IsrKeeper:
         # What to look at: everything, or these.
         self._all = True
         self._some: dict[TopicIdPartition, None] = {}
+        # Of a write that was refused, maybe because of another partition in it: looked at with whatever comes next.
+        self._refused: dict[TopicIdPartition, None] = {}
         # Event-loop times between which everything is looked at next: sooner if somebody asks for it.
         self._all_from = self._all_until = 0.0
         self._led_count = 0
@@ -134,7 +136,7 @@ class IsrKeeper:
         backoff = Backoff(self._rng, cap_s=RETRY_MAX_S)
         loop = asyncio.get_running_loop()
         while True:
-            some, self._some = self._some, {}
+            some, self._some, self._refused = self._refused | self._some, {}, {}
             now = loop.time()
             is_whole = now >= (self._all_from if self._all else self._all_until)
             if is_whole:
@@ -226,7 +228,8 @@ class IsrKeeper:
         if slice_ is None:
             return None
         state = leadership.state
-        if slice_.partition(key[1]) != state or self._stored.get(key) in leadership.attempts:
+        newest = slice_.partition(key[1])
+        if (newest is not state and newest != state) or self._stored.get(key) in leadership.attempts:
             return None  # the view is ahead of what this broker acts on, or behind; it will be asked again
         self._stored.pop(key, None)
         if key in self._doubtful:
@@ -296,6 +299,7 @@ class IsrKeeper:
                     )
         except (Conflict, NotFound, Invalid) as error:
             logger.info("ISR change of %s refused, deciding again: %s", slice_.name, error)
+            self._refused.update(dict.fromkeys((slice_.topic_id, index) for index in changes))
             for index, (partition, state) in changes.items():
                 doubtful = self._doubtful.get((slice_.topic_id, index), ())
                 if partition is not None and partition.leadership is not None and state not in doubtful:

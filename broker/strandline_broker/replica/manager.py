@@ -434,8 +434,9 @@ class ReplicaManager:
                     self._wanted.pop(key, None)
                     absent.append(key)
             self._wanted.update(here.partitions)
-            self._due.update(dict.fromkeys(here.partitions))
-            self._closed.update((key, None) for key in here.partitions if key not in self._open)
+            changed = here.partitions if begun_anew else here.changed_since(former)
+            self._due.update(dict.fromkeys(changed))
+            self._closed.update((key, None) for key in changed if key not in self._open)
         if absent:
             self._close(absent)
             self._due.update(dict.fromkeys(absent))
@@ -494,6 +495,7 @@ class ReplicaManager:
             if newest is not None and newest is not topic:
                 successor = newest.partition(index)
                 if successor is not None and successor.leader_epoch > state.leader_epoch:
+                    self._due[key] = None
                     continue  # this epoch is over: it must not begin here; the next pass has the newer one
             self._apply(partition, topic, index, state)
         self._tell_roles(due)
@@ -712,6 +714,10 @@ class ReplicaManager:
         if self._unopened.any_due(self._clock.monotonic()) or not self._has_purged:
             await self.reconcile()
 
+    def failed(self) -> list[Partition]:
+        """Return the open partitions whose logs are out of service."""
+        return [partition for partition in self._open.values() if partition.log.failed]
+
     def unopened(self) -> Iterator[tuple[str, int, str]]:
         """Yield (topic, partition, reason) of what should be here and could not be opened."""
         for key in self._unopened:
@@ -834,6 +840,21 @@ class _TopicHere(NamedTuple):
 
     topic: TopicView | None
     partitions: dict[TopicIdPartition, _Wanted]
+
+    def changed_since(self, former: _TopicHere | None) -> Collection[TopicIdPartition]:
+        """Return the partitions that are new or in another state; all of them where the topic itself changed."""
+        if former is None or _settings(former.topic) != _settings(self.topic):
+            return self.partitions
+        # Equal states are nearly always the same value. One that is not gets a look too many.
+        return [
+            key
+            for key, (_, _, state) in self.partitions.items()
+            if (before := former.partitions.get(key)) is None or before[2] is not state
+        ]
+
+
+def _settings(topic: TopicView | None) -> list[tuple[str, int, dict[str, str]]]:
+    return [(part.uid, part.topic_epoch, part.config) for part in topic.slices] if topic is not None else []
 
 
 class _Opened(NamedTuple):

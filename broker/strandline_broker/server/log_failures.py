@@ -67,16 +67,19 @@ class LogFailures:
         """
         self._before_retry()
         async with self._retrying:
+            unusable = any(self._replicas.unusable())
             try:
                 await self._replicas.open_unopened()
             except OSError as error:
                 logger.warning("logs that could not be opened wait for the cluster state: %s", error)
-            for partition in list(self._replicas):
+            failed = self._replicas.failed()
+            for partition in failed:
                 if not partition.log.failed or self._ended:
                     continue
                 if not await self._replicas.revive(partition, self._clock.now_ms()):
                     await self._give_up(partition.topic, partition.index)
-        self._after_retry()
+        if failed or unusable:
+            self._after_retry()
 
     async def before_stop(self) -> None:
         """Record what was lost and is not recorded yet: the next start would know nothing of it."""

@@ -12,12 +12,19 @@ from tests.doubles.sim_disk import SimDisk
 from tests.unit.replica.support import state_of
 
 from strandline_broker.api.fetch_sessions import FetchSessionCache
-from strandline_broker.api.handlers.fetch_replica import NEWS_MS, WHOLE_INTERVAL_S, ReplicaFetchHandler
+from strandline_broker.api.handlers.fetch_replica import (
+    MANY_OUTSIDE,
+    NEWS_MS,
+    OUTSIDE_INTERVAL_S,
+    WHOLE_INTERVAL_S,
+    ReplicaFetchHandler,
+)
 from strandline_broker.cluster.model import ReplicaRef
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
 from strandline_broker.net.connection import Pending
+from strandline_broker.replica.leadership import JOIN_WITHIN_S
 from strandline_broker.replica.partition import FlushMode, Partition
 from strandline_broker.seams.clock import ManualClock
 from strandline_broker.seams.disk import FileSlice
@@ -367,6 +374,21 @@ def test_each_fetch_counts_while_the_follower_is_outside_the_isr() -> None:
     follower.fetch()
     assert leader.woken > woken
     assert set(leader.replicas.looked_at) == {0, 1}
+
+
+def test_very_many_partitions_outside_the_isr_count_now_and_then() -> None:
+    count = 4 * MANY_OUTSIDE  # so many that no fetch looks at all of them for another reason
+    leader = Leader(count, in_sync=False)
+    follower = settled(leader)
+    looked_at = []
+    for _ in range(4):
+        leader.write(0)
+        follower.turn(OUTSIDE_INTERVAL_S / 4)
+        leader.replicas.looked_at.clear()
+        follower.fetch()
+        looked_at.append(len(set(leader.replicas.looked_at)))
+    assert sorted(looked_at) == [1, 1, 1, count]
+    assert OUTSIDE_INTERVAL_S + MAX_WAIT_MS / 1000 < JOIN_WITHIN_S
 
 
 def test_a_fetch_does_not_wait_on_when_there_is_more_to_ask_for() -> None:

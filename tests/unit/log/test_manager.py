@@ -343,7 +343,11 @@ class TestManager:
         for _ in range(2):
             logs.checkpoint({("t", 0): log.end_offset}).write()
         assert written == ["replication-offset-checkpoint"]
-        assert read_offsets(disk, written[0]) == {("t", 0): 0}
+        assert read_offsets(disk, written[0]) == {}
+        logs.open_or_create("empty", 0, T2, LogConfig())
+        written.clear()
+        logs.checkpoint({("empty", 0): 0}).write()
+        assert written == []
 
     def test_sweep_applies_retention_and_names_what_wants_a_sync(self, disk: FailingDisk) -> None:
         logs = manager(disk)

@@ -81,8 +81,9 @@ class Bench:
         )
         self.partition.on_recovered = self.keeper.wake
 
-    def _led(self) -> Iterator[tuple[TopicIdPartition, Partition]]:
-        yield KEY, self.partition
+    def _led(self, keys: Any = (KEY,)) -> Iterator[tuple[TopicIdPartition, Partition]]:
+        if KEY in keys:
+            yield KEY, self.partition
 
     def _persist(self, image: bytes) -> None:
         self.disk = image
@@ -255,6 +256,29 @@ def test_a_refused_change_is_given_up() -> None:
         assert await bench.keeper._round()
         assert not bench.leadership.counts(2)
         assert (await bench.stored()).isr_ids == (0, 1)
+
+    scenario(test)
+
+
+def test_a_refused_change_is_decided_again_when_something_else_changes() -> None:
+    async def test(bench: Bench) -> None:
+        await bench.begin(state_of((0, 1), (1, 1), replicas=(0, 1, 2)))
+        bench.fetched(2)
+        (obj,), _ = await bench.store.list(PARTITION_SET)
+        await SqliteStore.patch_if(
+            bench.store, PARTITION_SET, obj["metadata"]["name"], uid=obj["metadata"]["uid"], tests=[],
+            operations=[{"op": "replace", "path": "/spec/topicEpoch", "value": 9}],
+        )  # fmt: skip
+        bench.keeper._lag_max_s = lambda: 3600.0
+        keeping = asyncio.create_task(bench.keeper.run())
+        async with asyncio.timeout(10):
+            while not bench.keeper._refused:
+                await bench.stored()
+            await bench.see()
+            bench.keeper.wake(())
+            while (await bench.stored()).isr_ids != (0, 1, 2):
+                pass
+        keeping.cancel()
 
     scenario(test)
 

@@ -6,6 +6,7 @@ import asyncio
 import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from types import FrameType, SimpleNamespace
 from typing import Any
 
@@ -124,6 +125,35 @@ def test_a_stream_of_new_topics_keeps_no_partition_from_being_led() -> None:
     asyncio.run(broker.replicas.reconcile())
     assert led == [False, *[True] * 9]
     assert all(broker.is_led(f"t{count}") for count in range(1, 10))
+
+
+def test_only_the_partition_that_changed_gets_another_look() -> None:
+    broker = Broker()
+    broker.set("t", LED, LED, FOLLOWED)
+    asyncio.run(broker.replicas.reconcile())
+    told: list[int] = []
+    broker.replicas.on_roles = lambda keys: told.extend(index for _, index in keys)
+    broker.set("t", LED, replace(FOLLOWED, leader_epoch=2), FOLLOWED)
+    asyncio.run(broker.replicas.reconcile())
+    assert told == [1]
+    assert [partition.is_leader for partition in broker.replicas] == [True, False, False]
+
+
+def test_a_state_that_comes_back_is_taken_although_it_was_passed_over() -> None:
+    broker = Broker()
+    broker.set("t", FOLLOWED)
+    asyncio.run(broker.replicas.reconcile())
+    led = replace(LED, leader_epoch=2)
+    broker.set("t", led)
+    broker.on_persist = lambda _: broker.set("t", replace(FOLLOWED, leader_epoch=3))
+
+    def restore(_: object) -> None:
+        broker.on_persist = lambda _: None
+        broker.set("t", led)
+
+    broker.replicas.on_roles = restore
+    asyncio.run(broker.replicas.reconcile())
+    assert broker.is_led("t")
 
 
 def test_a_new_topic_costs_one_write_of_the_cluster_state() -> None:

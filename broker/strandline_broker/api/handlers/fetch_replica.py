@@ -46,12 +46,22 @@ if TYPE_CHECKING:
 class ReplicaFeed:
     """What one follower has still to be told; `replica.partition.ReplicaWaiter` as partitions know it."""
 
-    __slots__ = ("_replicas", "_watched", "_whole_at", "held_back", "news", "outside", "parked", "session")
+    __slots__ = (
+        "_outside_at",
+        "_replicas",
+        "_watched",
+        "_whole_at",
+        "held_back",
+        "news",
+        "outside",
+        "parked",
+        "session",
+    )
 
     def __init__(self, replicas: ReplicaManager) -> None:
         self._replicas = replicas
         self._watched: dict[TargetKey, Partition] = {}
-        self._whole_at = float("-inf")
+        self._whole_at = self._outside_at = float("-inf")
         self.session: FetchSession | None = None
         self.parked: ReplicaFetchOperation | None = None
         """The fetch that waits for news."""
@@ -60,7 +70,7 @@ class ReplicaFeed:
         self.news: dict[TargetKey, None] = {}
         """Partitions that have something to tell or to copy, the longest waiting first."""
         self.outside: dict[TargetKey, None] = {}
-        """Partitions whose ISR the follower may want to join: each of its fetches counts."""
+        """Partitions whose ISR the follower may want to join: each of its fetches counts, unless they are very many."""
 
     # -- what partitions tell ------------------------------------------------------------------------------------------
 
@@ -94,11 +104,14 @@ class ReplicaFeed:
             or now - self._whole_at >= whole_interval_s
         ):
             self.session = session
-            self._whole_at = now
+            self._whole_at = self._outside_at = now
             self.outside.clear()
             self._watch_all(targets)
             return targets
-        keys = self.news | self.outside
+        keys = dict(self.news)
+        if len(self.outside) <= MANY_OUTSIDE or now - self._outside_at >= OUTSIDE_INTERVAL_S:
+            self._outside_at = now
+            keys |= self.outside
         for topic, entries in request.topics:
             for entry in entries:
                 key = (topic, entry[0])
@@ -162,6 +175,10 @@ WHOLE_INTERVAL_S = 0.25
 LOOK_PAUSE_S = 0.002
 """With more of them it does so less often, by this for each: the looks take a hundredth of the leader's time."""
 WHOLE_INTERVAL_MAX_S = 7.5
+MANY_OUTSIDE = 100
+OUTSIDE_INTERVAL_S = 0.5
+"""A broker that returns wants to join thousands of ISRs, and fetches all the time: they count so often, which is well
+within `leadership.JOIN_WITHIN_S`."""
 
 
 class ReplicaFetchOperation(Pending):
@@ -382,6 +399,7 @@ class ReplicaFetchHandler:
         now = self._clock.monotonic()
         news = feed.news
         news.clear()
+        joining = []
         for target in targets:
             key = (target.key, target.index)
             partition = self._replicas.find(target.key, target.index)
@@ -394,7 +412,10 @@ class ReplicaFetchHandler:
                     reading.add(target, _parted(partition, target, diverging))
                     continue
                 if arrived:
-                    feed.counted(key, may_join=_count(partition, request, target, now))
+                    may_join = _count(partition, request, target, now)
+                    feed.counted(key, may_join=may_join)
+                    if may_join:
+                        joining.append(key)
                 found = self._records(reading, partition, target, request.replica_id, now)
             except KafkaError as error:
                 reading.must_answer = True
@@ -420,8 +441,8 @@ class ReplicaFetchHandler:
                 news.pop(key, None)  # also what counting the follower made new
             elif target.fetch_offset != partition.log.end_offset:
                 news[key] = None  # no room for it, or held back
-        if arrived and feed.outside:
-            self._may_join(feed.outside)
+        if joining:
+            self._may_join(joining)
         return reading
 
     def _records(
