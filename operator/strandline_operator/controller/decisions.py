@@ -131,6 +131,7 @@ class Decider:
             self._tally.put(
                 name, tuple(count(sets, world, decision.factors.get(sets.topic_id)) for sets in served)
             )
+            self._tally.bucket.put(name, [world.tiers.get(sets.topic_id) for sets in served])
         _decide_cluster_status(
             world, decision, (*internal.troubles, *scaling.troubles), internal, self._tally
         )
@@ -305,7 +306,7 @@ def _decide_cluster_status(
         return
     refusals = _refusals(world, (*decision.actions, *decision.later))
     troubles = [*_cluster_troubles(world), *world.outside, *found, *refusals]
-    status = cluster_status(world, tally.total, tally.topics, troubles)
+    status = cluster_status(world, tally, troubles)
     # What needs no user's attention is not counted; what is wrong with it is.
     for sets in _served(world, (s for name in INTERNAL_TOPICS for s in world.inventory.sets_named(name))):
         status["topics"] -= 1

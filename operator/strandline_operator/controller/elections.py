@@ -124,12 +124,17 @@ def decide_urgent(world: World, looked_at: Iterable[TopicSets]) -> list[Patch]:
                 rank = (sets.topic_name not in INTERNAL_TOPICS, is_led, sets.topic_name, slice_.slice_index)
                 waiting.append((rank, slice_))
     patches: list[Patch] = []
+    # Thousands of partitions are in one of a few states, and their topics have the same few settings.
+    decided: dict[object, dict[PartitionState, transitions.Election | None]] = {}
     for _, slice_ in sorted(waiting, key=lambda found: found[0]):
-        elections = {
-            number: election
-            for number, state in enumerate(slice_.partitions, slice_.first_partition)
-            if not _in_order(live, state) and (election := _elect(world, slice_, state)).state is not state
-        }
+        alike = decided.setdefault(frozenset(slice_.config.items()), {})
+        elections = {}
+        for number, state in enumerate(slice_.partitions, slice_.first_partition):
+            if state not in alike:
+                found = None if _in_order(live, state) else _elect(world, slice_, state)
+                alike[state] = found if found is not None and found.state is not state else None
+            if (election := alike[state]) is not None:
+                elections[number] = election
         if elections:
             changed = {number: election.state for number, election in elections.items()}
             patches.append(_patch(slice_, changed, elections))

@@ -28,7 +28,17 @@ class Reassigner:
     topic with a partition that moves.
     """
 
-    __slots__ = ("_counted", "_factors", "_goals", "_looked_at", "_placer", "_planned", "_room", "_world")
+    __slots__ = (
+        "_counted",
+        "_factors",
+        "_goals",
+        "_last",
+        "_looked_at",
+        "_placer",
+        "_planned",
+        "_room",
+        "_world",
+    )
 
     def __init__(
         self,
@@ -46,14 +56,21 @@ class Reassigner:
         self._planned = frozenset(topic for topic, _ in goals)
         self._room = 0
         self._counted = False
+        self._last: tuple[TopicSets | None, int | None] = None, None
 
     def rests(self, sets: TopicSets, state: PartitionState) -> bool:
         """Say whether neither this partition nor another one of its topic that differs in epochs only is to move."""
         return sets.topic_name not in self._planned and self._is_in_place(sets, state)
 
     def _is_in_place(self, sets: TopicSets, state: PartitionState) -> bool:
-        factor = self._factors.get(sets.topic_id)
+        factor = self._factor(sets)
         return not transitions.is_reassigning(state) and (factor is None or factor == len(state.replicas))
+
+    def _factor(self, sets: TopicSets) -> int | None:
+        """Return the number of replicas that a topic is to have; it is asked for partition after partition."""
+        if self._last[0] is not sets:
+            self._last = sets, self._factors.get(sets.topic_id)
+        return self._last[1]
 
     def advance(self, sets: TopicSets, number: int, state: PartitionState) -> PartitionState:
         """Return the partition with its reassignment begun or redirected, if that can be now; else the very same."""
@@ -62,7 +79,7 @@ class Reassigner:
             return self._start(state, planned)
         if self._is_in_place(sets, state):
             return state
-        factor = self._factors.get(sets.topic_id)
+        factor = self._factor(sets)
         goal = transitions.target_of(state)
         factor = factor if factor is not None else len(goal)
         if factor == len(goal):
@@ -106,6 +123,8 @@ def max_moving(world: World) -> int:
 
 def is_copied(state: PartitionState, world: World) -> bool:
     """Say whether a partition uses room: one that waits for a dead broker does not, or twenty could stop all."""
+    if not state.adding:
+        return False
     missing = set(state.adding).difference(state.isr_ids)
     return bool(missing) and missing.issubset(world.live_by_id)
 

@@ -355,11 +355,9 @@ class _Rebalances:
         goals: dict[tuple[str, int], tuple[int, ...]] = {}
         begun, moved, waiting = one.begun, 0, None
         due = self._due(one)
-        room = self._pace(one) - sum(
-            is_copied(state, self._world) for state in map(self._state, one.plan) if state is not None
-        )
-        for index, move in enumerate(one.plan):
-            state = self._state(move)
+        states = self._states(one.plan)
+        room = self._pace(one) - sum(is_copied(state, self._world) for state in states if state is not None)
+        for index, (move, state) in enumerate(zip(one.plan, states, strict=True)):
             if state is None or not self._concerns(one, move, state):
                 moved += 1
             elif transitions.target_of(state) != move.after and index >= one.begun:
@@ -417,9 +415,13 @@ class _Rebalances:
         """Whether no broker that a partition was to get has left since, or is about to."""
         return self._world.closed.isdisjoint(set(move.after).difference(move.before))
 
-    def _state(self, move: Move) -> PartitionState | None:
-        sets = self._world.live_sets(move.topic)
-        return partition_of(sets, move.partition) if sets is not None else None
+    def _states(self, plan: Sequence[Move]) -> list[PartitionState | None]:
+        """Return the partition of each move; None for one that is gone."""
+        topics = {name: self._world.live_sets(name) for name in {move.topic for move in plan}}
+        return [
+            partition_of(sets, move.partition) if (sets := topics[move.topic]) is not None else None
+            for move in plan
+        ]
 
     def _may_end(self, one: Rebalance) -> bool:
         """Note which brokers are used now, before the Rebalance ends: later nobody would know."""
@@ -440,8 +442,8 @@ class _Rebalances:
     def _cancel(self, one: Rebalance) -> None:
         """Take back what is being copied, then end."""
         goals = {}
-        for move in one.plan or ():
-            state = self._state(move)
+        plan = one.plan or ()
+        for move, state in zip(plan, self._states(plan), strict=True):
             if (
                 state is not None
                 and transitions.target_of(state) == move.after

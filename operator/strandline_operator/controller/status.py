@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from itertools import islice
 from typing import Any, Final
 
 from strandline_broker.cluster.model import (
@@ -32,8 +33,8 @@ from strandline_operator.controller.slices import replication_factor
 from strandline_operator.controller.tier_figures import (
     HANGING,
     LOST,
+    BucketTotal,
     TierTrouble,
-    cluster_columns,
     topic_columns,
 )
 from strandline_operator.controller.world import TopicSets, World
@@ -70,8 +71,11 @@ class Found:
         """Return these partitions."""
         return cls(len(names), tuple(names[:_NAMED_PARTITIONS]))
 
-    def __add__(self, other: Found) -> Found:
-        return Found(self.number + other.number, (self.names + other.names)[:_NAMED_PARTITIONS])
+    @classmethod
+    def of_all(cls, parts: Sequence[Found]) -> Found:
+        """Return the sum."""
+        names = (name for one in parts for name in one.names)
+        return cls(sum(one.number for one in parts), tuple(islice(names, _NAMED_PARTITIONS)))
 
     def __str__(self) -> str:
         shown = ", ".join(self.names)
@@ -95,25 +99,28 @@ class Counts:
     unopened: Found = Found()
     reassigning: int = 0
 
-    def __add__(self, other: Counts) -> Counts:
-        return Counts(
-            self.partitions + other.partitions,
-            self.under_replicated + other.under_replicated,
-            self.under_min_isr + other.under_min_isr,
-            self.offline + other.offline,
-            self.replaced + other.replaced,
-            self.unopened + other.unopened,
-            self.reassigning + other.reassigning,
+    @classmethod
+    def of_all(cls, parts: Sequence[Counts]) -> Counts:
+        """Return the sum."""
+        return cls(
+            sum(one.partitions for one in parts),
+            Found.of_all([one.under_replicated for one in parts]),
+            Found.of_all([one.under_min_isr for one in parts]),
+            Found.of_all([one.offline for one in parts]),
+            Found.of_all([one.replaced for one in parts]),
+            Found.of_all([one.unopened for one in parts]),
+            sum(one.reassigning for one in parts),
         )
 
 
 class Tally:
     """The counts of all topics together. To put one in costs the same however many others there are."""
 
-    __slots__ = ("_counts", "_noteworthy", "_plain", "_total", "topics")
+    __slots__ = ("_counts", "_noteworthy", "_plain", "_total", "bucket", "topics")
 
     def __init__(self) -> None:
         self.topics = 0
+        self.bucket = BucketTotal()
         self._counts: dict[str, tuple[Counts, ...]] = {}
         # Partitions of which there is nothing to say; the topics with others; and the sum, until one of these changes.
         self._plain = 0
@@ -122,6 +129,8 @@ class Tally:
 
     def put(self, name: str, counts: tuple[Counts, ...]) -> None:
         """Take the counts of the topics that have a name now, in place of the former ones."""
+        if self._counts.get(name, ()) == counts:
+            return
         former = self._counts.pop(name, ())
         if counts:
             self._counts[name] = counts
@@ -141,8 +150,8 @@ class Tally:
         """The sum; of topics with something to say, the first by name are named."""
         if self._total is None:
             noteworthy = (one for _, counts in sorted(self._noteworthy.items()) for one in counts)
-            self._total = sum(noteworthy, Counts())
-        return self._total + Counts(self._plain)
+            self._total = Counts.of_all(list(noteworthy))
+        return replace(self._total, partitions=self._total.partitions + self._plain)
 
 
 def count(sets: TopicSets, world: World, factor: int | None = None) -> Counts:
@@ -274,16 +283,17 @@ def topic_status(
     return status
 
 
-def cluster_status(world: World, counts: Counts, topics: int, others: Sequence[Trouble]) -> dict[str, Any]:
+def cluster_status(world: World, tally: Tally, others: Sequence[Trouble]) -> dict[str, Any]:
     """Return the status that the Cluster should show."""
     assert world.cluster is not None
-    cluster = world.cluster
+    cluster, counts = world.cluster, tally.total
     running = len(world.live)
     troubles = [*others, *partition_troubles(counts), *bucket_troubles(world), *_access_troubles(world)]
     if running < cluster.replicas:
         message = f"{running} of {cluster.replicas} brokers run"
         troubles.append(Trouble(Reason.WAITING_FOR_BROKERS, message, own_condition=False))
-    if counts.reassigning:
+    # A Rebalance says more, and this would flip twice with each of its moves.
+    if counts.reassigning and not any(trouble.reason is Reason.REBALANCING for trouble in others):
         message = f"{counts.reassigning} of {counts.partitions} partitions are being reassigned"
         troubles.append(Trouble(Reason.REASSIGNING, message, ready=True))
     status: dict[str, Any] = {
@@ -291,7 +301,7 @@ def cluster_status(world: World, counts: Counts, topics: int, others: Sequence[T
         "replicas": world.known_brokers,
         "readyReplicas": running,
         "selector": f"{LABEL_CLUSTER}={cluster.name}",
-        "topics": topics,
+        "topics": tally.topics,
         "partitions": counts.partitions,
         "underReplicated": counts.under_replicated.number,
         "underMinIsr": counts.under_min_isr.number,
@@ -307,10 +317,7 @@ def cluster_status(world: World, counts: Counts, topics: int, others: Sequence[T
         ),
     }
     if _has_tiering(world):
-        ids = [
-            sets.topic_id for sets in world.sets if not sets.deleting and sets.topic_id not in world.purged
-        ]
-        status |= cluster_columns(world.tiers, ids, cluster.status)
+        status |= tally.bucket.columns(cluster.status)
     if world.state is not None and world.state.cluster_id:
         status["clusterId"] = world.state.cluster_id
     if world.bootstrap:

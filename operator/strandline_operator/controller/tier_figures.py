@@ -8,7 +8,7 @@ What is shown is rounded so much that a topic at work does not change its status
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
@@ -113,11 +113,33 @@ def topic_columns(
     return _columns(figures.get(topic_id), shown, _TEXTS if tiering else ("size",))
 
 
-def cluster_columns(figures: Figures, topic_ids: Iterable[UUID], shown: Mapping[str, Any]) -> dict[str, str]:
-    """Return the columns of the bucket for all topics together; those that are `shown` now while one is not known."""
-    found = [figures.get(topic_id) for topic_id in topic_ids]
-    tiered = [one for one in found if one is not None and one.stored is not None]
-    return _columns(None if None in found else total(tiered), shown, ("unprotected", "stored"))
+class BucketTotal:
+    """What all topics together have in the bucket. It is added up only when the figures of one have changed."""
+
+    __slots__ = ("_known", "_sum", "_unknown")
+
+    def __init__(self) -> None:
+        self._known: dict[str, tuple[TopicBytes, ...]] = {}
+        self._unknown: set[str] = set()
+        self._sum: TopicBytes | None = None
+
+    def put(self, name: str, figures: Sequence[TopicBytes | None]) -> None:
+        """Take the figures of the topics that have a name now; None for one of which nothing is known."""
+        if None in figures:
+            self._unknown.add(name)
+        else:
+            self._unknown.discard(name)
+        tiered = tuple(one for one in figures if one is not None and one.stored is not None)
+        if self._known.pop(name, ()) != tiered:
+            self._sum = None
+        if tiered:
+            self._known[name] = tiered
+
+    def columns(self, shown: Mapping[str, Any]) -> dict[str, str]:
+        """Return the Cluster's columns; those that are `shown` now while a topic is not known."""
+        if self._sum is None and not self._unknown:
+            self._sum = total(one for tiered in self._known.values() for one in tiered)
+        return _columns(None if self._unknown else self._sum, shown, ("unprotected", "stored"))
 
 
 def _columns(known: TopicBytes | None, shown: Mapping[str, Any], names: Iterable[str]) -> dict[str, str]:

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from strandline_broker.cluster.model import CLUSTER, BrokerLease, Cluster, new_object
-from strandline_operator.controller.status import Counts, cluster_status
+from strandline_operator.controller.status import Tally, cluster_status
 from strandline_operator.controller.world import World
 
 
@@ -25,7 +25,7 @@ def ready(authorization: Any, *obeying: bool) -> tuple[str, str]:
         alive=frozenset(leases),
         leases=leases,
     )
-    found = {one["type"]: one["message"] for one in cluster_status(world, Counts(), 0, ())["conditions"]}
+    found = {one["type"]: one["message"] for one in cluster_status(world, Tally(), ())["conditions"]}
     return found.get("AccessRulesIgnored", ""), found["Ready"]
 
 

@@ -25,10 +25,10 @@ from strandline_operator.controller.conditions import Finding, Reason, condition
 from strandline_operator.controller.status import PROTECTED, bucket_findings, bucket_notices, topic_troubles
 from strandline_operator.controller.tier_figures import (
     HANGING,
+    BucketTotal,
     Share,
     TierTrouble,
     TopicBytes,
-    cluster_columns,
     next_power,
     parse_shares,
     topic_columns,
@@ -111,12 +111,18 @@ def test_columns_stay_as_they_are_until_more_is_known(figures: Any, columns: dic
 
 
 def test_a_cluster_is_the_sum_of_its_topics() -> None:
-    ids = [UUID(int=n) for n in range(3)]
-    tiered = TopicBytes(1 << 30, 1 << 20, 1 << 30)
-    figures = {ids[0]: tiered, ids[1]: TopicBytes(5), ids[2]: tiered}
-    assert cluster_columns(figures, ids, {}) == {"unprotected": "2Mi", "stored": "2.0Gi"}
-    assert cluster_columns(figures, [*ids, UUID(int=9)], {"stored": "1.0Ki"}) == {"stored": "1.0Ki"}
-    assert cluster_columns(figures, ids[1:2], {"stored": "1.0Ki"}) == {}
+    tiered, shown = TopicBytes(1 << 30, 1 << 20, 1 << 30), {"stored": "1.0Ki"}
+    bucket = BucketTotal()
+    bucket.put("plain", [TopicBytes(5)])
+    assert bucket.columns(shown) == {}
+    bucket.put("a", [tiered])
+    bucket.put("b", [tiered])
+    assert bucket.columns(shown) == {"unprotected": "2Mi", "stored": "2.0Gi"}
+    bucket.put("new", [None])
+    assert bucket.columns(shown) == shown
+    bucket.put("new", [])
+    bucket.put("b", [])
+    assert bucket.columns(shown) == {"unprotected": "1Mi", "stored": "1.0Gi"}
 
 
 @pytest.mark.parametrize(

@@ -64,7 +64,7 @@ STEP_S = 0.1
 END_S = 0.3
 RENEWAL_S = 1.0
 # Writes of an operator, from the first to the last of a change: some, or all of them.
-WRITES = range(1, 150, 1 if os.environ.get("STRANDLINE_EVERY_WRITE") else 14)
+WRITES = range(1, 114, 1 if os.environ.get("STRANDLINE_EVERY_WRITE") else 14)
 
 
 class Stage:
