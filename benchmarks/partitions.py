@@ -38,7 +38,8 @@ from benchmarks.systems import HOST
 SIZES = (100, 1_000, 10_000)
 PER_TOPIC = 10
 NEW_TOPICS = 30
-IDLE_S = 20.0
+IDLE_S = 60.0
+"""The rarest round of an idle cluster comes once in this time: the controller asks for the sizes of topics."""
 _TOPICS_AT_ONCE = 100
 _AGAIN_S = 0.02
 _CALM_S = 3.0

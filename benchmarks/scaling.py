@@ -1,12 +1,13 @@
 """`python -m benchmarks.scaling`: how long it takes to remove two of five brokers, and what producers notice of it.
 
-A topic with two replicas, once nearly all of it in the bucket and once none of it; a steady load writes to every partition
-all the while. See docs/benchmarks.md.
+A topic with two replicas, nearly all of it in the bucket or none of it. One producer writes 16 MB/s to it all the while,
+and another one small records whose waits are measured; in one of the runs that one is alone. See docs/benchmarks.md.
 """
 
 from __future__ import annotations
 
 import argparse
+import contextlib
 import shutil
 import signal
 import subprocess
@@ -17,7 +18,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from benchmarks import environment, load, report
+from benchmarks import environment, load, paced, report
 from benchmarks.buckets import DirectoryBucket
 from benchmarks.experiments import Metric, Numbers
 from benchmarks.kafka_jars import REPOSITORY
@@ -30,8 +31,11 @@ from benchmarks.tiering_scale import BATCH_BYTES, MIB
 BEFORE, AFTER = 5, 3
 REPLICAS = 2
 PARTITIONS = 12
-IN_BUCKET, PLAIN = "in the bucket", "on volumes only"
+IN_BUCKET, IDLE, PLAIN = "in the bucket", "in the bucket, nearly idle", "on volumes only"
+WRITTEN_BYTES_PER_S = 16_000_000
+"""As in `benchmarks.archiving`."""
 _TOPIC = "scaled"
+_RECORDS = "records"
 _COPIES = 2 * REPLICAS + 1
 """Of the topic, on the disk at once: its replicas, those that are being copied, and the bucket."""
 _SEGMENTS = 20
@@ -66,7 +70,7 @@ class Scaling:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run both clusters, one after the other; 0 when nothing failed."""
+    """Run the clusters, one after the other; 0 when nothing failed."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else None)
     parser.add_argument("--mb", type=int, default=3000, help="size of the topic, one copy")
     parser.add_argument(
@@ -75,7 +79,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument(
         "--bucket-dir", help="where the bucket is (default: beside the brokers' data, on the same disk)"
     )
-    parser.add_argument("--only", choices=[IN_BUCKET, PLAIN])
+    parser.add_argument("--only", choices=[IN_BUCKET, IDLE, PLAIN])
     parser.add_argument("--flush", choices=["Fsync", "Replicated"], default="Fsync")
     options = parser.parse_args(arguments)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that brokers are ended and data removed
@@ -87,7 +91,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except environment.NotADiskError as refused:
         print(refused, file=sys.stderr)
         return 2
-    labels = [options.only] if options.only else [IN_BUCKET, PLAIN]
+    labels = [options.only] if options.only else [IN_BUCKET, IDLE, PLAIN]
     directory = Path(tempfile.mkdtemp(prefix="scaling-", dir=base))
     buckets = Path(tempfile.mkdtemp(prefix="scaling-", dir=options.bucket_dir or base))
     runs: dict[str, list[Numbers]] = {}
@@ -97,26 +101,28 @@ def main(arguments: Sequence[str] | None = None) -> int:
             cluster = directory / str(number)
             try:
                 size = options.mb * 1_000_000
-                runs[label] = [measure(cluster, buckets, size, options.flush, tiered=label == IN_BUCKET)]
+                runs[label] = [measure(cluster, buckets, size, options.flush, label)]
                 print(f"{label}: {runs[label][0]}", flush=True)
             except _FAILURES as failed:
                 failures.append(f"{label}: {type(failed).__name__}: {failed}")
             finally:
                 shutil.rmtree(cluster, ignore_errors=True)
+                shutil.rmtree(buckets / _RECORDS, ignore_errors=True)
         facts = environment.describe(directory)
     finally:
         shutil.rmtree(directory, ignore_errors=True)
         shutil.rmtree(buckets, ignore_errors=True)
     results = report.Results(facts, labels, (), {"scaling": runs}, failures)
     saved = report.save(results, REPOSITORY / "benchmarks" / "results", prefix="scaling-")
-    print("\n" + report.against_targets(results, [Scaling()], judged=[IN_BUCKET]))
+    print("\n" + report.against_targets(results, [Scaling()], judged=[IN_BUCKET, IDLE]))
     print(f"all numbers: {saved}")
     return 1 if failures else 0
 
 
-def measure(directory: Path, bucket: Path, size_bytes: int, flush: str, *, tiered: bool) -> Numbers:
+def measure(directory: Path, bucket: Path, size_bytes: int, flush: str, label: str) -> Numbers:
     """Fill a topic on five brokers, go to three, and return what that took. Raises LoadError, BrokerFailedError."""
-    broker = TieredBroker(directory, DirectoryBucket(bucket / "records"), flush=flush, brokers=BEFORE)
+    tiered = label != PLAIN
+    broker = TieredBroker(directory, DirectoryBucket(bucket / _RECORDS), flush=flush, brokers=BEFORE)
     broker.prepare()
     broker.start()
     try:
@@ -129,7 +135,11 @@ def measure(directory: Path, bucket: Path, size_bytes: int, flush: str, *, tiere
             row["tier"]["unprotectedBytes"] if "tier" in row else row["sizeBytes"] for row in rows
         )
         stay = ",".join(broker.all_bootstrap.split(",")[:AFTER])
-        with SteadyLoad(stay, _TOPIC, PARTITIONS, interval_s=_INTERVAL_S) as steady:
+        writer = paced.writer(stay, _TOPIC, PARTITIONS, WRITTEN_BYTES_PER_S)
+        with (
+            writer if label != IDLE else contextlib.nullcontext(),
+            SteadyLoad(stay, _TOPIC, PARTITIONS, interval_s=_INTERVAL_S) as steady,
+        ):
             time.sleep(_WARM_S)
             calm = time.monotonic()
             time.sleep(_CALM_S)
@@ -195,7 +205,8 @@ def _copied(broker: TieredBroker) -> float:
 
 def _scale(broker: TieredBroker, data_dir: Path) -> None:
     """Go to three brokers, and wait until the processes of the others are gone. Raises LoadError."""
-    program = [strandline_executable(), "scale", str(AFTER), "--data-dir", str(data_dir)]
+    # The command is a person's tool, as kubectl is: its start must not take the brokers' cores.
+    program = ["nice", "-n", "19", strandline_executable(), "scale", str(AFTER), "--data-dir", str(data_dir)]
     subprocess.run(program, check=True, capture_output=True, timeout=_TIMEOUT_S)
     broker.wait_until(
         lambda: all(broker.pid_of(number) is None for number in range(AFTER, BEFORE)),
