@@ -322,9 +322,10 @@ def plan_topic(
 
 
 def room_of(view: ClusterCache) -> PartitionRoom:
-    """Count the partitions that there are; make one for each request, because that looks at every topic."""
-    slices = (part for topic in view.topics.values() for part in topic.slices)
-    return PartitionRoom(view.cluster, slices, len(view.leases))
+    """Return the room beside the partitions that there are; make one for each request, which it counts for."""
+    room = PartitionRoom(view.cluster, len(view.leases))
+    room.add(view.partition_count, view.replica_count)
+    return room
 
 
 def check_room(room: PartitionRoom, partitions: int, factor: int) -> None:

@@ -9,7 +9,7 @@ Source: Apache Kafka 4.2, `GroupCoordinatorConfig`, `TransactionLogConfig`, `Rep
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Protocol
 
@@ -234,13 +234,11 @@ class PartitionRoom:
 
     __slots__ = ("_broker_count", "_config", "_partitions", "_replicas")
 
-    def __init__(self, cluster: Cluster | None, slices: Iterable[PartitionSet], known_brokers: int) -> None:
-        """`slices` are those of topics that are not deleted. `known_brokers` counts where the Cluster says nothing."""
+    def __init__(self, cluster: Cluster | None, known_brokers: int) -> None:
+        """Nothing is counted yet. `known_brokers` counts where the Cluster says nothing."""
         self._config: Mapping[str, str] = cluster.config if cluster is not None else {}
         self._broker_count = max(1, known_brokers, cluster.replicas if cluster is not None else 0)
         self._partitions = self._replicas = 0
-        for part in slices:
-            self.add(len(part.partitions), replicas_in(part))
 
     def is_ample(self, partitions: int) -> bool:
         """Say whether so many more leave half of it free, or hardly change what is, whatever their number of replicas."""

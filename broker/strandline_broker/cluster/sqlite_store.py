@@ -29,7 +29,7 @@ from typing import Any, Final, TypeVar
 import orjson
 
 from strandline_broker.cluster import object_rules
-from strandline_broker.cluster.model import CLUSTER, CLUSTER_STATE, KINDS, SECRET, Object
+from strandline_broker.cluster.model import CLUSTER, CLUSTER_STATE, KINDS, LEASE, SECRET, Object
 from strandline_broker.cluster.store import (
     AlreadyExists,
     Event,
@@ -77,6 +77,10 @@ _BATCH: Final = 256
 # others should wait.
 _WRITES_TOGETHER: Final = 64
 _TOGETHER_S: Final = 0.05
+# After so many looks that found nothing but Leases, watches look so many times as rarely: to wake up is most of what an
+# idle process does.
+_LOOKS_UNTIL_REST: Final = 100
+_REST_FACTOR: Final = 3
 
 
 def connect(path: str, *, durable: bool = True) -> sqlite3.Connection:
@@ -493,6 +497,7 @@ class SqliteStore:
         self._poll_connection: sqlite3.Connection | None = None
         self._poll_timer: asyncio.TimerHandle | None = None
         self._seen_data_version = -1
+        self._looks_in_vain = 0
         self._closed = False
 
     async def cluster_name(self, wanted: str) -> str:
@@ -547,6 +552,8 @@ class SqliteStore:
                 events = await self._read(
                     lambda engine: engine.events_after(watcher.kind, watcher.position, _BATCH)
                 )
+                if events and kind != LEASE:
+                    self._looks_in_vain = 0
                 for event in events:
                     watcher.position = int(event.version)
                     yield event
@@ -613,7 +620,10 @@ class SqliteStore:
 
     def _start_polling(self) -> None:
         if self._shared and self._poll_timer is None and not self._closed:
-            self._poll_timer = asyncio.get_running_loop().call_later(self._poll_interval_s, self._poll)
+            factor = _REST_FACTOR if self._looks_in_vain > _LOOKS_UNTIL_REST else 1
+            self._poll_timer = asyncio.get_running_loop().call_later(
+                factor * self._poll_interval_s, self._poll
+            )
 
     def _stop_polling(self) -> None:
         if self._poll_timer is not None:
@@ -622,6 +632,7 @@ class SqliteStore:
 
     def _poll(self) -> None:
         self._poll_timer = None
+        self._looks_in_vain += 1
         try:
             if self._poll_connection is None:
                 self._poll_connection = connect(self._path)

@@ -18,6 +18,7 @@ import logging
 import operator
 import random
 import zlib
+from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple
@@ -26,6 +27,7 @@ from uuid import UUID
 import orjson
 
 from strandline_broker.cluster.backoff import Backoff
+from strandline_broker.cluster.cluster_settings import replicas_in
 from strandline_broker.cluster.model import (
     ACCESS_RULES,
     CLUSTER,
@@ -167,7 +169,7 @@ class ClusterCache:
         self.cluster_name = cluster
         self.version = 0
         # By kind and name, in the order of their versions; and the version up to which some are missing.
-        self._changed: dict[tuple[str, str], Changed] = {}
+        self._changed: OrderedDict[tuple[str, str], Changed] = OrderedDict()
         self._forgotten = 0
         self._objects: dict[str, dict[str, Typed]] = {kind: {} for kind in _PARSERS}
         # Kinds of which there was a whole list, from the store or the copy on disk.
@@ -181,6 +183,8 @@ class ClusterCache:
         self._by_name: dict[str, TopicView] = {}
         # Topics that have slices and are not visible.
         self._hidden: dict[UUID, None] = {}
+        # Of all visible topics.
+        self.partition_count = self.replica_count = 0
 
     # -- lookups --
 
@@ -353,7 +357,7 @@ class ClusterCache:
             topics |= former.topics
         self._changed[key] = Changed(self.version, *key, frozenset(topics))
         if len(self._changed) > _CHANGES_MAX:
-            self._forgotten = self._changed.pop(next(iter(self._changed))).version
+            self._forgotten = self._changed.popitem(last=False)[1].version
 
     def changed_since(self, version: int) -> list[Changed] | None:
         """Return what changed after a version, the latest first; None: too much to be remembered."""
@@ -388,6 +392,7 @@ class ClusterCache:
             self._hidden[topic_id] = None
         else:
             self._hidden.pop(topic_id, None)
+        self._count(name, -1)
         if same_name:
             # Two at once happen only through a mistake; then everybody must see the same one: the oldest.
             candidates = [self._by_id[candidate] for candidate in same_name]
@@ -395,6 +400,13 @@ class ClusterCache:
         else:
             self._by_name.pop(name, None)
             del self._ids_by_name[name]
+        self._count(name, 1)
+
+    def _count(self, name: str, sign: int) -> None:
+        topic = self._by_name.get(name)
+        if topic is not None:
+            self.partition_count += sign * topic.partition_count
+            self.replica_count += sign * sum(map(replicas_in, topic.slices))
 
     # -- copy on disk --
 

@@ -62,7 +62,8 @@ class FileCache:
         self.max_open_files = max_open_files
         self._files: OrderedDict[str, File] = OrderedDict()
         # Oldest look first, with the size that was seen. The newest is looked at again once it wrote what it came for.
-        self._writers: dict[Writer, int] = {}
+        # Not a dict, which looks through all that was taken from its front to find its first entry.
+        self._writers: OrderedDict[Writer, int] = OrderedDict()
         self._newest: Writer | None = None
         self._lock = threading.Lock()
 
@@ -134,11 +135,10 @@ class FileCache:
         """Return who is to let go of its file before one more keeps its own; None while there are fewer than `most`."""
         with self._lock:
             writers = self._writers
-            if self._newest in writers:
+            if self._newest is not None and self._newest in writers:
                 writers[self._newest] = self._newest.size
             while len(writers) >= most:
-                writer, seen = next(iter(writers.items()))
-                del writers[writer]
+                writer, seen = writers.popitem(last=False)
                 if writer.size == seen:
                     return writer
                 writers[writer] = writer.size  # it was used: asked again when all others have been

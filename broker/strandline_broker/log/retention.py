@@ -139,6 +139,8 @@ LOOK_INTERVAL_S: Final = 1.0
 PAUSE_FACTOR: Final = 9.0
 RETRY_MS: Final = 10_000
 """Time until a log is tried again whose start could not be written."""
+_LOOK_PAUSE_S: Final = 0.0005
+"""With thousands of logs the looks are rarer: this much for each."""
 
 
 class LocalRetention:
@@ -148,19 +150,22 @@ class LocalRetention:
         self._logs = logs
         self._clock = clock
         self._high_watermark_of = high_watermark_of
+        self._looked_at = 0
         self.freed_bytes = 0
         """What was deleted here because it is in the bucket, for metrics; what rounds of retention took is not in it."""
 
     async def run(self) -> None:
         """Look after all logs until cancelled."""
         while True:
-            await asyncio.sleep(LOOK_INTERVAL_S)
+            await asyncio.sleep(max(LOOK_INTERVAL_S, self._looked_at * _LOOK_PAUSE_S))
             await self.look()
 
     async def look(self) -> None:
         """Take what was released since the last look."""
         now_ms = self._clock.now_ms()
-        for log in [log for log in self._logs if may_take_released(log, now_ms)]:
+        logs = tuple(self._logs)
+        self._looked_at = len(logs)
+        for log in [log for log in logs if may_take_released(log, now_ms)]:
             # Others may have closed it, or looked at it, while this waited.
             if not may_take_released(log, now_ms):
                 continue

@@ -83,6 +83,10 @@ def _counts(partition: Partition) -> _Counts:
     return partition.bytes_in, partition.bytes_out, partition.replicated_in, partition.replicated_out
 
 
+_SAMPLE_PAUSE_S = 0.002
+"""Between two samples, for each partition."""
+
+
 class RateSampler:
     """Bytes per second of each partition, over the last one to two sampling intervals.
 
@@ -94,7 +98,9 @@ class RateSampler:
         self._newer: _Sample | None = None
 
     def sample(self, partitions: Iterable[Partition], now: float) -> None:
-        """Remember the counters; `now` in seconds of a monotonic clock."""
+        """Remember the counters, unless they are so many that it is too soon; `now` in seconds of a monotonic clock."""
+        if self._newer is not None and now - self._newer[0] < len(self._newer[1]) * _SAMPLE_PAUSE_S:
+            return
         counters = {partition: _counts(partition) for partition in partitions}
         self._older, self._newer = self._newer, (now, counters)
 

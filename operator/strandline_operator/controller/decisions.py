@@ -90,6 +90,8 @@ class Decider:
         self._factors: dict[UUID, int] = {}
         self._ids: dict[str, UUID] = {}
         self._tally = Tally()
+        # Statuses that are still to be written, by the topic's name.
+        self._unwritten: dict[str, list[StatusWrite]] = {}
         # What was known of topics beside their objects.
         self._tiers: Figures = {}
         self._tier_troubles: Troubles = {}
@@ -147,7 +149,7 @@ class Decider:
         if surroundings != self._surroundings:
             self._surroundings = surroundings
             self._elsewhere, self._tally = set(), Tally()
-            self._factors, self._ids = {}, {}
+            self._factors, self._ids, self._unwritten = {}, {}, {}
             names = inventory.names
         else:
             ids = (
@@ -168,9 +170,12 @@ class Decider:
         for name in sorted(names):
             if name in self._ids:
                 del self._factors[self._ids.pop(name)]
+            self._unwritten.pop(name, None)
             for topic in world.inventory.topics_named.get(name, ()):
                 if not self._decide_topic(world, topic, placer, decision):
                     restless.add(name)
+        for name in sorted(self._unwritten):
+            decision.statuses += self._unwritten[name]
         return restless
 
     def _decide_topic(self, world: World, topic: Topic, placer: Placer, decision: Decision) -> bool:
@@ -189,8 +194,10 @@ class Decider:
         status = topic_status(world, topic, sets, outcome.troubles, outcome.factor)
         if status != topic.status:
             patch = status_patch(TOPIC, topic.name, topic.uid, topic.meta.generation, status)
-            decision.statuses.append(StatusWrite(patch, flipped(topic.status, status)))
-            return False
+            write = StatusWrite(patch, flipped(topic.status, status))
+            self._unwritten.setdefault(topic.topic_name, []).append(write)
+            if write.flips:
+                return False  # it says when that was; any other is the same until its turn comes
         return not outcome.actions and not outcome.troubles
 
     def _decide_partitions(

@@ -15,6 +15,7 @@ import contextlib
 import dataclasses
 import logging
 import random
+from collections import OrderedDict
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, NamedTuple
 from uuid import UUID
@@ -57,7 +58,7 @@ from strandline_broker.cluster.view import CONTROLLER_KINDS, Change, ClusterView
 from strandline_operator.controller.actions import Action, Create, Delete, Notice, Patch, Priority
 from strandline_operator.controller.conditions import Reason, Trouble
 from strandline_operator.controller.decisions import Decider, Decision, decide
-from strandline_operator.controller.elections import RETURNING, LeaderBalance, expected_brokers
+from strandline_operator.controller.elections import AT_ONCE, RETURNING, LeaderBalance, expected_brokers
 from strandline_operator.controller.liveness import LivenessTracker
 from strandline_operator.controller.scaling import make_plan
 from strandline_operator.controller.tier_figures import Figures, Troubles
@@ -90,6 +91,9 @@ WRITE_CONCURRENCY = 16
 PLACEMENT_PATIENCE_S = 10.0
 # While every pass has something to do, statuses wait: most would describe a moment. They wait no longer than this.
 STATUS_DELAY_MAX_S = 1.0
+# After a whole portion of elections the statuses of Topics wait so long. They are as many writes again, in the seconds in
+# which brokers and the store are needed most, and the next elections would wait for them.
+AFTER_ELECTIONS_S = 3.0
 # The controller looks at the clock so often. In a longer gap its process was held up (SIGSTOP, a starved or sleeping
 # machine): no renewal could have been seen, so the gap counts against nobody.
 CLOCK_INTERVAL_S = 0.5
@@ -169,7 +173,7 @@ class Controller:
         self._inventory = Inventory()
         self._decider = Decider()
         # Topics and PartitionSets that changed since the last pass; None for those that are gone.
-        self._changed: dict[Key, Topic | PartitionSet | None] = {}
+        self._changed: OrderedDict[Key, Topic | PartitionSet | None] = OrderedDict()
         self._check_interval_s = check_interval_s
         self._check_at = monotonic() + check_interval_s
         self._wake = asyncio.Event()
@@ -402,6 +406,8 @@ class Controller:
             self._make_room_after = self._monotonic() + MAKE_ROOM_INTERVAL_S
         written: set[Written] = set()
         clean = await self._apply(decision.actions, written)
+        if sum(action.priority is Priority.ELECTION for action in decision.actions) >= AT_ONCE:
+            self._pacer.hold_topics(self._monotonic() + AFTER_ELECTIONS_S)
         if clean and not written:
             clean = await self._plan(world, decision, written)
         clean &= await self._write_statuses(decision, written, passing=bool(written) and clean)
@@ -728,13 +734,20 @@ def _version(change: Change) -> str:
 class StatusPacer:
     """Remembers when each object's status was written; times are seconds of one monotonic clock."""
 
-    __slots__ = ("_written_at",)
+    __slots__ = ("_topics_from", "_written_at")
 
     def __init__(self) -> None:
         self._written_at: dict[Key, float] = {}
+        self._topics_from = float("-inf")
+
+    def hold_topics(self, until: float) -> None:
+        """Let no Topic's status be written before then."""
+        self._topics_from = until
 
     def wait_s(self, key: Key, now: float, *, flips: bool) -> float:
         """Return the seconds until the object's status may be written; 0 for now."""
+        if key[0] == TOPIC and now < self._topics_from:
+            return self._topics_from - now
         written_at = self._written_at.get(key)
         if flips or written_at is None:
             return 0.0

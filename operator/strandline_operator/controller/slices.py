@@ -43,7 +43,7 @@ class Placer:
         """How many more partitions there may be, with what this pass has granted."""
         if self._room is None:
             inventory = self._world.inventory
-            self._room = PartitionRoom(self._world.cluster, (), self._world.known_brokers)
+            self._room = PartitionRoom(self._world.cluster, self._world.known_brokers)
             self._room.add(inventory.partitions, inventory.replicas)
         return self._room
 

@@ -22,6 +22,7 @@ from strandline_broker.cluster.model import (
     new_partition_set,
 )
 from strandline_operator.controller.decisions import Decider, Decision, decide
+from strandline_operator.controller.tier_figures import TopicBytes
 from strandline_operator.controller.world import FINALIZER, Inventory, World, group_sets
 
 BROKERS = tuple(BrokerIdentity(number, f"i{number}", 5) for number in range(3))
@@ -141,3 +142,22 @@ def test_a_change_costs_the_same_however_many_topics_there_are() -> None:
         gc.enable()
     assert [action.name for action in decision.actions] == ["t3"]
     assert much == few
+
+
+def test_statuses_that_wait_for_their_turn_are_not_worked_out_again() -> None:
+    def cost_of_another_pass(topics: int) -> int:
+        inventory, decider = many(topics), Decider()
+        sizes = {sets.topic_id: TopicBytes(1 << 20) for sets in inventory.sets}
+        now = replace(world(6), topics=inventory.topics, sets=inventory.sets, kept=inventory, tiers=sizes)
+        first = decider.decide(now)
+        assert sum(status.patch.kind == TOPIC for status in first.statuses) == topics
+        cost, again = count_calls(lambda: decider.decide(now))
+        assert again == first
+        return cost
+
+    cost_of_another_pass(5)  # what is worked out once for all is not counted
+    gc.disable()
+    try:
+        assert cost_of_another_pass(5) == cost_of_another_pass(50)
+    finally:
+        gc.enable()
