@@ -94,9 +94,7 @@ class Reassigner:
     def _start(self, state: PartitionState, target: tuple[int, ...]) -> PartitionState:
         """Return the partition on its way to other replicas, if there is room and they can take it."""
         added = set(target).difference(state.replicas)
-        if state.leader == NO_LEADER or (added and not self._has_room()):
-            return state
-        if not added.issubset(broker.broker_id for broker in self._world.usable):
+        if not can_begin(state, target, self._world) or (added and not self._has_room()):
             return state
         if added:
             self._room -= 1
@@ -121,9 +119,15 @@ def max_moving(world: World) -> int:
     return setting_or_default(config, REASSIGNMENT_MAX_PARTITIONS)
 
 
+def can_begin(state: PartitionState, target: Collection[int], world: World) -> bool:
+    """Say whether a partition can move to these brokers now: it has a leader, and the new ones take it."""
+    added = set(target).difference(state.replicas)
+    return state.leader != NO_LEADER and added.issubset(broker.broker_id for broker in world.usable)
+
+
 def is_copied(state: PartitionState, world: World) -> bool:
     """Say whether a partition uses room: one that waits for a dead broker does not, or twenty could stop all."""
-    if not state.adding:
+    if not state.adding or state.leader == NO_LEADER:
         return False
     missing = set(state.adding).difference(state.isr_ids)
     return bool(missing) and missing.issubset(world.live_by_id)

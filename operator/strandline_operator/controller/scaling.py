@@ -46,7 +46,7 @@ from strandline_broker.cluster.model import (
 from strandline_operator.controller import planner
 from strandline_operator.controller.actions import Action, Create, Delete, Patch, Priority, StatusWrite
 from strandline_operator.controller.conditions import Reason, Trouble
-from strandline_operator.controller.reassignments import blocker, is_copied, max_moving
+from strandline_operator.controller.reassignments import blocker, can_begin, is_copied, max_moving
 from strandline_operator.controller.slices import patch_slice
 from strandline_operator.controller.world import TopicSets, World, is_paused
 from strandline_operator.validation.quantity import format_time, parse_time_ms, size
@@ -354,6 +354,7 @@ class _Rebalances:
         assert one.plan is not None
         goals: dict[tuple[str, int], tuple[int, ...]] = {}
         begun, moved, waiting = one.begun, 0, None
+        all_begun = True
         due = self._due(one)
         states = self._states(one.plan)
         room = self._pace(one) - sum(is_copied(state, self._world) for state in states if state is not None)
@@ -361,15 +362,16 @@ class _Rebalances:
             if state is None or not self._concerns(one, move, state):
                 moved += 1
             elif transitions.target_of(state) != move.after and index >= one.begun:
-                if len(goals) < room and index < due:
+                # One that cannot begin takes no place: it would hold up all behind it.
+                if len(goals) < room and index < due and can_begin(state, move.after, self._world):
                     goals[move.topic, move.partition] = move.after
                 waiting = waiting or (move, state)
-                continue
+                all_begun = False
             elif transitions.is_reassigning(state):
                 waiting = waiting or (move, state)
             else:
                 moved += 1
-            if not goals:
+            if all_begun:
                 begun = index + 1
         self._decision.goals = goals
         if moved < len(one.plan):
