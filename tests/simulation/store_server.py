@@ -137,10 +137,7 @@ class StoreServer:
         self.writes += 1
         name = new["metadata"]["name"]
         new["metadata"]["resourceVersion"] = str(self._version)
-        try:
-            body = orjson.dumps(new)
-        except TypeError as error:
-            raise Invalid(f"{kind} {name} holds something that is not JSON: {error}") from error
+        body = orjson.dumps(new)
         if len(body) > object_rules.MAX_OBJECT_BYTES:
             raise Invalid(
                 f"{kind} {name} has {len(body)} bytes; {object_rules.MAX_OBJECT_BYTES} is the limit"

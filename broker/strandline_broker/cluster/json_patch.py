@@ -7,13 +7,12 @@ operation that nobody uses is one that nobody tests.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from copy import copy
 from typing import Any, Final
 
 import orjson
 
 MISSING: Final = object()
-# Most entries are of these types, and not worth a call.
-_PLAIN: Final = frozenset({str, int})
 
 
 class PatchError(ValueError):
@@ -68,35 +67,22 @@ def _resolve(document: Any, tokens: Iterable[str]) -> Any:
 
 
 def copied(value: Any) -> Any:
-    """Return a deep copy of a JSON value: `copy.deepcopy` without what JSON does not have, in a fifth of its time."""
-    if isinstance(value, dict):
-        return {key: entry if type(entry) in _PLAIN else copied(entry) for key, entry in value.items()}
-    if isinstance(value, (list, tuple)):
-        return [entry if type(entry) in _PLAIN else copied(entry) for entry in value]
-    return value
-
-
-def copy_of_stored(document: Any) -> Any:
-    """Return a deep copy of what was read from JSON, in a tenth of the time of `copied`."""
-    return orjson.loads(orjson.dumps(document))
+    """Return a deep copy, as whoever reads the value from JSON gets it. Raises PatchError."""
+    try:
+        return orjson.loads(orjson.dumps(value))
+    except TypeError as error:
+        raise PatchError(f"something in it is not JSON: {error}") from error
 
 
 def equal(a: Any, b: Any) -> bool:
     """Return whether two JSON values are equal; unlike Python, JSON does not take `true` for 1."""
-    if isinstance(a, str) and isinstance(b, str):
-        return a == b
+    if a is b:
+        return True  # a patched copy shares most with the original
     if isinstance(a, bool) or isinstance(b, bool):
         return a is b
     if isinstance(a, dict) and isinstance(b, dict):
-        if a.keys() != b.keys():
-            return False
-        for key, value in a.items():
-            other = b[key]
-            # A patched copy shares most of its strings and numbers with the original.
-            if value is not other and not equal(value, other):
-                return False
-        return True
-    if isinstance(a, list | tuple) and isinstance(b, list | tuple):
+        return a.keys() == b.keys() and all(equal(value, b[key]) for key, value in a.items())
+    if isinstance(a, (list, tuple)) and isinstance(b, (list, tuple)):
         return len(a) == len(b) and all(map(equal, a, b))
     return bool(a == b)
 
@@ -124,15 +110,18 @@ def failed_tests(document: Any, tests: Iterable[tuple[str, Any]]) -> list[tuple[
 def apply(document: Any, operations: Sequence[dict[str, Any]]) -> Any:
     """Return `document`, which was read from JSON, with all operations applied.
 
-    The argument stays as it is. Raises PatchError, FailedTestError.
+    The argument stays as it is, and shares with the result what no operation touches: a patch costs what it changes.
+    Raises PatchError, FailedTestError.
     """
-    result = copy_of_stored(document)
-    for operation in operations:
-        _apply_one(result, operation)
+    result = copy(document)
+    own = {id(result)}
+    # Copied: a value that appears twice in a patch must not become one shared value in the document.
+    for operation in copied(operations):
+        _apply_one(result, operation, own)
     return result
 
 
-def _apply_one(document: Any, operation: dict[str, Any]) -> None:
+def _apply_one(document: Any, operation: dict[str, Any], own: set[int]) -> None:
     op, path = operation.get("op"), operation.get("path")
     if op not in ("add", "replace", "remove", "test") or not isinstance(path, str):
         raise PatchError(f"{operation!r} is no supported operation (add, replace, remove, test)")
@@ -146,15 +135,25 @@ def _apply_one(document: Any, operation: dict[str, Any]) -> None:
     tokens = parse(path)
     if not tokens:
         raise PatchError("the whole document cannot be patched")
-    parent = _resolve(document, tokens[:-1])
-    # A copy: a value that appears twice in a patch must not become one shared value in the document.
-    value = copied(operation.get("value"))
+    parent, value = _unshared(document, tokens[:-1], own), operation.get("value")
     if isinstance(parent, dict):
         _apply_to_object(parent, tokens[-1], op, value, path)
     elif isinstance(parent, list):
         _apply_to_array(parent, tokens[-1], op, value, path)
     else:
         raise PatchError(f"cannot {op} {path}: there is nothing above it")
+
+
+def _unshared(document: Any, tokens: Iterable[str], own: set[int]) -> Any:
+    """Return what `_resolve` does, with copies in place of all on the way that is not among the ids `own` yet."""
+    value = document
+    for token in tokens:
+        child = _resolve(value, (token,))
+        if isinstance(child, (dict, list)) and id(child) not in own:
+            child = value[int(token) if isinstance(value, list) else token] = child.copy()
+            own.add(id(child))
+        value = child
+    return value
 
 
 def _apply_to_object(parent: dict[str, Any], key: str, op: str, value: Any, path: str) -> None:

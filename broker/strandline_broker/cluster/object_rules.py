@@ -82,7 +82,10 @@ def check_new(kind: str, obj: Object) -> None:
 def created(kind: str, obj: Object, *, uid: str, now: str, validator: Validator | None) -> Object:
     """Return the object to store for a create, without its version. Raises Invalid."""
     check_new(kind, obj)
-    result: Object = json_patch.copied(obj)
+    try:
+        result: Object = json_patch.copied(obj)
+    except json_patch.PatchError as error:
+        raise Invalid(f"{kind} {obj['metadata']['name']}: {error}") from error
     info = KINDS[kind]
     metadata = result["metadata"]
     for field in _SERVER_FIELDS:
@@ -123,20 +126,23 @@ def patched(
 ) -> Object | None:
     """Return the object to store for a patch whose tests hold, or None when it changes nothing.
 
-    Raises Invalid, and Conflict for a `test` among the operations.
+    It has metadata of its own, and shares with `old` what else is the same. Raises Invalid, and Conflict for a `test` among
+    the operations.
     """
     info = KINDS[kind]
     check_subresource(kind, subresource)
     result = apply_operations(kind, old, operations)
     if subresource == "status":
         status = result.get("status")
-        result = json_patch.copy_of_stored(old)
+        result = dict(old)
         _set_or_drop(result, "status", status)
     elif info.status:
-        _set_or_drop(result, "status", json_patch.copy_of_stored(old.get("status")))
+        _set_or_drop(result, "status", old.get("status"))
     _check_envelope(kind, result)
+    result["metadata"] = dict(result["metadata"])
     _check_metadata_change(old["metadata"], result["metadata"])
     if validator is not None:
+        result = json_patch.copied(result)  # it may fill in defaults
         validator(kind, result, old)
     if not _differ(old, result):
         return None

@@ -36,10 +36,9 @@ def patch_partitions(ps: PartitionSet, new_states: Mapping[int, PartitionState])
         old = ps.partitions[position]
         if state.partition_epoch <= old.partition_epoch:
             raise ValueError(f"partition {index} of {ps.topic_name} changed without a new partition epoch")
-        tests.append((pointer("spec", "partitions", position, "partitionEpoch"), old.partition_epoch))
-        operations.append(
-            {"op": "replace", "path": pointer("spec", "partitions", position), "value": state.to_object()}
-        )
+        path = f"/spec/partitions/{position}"
+        tests.append((f"{path}/partitionEpoch", old.partition_epoch))
+        operations.append({"op": "replace", "path": path, "value": state.to_object()})
     return Patch(tests, operations)
 
 

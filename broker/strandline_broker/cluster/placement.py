@@ -28,6 +28,7 @@ from strandline_broker.cluster.model import (
     PartitionState,
     ReplicaRef,
 )
+from strandline_broker.cluster.transitions import target_of
 
 ANNOTATION_REPLICA_ASSIGNMENT = "strandline.io/replica-assignment"
 # Kubernetes takes 256 KiB of annotations for an object.
@@ -96,14 +97,20 @@ class Load:
     def of(cls, partition_sets: Iterable[PartitionSet]) -> Load:
         """Count what is placed. Replicas on their way out do not count, those asked for do."""
         load = cls()
-        for part in partition_sets:
-            load.count_set(part)
+        load.replace((), partition_sets)
         return load
 
-    def count_set(self, part: PartitionSet, times: int = 1) -> None:
-        """Count the partitions of a PartitionSet as `of` does; -1 `times` takes them back."""
-        for state, number in part.groups:
-            self.count(state.target or [b for b in state.replicas if b not in state.removing], times * number)
+    def replace(self, old: Iterable[PartitionSet], new: Iterable[PartitionSet]) -> None:
+        """Take PartitionSets back that were counted, and count others. Most changes move no replica."""
+        differences: dict[tuple[int, ...], int] = {}
+        for parts, sign in ((old, -1), (new, 1)):
+            for part in parts:
+                for state, number in part.groups:
+                    target = target_of(state)
+                    differences[target] = differences.get(target, 0) + sign * number
+        for target, times in differences.items():
+            if times:
+                self.count(target, times)
 
     def count(self, replicas: Sequence[int], times: int = 1) -> None:
         """Count partitions with these replicas; -1 `times` takes one back."""

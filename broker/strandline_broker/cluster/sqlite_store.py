@@ -29,7 +29,7 @@ from typing import Any, Final, TypeVar
 import orjson
 
 from strandline_broker.cluster import object_rules
-from strandline_broker.cluster.model import CLUSTER, CLUSTER_STATE, KINDS, LEASE, SECRET, Object
+from strandline_broker.cluster.model import CLUSTER, CLUSTER_STATE, KINDS, LABEL_TOPIC, LEASE, SECRET, Object
 from strandline_broker.cluster.store import (
     AlreadyExists,
     Event,
@@ -69,6 +69,11 @@ _SCHEMA: Final = (
         PRIMARY KEY (kind, version)
     ) WITHOUT ROWID""",
 )
+# The controller lists by this label before it makes a topic. SQLite keeps the index also for versions that do not know it.
+_TOPIC: Final = f"""json_extract(CAST(body AS TEXT), '$.metadata.labels."{LABEL_TOPIC}"')"""
+_INDEX: Final = f"CREATE INDEX IF NOT EXISTS by_topic ON objects (kind, {_TOPIC})"
+_OF_TOPIC: Final = f"SELECT body FROM objects INDEXED BY by_topic WHERE kind=? AND {_TOPIC}=? ORDER BY name"  # noqa: S608
+_OF_KIND: Final = "SELECT body FROM objects WHERE kind=? ORDER BY name"
 
 T = TypeVar("T")
 # Events that a watch reads at once.
@@ -111,6 +116,7 @@ def prepare(connection: sqlite3.Connection) -> None:
             raise Unavailable(f"the cluster store has format {found}; this version reads format {_FORMAT}")
         # On every open: a newer version may know more kinds than the one that made the file.
         connection.executemany("INSERT OR IGNORE INTO kinds VALUES (?, 0, 0, 0)", [(kind,) for kind in KINDS])
+        connection.execute(_INDEX)
         connection.execute("COMMIT")
     except BaseException:
         connection.execute("ROLLBACK")
@@ -194,13 +200,12 @@ class Engine:
     def list_objects(self, kind: str, label: Label | None = None) -> tuple[list[Object], str]:
         """See `ClusterStore.list`."""
         object_rules.check_kind(kind)
-        # As it stands in the JSON: most objects need not be read then.
-        text = orjson.dumps(dict([label]))[1:-1] if label is not None else b""
         with self._transaction("DEFERRED"):
             (version,) = self._connection.execute("SELECT version FROM counter").fetchone()
-            rows = self._connection.execute(
-                "SELECT body FROM objects WHERE kind=? AND instr(body, ?) ORDER BY name", (kind, text)
-            ).fetchall()
+            if label is not None and label[0] == LABEL_TOPIC:
+                rows = self._connection.execute(_OF_TOPIC, (kind, label[1])).fetchall()
+            else:
+                rows = self._connection.execute(_OF_KIND, (kind,)).fetchall()
         found = [_load(body) for (body,) in rows]
         return [obj for obj in found if object_rules.has_label(obj, label)], str(version)
 
@@ -309,10 +314,7 @@ class Engine:
         (version,) = execute("UPDATE counter SET version=version+1 RETURNING version").fetchone()
         name = obj["metadata"]["name"]
         obj["metadata"]["resourceVersion"] = str(version)
-        try:
-            body = orjson.dumps(obj)
-        except TypeError as error:
-            raise Invalid(f"{kind} {name} holds something that is not JSON: {error}") from error
+        body = orjson.dumps(obj)
         if len(body) > object_rules.MAX_OBJECT_BYTES:
             raise Invalid(
                 f"{kind} {name} has {len(body)} bytes; {object_rules.MAX_OBJECT_BYTES} is the limit"
@@ -324,15 +326,14 @@ class Engine:
         if kind == SECRET:
             # Nobody watches them, and what was removed must not live on in a history.
             execute("UPDATE kinds SET head=?, floor=? WHERE kind=?", (version, version, kind))
-            return _load(body)
+            return obj
         execute("INSERT INTO events VALUES (?, ?, ?, ?)", (kind, version, type_.value, body))
         (events,) = execute(
             "UPDATE kinds SET head=?, events=events+1 WHERE kind=? RETURNING events", (version, kind)
         ).fetchone()
         if events > self._history + self._history // 4:
             self._cut_history(kind)
-        # Through JSON and back: the caller gets its own copy, and sees what everybody else will see.
-        return _load(body)
+        return obj
 
     def _cut_history(self, kind: str) -> None:
         execute = self._connection.execute

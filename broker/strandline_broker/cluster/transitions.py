@@ -307,9 +307,11 @@ def spared(state: PartitionState, *, live: Live, min_isr: int) -> tuple[int, ...
         return ()
     leaving = [
         broker_id
-        for broker_id in state.isr_ids
+        for broker_id, _ in state.isr
         if broker_id != state.leader and broker_id in live and live[broker_id].draining
     ]
+    if not leaving:
+        return ()
     return tuple(leaving[: max(0, len(state.isr) - effective_min_isr(min_isr, state))])
 
 

@@ -15,6 +15,7 @@ it goes on fetching) waits longer each time: every round is two writes to the st
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import TYPE_CHECKING
 
 from strandline_broker.cluster.transitions import (
@@ -181,8 +182,7 @@ class Leadership:
 
     def _recount(self) -> None:
         members = high_watermark_replicas(self.state.isr, [attempt.isr for attempt in self.attempts])
-        self._counted = tuple(sorted(ref for ref in members if ref != self._own))
-        self._counted_ids = frozenset(ref.broker_id for ref in self._counted)
+        self._counted, self._counted_ids = _others(members, self._own)
         self.frozen = not may_advance_high_watermark(self.state.isr, self.min_isr)
 
     @property
@@ -217,7 +217,7 @@ class Leadership:
 
     def joiners(self, live: Live, high_watermark: int, now: float) -> list[FollowerProgress]:
         """Return the followers that may be taken into the ISR now."""
-        in_sync = set(self.state.isr)
+        in_sync = self.state.isr
         found = []
         for follower in self.followers.values():
             if (follower.broker_id, follower.generation) in in_sync:
@@ -293,3 +293,10 @@ class Leadership:
         """Yield the attempts that name somebody whom the confirmed ISR does not: what must survive a restart."""
         confirmed = set(self.state.isr)
         return (attempt for attempt in self.attempts if not confirmed.issuperset(attempt.isr))
+
+
+@lru_cache(maxsize=1_024)
+def _others(members: frozenset[ReplicaRef], own: ReplicaRef) -> tuple[tuple[ReplicaRef, ...], frozenset[int]]:
+    """Return the members but `own`, and their broker ids. Thousands of partitions share a few of these."""
+    others = tuple(sorted(members - {own}))
+    return others, frozenset(ref.broker_id for ref in others)

@@ -129,7 +129,7 @@ class ReplicaManager:
         # How many partitions led here each broker has to copy, and the replicas of each that were counted.
         self._followed_by: Counter[int] = Counter()
         self._counted: dict[TopicIdPartition, tuple[int, ...]] = {}
-        self._waiting: set[TopicIdPartition] = set()
+        self._waiting: set[tuple[bytes, int]] = set()
         self._open: dict[tuple[UUID, int], Partition] = {}
         # What is wanted by name of the topic, and the partitions whose roles need another look.
         self._topics_here: dict[str, _TopicHere] = {}
@@ -210,11 +210,17 @@ class ReplicaManager:
     def _count_followers(self, keys: Iterable[TopicIdPartition]) -> None:
         """Count anew who has to copy these partitions from here."""
         for key in keys:
-            self._followed_by.subtract(self._counted.pop(key, ()))
             partition = self._open.get(key)
-            if partition is not None and partition.leadership is not None:
-                self._counted[key] = partition.leadership.state.replicas
-                self._followed_by.update(self._counted[key])
+            leadership = partition.leadership if partition is not None else None
+            replicas = leadership.state.replicas if leadership is not None else ()
+            if replicas == self._counted.get(key, ()):
+                continue
+            for broker_id in self._counted.pop(key, ()):
+                self._followed_by[broker_id] -= 1
+            for broker_id in replicas:
+                self._followed_by[broker_id] += 1
+            if replicas:
+                self._counted[key] = replicas
 
     def partition_of(self, log: Log) -> Partition | None:
         """Return the partition whose log this is."""
@@ -595,12 +601,13 @@ class ReplicaManager:
         self._configure(served, topic, partition)
         if self._has_bucket and partition.tier is None and partition.log.config.tierable:
             _start_tiering(partition)
+        key = (topic.topic_id, index)
         if state.leader_epoch < max(partition.leader_epoch, partition.log.last_epoch):
             # Older than the log (design section 3.3): ignored, never acted on. A log that leads or follows on is unharmed.
             self._say_once(partition, f"the cluster state is older than its log: epoch {state.leader_epoch}")
-        elif (topic.topic_id, index) in self._lost:
+        elif key in self._lost:
             partition.resign(state.leader, state.leader_epoch)
-        elif (topic.topic_id, index) in self._former_copies and state.leader == self._broker_id:
+        elif state.leader == self._broker_id and key in self._former_copies:
             self._fetchers.unfollow(partition)
             partition.resign(-1, partition.leader_epoch)
             self._say_once(
@@ -615,7 +622,7 @@ class ReplicaManager:
         part = topic.partition_set(index)
         assert part is not None, "the state came from this topic"
         self._fetchers.unfollow(partition)
-        self._waiting.discard((topic.topic_id, index))
+        self._waiting.discard((partition.topic_id, index))
         partition.lead(
             self._own_ref,
             state,
@@ -655,11 +662,11 @@ class ReplicaManager:
                     f"waits for an epoch of its own: {state.leader_epoch} was given to another start",
                 )
             return
-        self._waiting.discard((UUID(bytes=partition.topic_id), partition.index))
+        self._waiting.discard((partition.topic_id, partition.index))
         self._fetchers.follow(partition, state.leader, state.leader_epoch)
 
     def _say_once(self, partition: Partition, why: str) -> None:
-        key = (UUID(bytes=partition.topic_id), partition.index)
+        key = (partition.topic_id, partition.index)
         if key not in self._waiting:
             self._waiting.add(key)
             logger.info("%r is neither led nor copied here now: %s", partition, why)

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from typing import TYPE_CHECKING, NamedTuple
-from uuid import UUID
 
 from strandline_broker.api.fetch_sessions import FetchSessionCache
 from strandline_broker.api.handlers.fetch_replica import ReplicaFetchHandler
@@ -272,7 +271,8 @@ class Replication:
         self.handler.roles_changed()
 
     def _may_join(self, keys: Iterable[tuple[str | bytes, int]]) -> None:
-        self.keeper.wake([(UUID(bytes=key), index) for key, index in keys if isinstance(key, bytes)])
+        topics = self.replicas.by_key
+        self.keeper.wake([(topics[key].topic_id, index) for key, index in keys])
 
     def is_awaited(self) -> bool:
         """Whether anything waits for this broker while it starts."""

@@ -322,7 +322,8 @@ def _decide_cluster_status(
         status[STATUS_KEY] = dict(internal.made)
     if status != world.cluster.status:
         cluster = world.cluster
-        notices = bucket_notices(cluster.name, cluster.status.get("conditions") or (), bucket_findings(world))
+        findings = bucket_findings(world, tally.bucket.known)
+        notices = bucket_notices(cluster.name, cluster.status.get("conditions") or (), findings)
         patch = status_patch(CLUSTER, cluster.name, cluster.uid, cluster.meta.generation, status, notices)
         decision.statuses.append(StatusWrite(patch, flipped(cluster.status, status)))
 

@@ -737,7 +737,8 @@ class StatusPacer:
     __slots__ = ("_topics_from", "_written_at")
 
     def __init__(self) -> None:
-        self._written_at: dict[Key, float] = {}
+        # The oldest first.
+        self._written_at: OrderedDict[Key, float] = OrderedDict()
         self._topics_from = float("-inf")
 
     def hold_topics(self, until: float) -> None:
@@ -755,7 +756,7 @@ class StatusPacer:
 
     def written(self, key: Key, now: float) -> None:
         """Note a write, and forget those that no longer hold anything back."""
-        if len(self._written_at) > 1024:
-            horizon = now - STATUS_INTERVAL_S
-            self._written_at = {k: at for k, at in self._written_at.items() if at > horizon}
         self._written_at[key] = now
+        self._written_at.move_to_end(key)
+        while next(iter(self._written_at.values())) <= now - STATUS_INTERVAL_S:
+            self._written_at.popitem(last=False)

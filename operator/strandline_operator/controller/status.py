@@ -35,6 +35,7 @@ from strandline_operator.controller.tier_figures import (
     LOST,
     BucketTotal,
     TierTrouble,
+    TopicBytes,
     topic_columns,
 )
 from strandline_operator.controller.world import TopicSets, World
@@ -309,7 +310,7 @@ def cluster_status(world: World, tally: Tally, others: Sequence[Trouble]) -> dic
         "reassigning": counts.reassigning,
         "conditions": conditions(
             troubles,
-            findings=bucket_findings(world),
+            findings=bucket_findings(world, tally.bucket.known),
             ready_message=f"{running} brokers run and every partition has a leader",
             generation=cluster.meta.generation,
             previous=cluster.status.get("conditions") or (),
@@ -373,11 +374,11 @@ def status_patch(
     )
 
 
-def bucket_findings(world: World) -> list[Finding]:
-    """Return the conditions."""
+def bucket_findings(world: World, tiered: TopicBytes) -> list[Finding]:
+    """Return the conditions; `tiered` is the sum of all tiered topics."""
     found = []
     if world.cluster is not None and world.cluster.spec.get("tiering"):
-        found += [_reachable(world), _protected(world)]
+        found += [_reachable(world), _protected(world, tiered)]
     return found + list(_disk_pressure(world))
 
 
@@ -436,7 +437,7 @@ def _reachable(world: World) -> Finding:
     return Finding(REACHABLE, reason, message, holds=False)
 
 
-def _protected(world: World) -> Finding:
+def _protected(world: World, tiered: TopicBytes) -> Finding:
     reports = dict(sorted(world.storage.items()))
     if not any(report.bucket for report in reports.values()):
         return _not_known(PROTECTED)
@@ -472,8 +473,7 @@ def _protected(world: World) -> Finding:
     if sentences:
         reason = "PartitionsStuck" if stuck else "RecordsLost" if lost else "UploadsLate"
         return Finding(PROTECTED, reason, "; ".join(sentences), holds=False)
-    known = world.tiers.values()
-    if any(one.unprotected for one in known) and not any(one.stored for one in known):
+    if tiered.unprotected and not tiered.stored:
         return Finding(PROTECTED, UPLOADS_PENDING, _PENDING, holds=True)
     return Finding(PROTECTED, "UploadsInTime", "what is sealed is in the bucket in time", holds=True)
 

@@ -137,9 +137,14 @@ class BucketTotal:
 
     def columns(self, shown: Mapping[str, Any]) -> dict[str, str]:
         """Return the Cluster's columns; those that are `shown` now while a topic is not known."""
-        if self._sum is None and not self._unknown:
+        return _columns(None if self._unknown else self.known, shown, ("unprotected", "stored"))
+
+    @property
+    def known(self) -> TopicBytes:
+        """The sum of the tiered topics of which something is known."""
+        if self._sum is None:
             self._sum = total(one for tiered in self._known.values() for one in tiered)
-        return _columns(None if self._unknown else self._sum, shown, ("unprotected", "stored"))
+        return self._sum
 
 
 def _columns(known: TopicBytes | None, shown: Mapping[str, Any], names: Iterable[str]) -> dict[str, str]:

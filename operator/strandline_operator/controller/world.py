@@ -202,6 +202,7 @@ class Inventory:
             self._place(one, present=sign > 0)
             self._count(one, sign)
             self.changed.add(name)
+        self.load.replace(_served_slices(old), _served_slices(new))
 
     def _place(self, sets: TopicSets, *, present: bool) -> None:
         key = (sets.topic_name, str(sets.topic_id))
@@ -219,10 +220,12 @@ class Inventory:
             else:
                 del self.deleted[sets.topic_id]
             return
-        for slice_ in sets.slices:
-            self.load.count_set(slice_, sign)
         self.partitions += sign * sets.partition_count
         self.replicas += sign * sum(map(replicas_in, sets.slices))
+
+
+def _served_slices(sets: TopicSets | None) -> tuple[PartitionSet, ...]:
+    return sets.slices if sets is not None and not sets.deleting else ()
 
 
 def _put_or_drop(table: dict[str, tuple[Any, ...]], name: str, values: tuple[Any, ...]) -> None:

@@ -146,3 +146,20 @@ def test_a_value_used_twice_does_not_become_shared() -> None:
                         {"op": "add", "path": "/a/-", "value": 1}])  # fmt: skip
     assert result == {"a": [1], "b": []}
     assert value == []
+
+
+def test_a_patch_copies_only_what_it_changes() -> None:
+    document = {"spec": {"partitions": [{"isr": [1]}, {"isr": [2]}]}, "status": {}}
+    before = copied(document)
+    path = "/spec/partitions/1/isr/-"
+    result = apply(
+        document, [{"op": "add", "path": path, "value": 3}, {"op": "add", "path": path, "value": 4}]
+    )
+    assert document == before
+    assert result["spec"]["partitions"] == [{"isr": [1]}, {"isr": [2, 3, 4]}]
+    assert result["spec"]["partitions"][0] is document["spec"]["partitions"][0]
+
+
+def test_a_value_that_is_not_json_is_refused() -> None:
+    with pytest.raises(PatchError, match="not JSON"):
+        apply({}, [{"op": "add", "path": "/a", "value": {1, 2}}])

@@ -17,6 +17,7 @@ from tests.unit.cluster.support import replace, run, topic_object
 
 from strandline_broker.cluster.model import (
     CLUSTER_STATE,
+    LABEL_TOPIC,
     LEASE,
     SECRET,
     TOPIC,
@@ -130,6 +131,29 @@ def test_everything_is_there_after_the_store_was_opened_again(tmp_path: Path) ->
         store = SqliteStore(tmp_path / "cluster.db")
         assert await store.get(TOPIC, "a") == created
         assert names(await collect(store.watch(TOPIC, version), 1)) == [("ADDED", "a")]
+        await store.close()
+
+    run(body())
+
+
+def test_objects_are_found_by_their_topic_in_a_file_that_had_no_index(tmp_path: Path) -> None:
+    def of_topic(name: str, topic: str) -> Object:
+        obj = topic_object(name)
+        obj["metadata"]["labels"] = {LABEL_TOPIC: topic}
+        return obj
+
+    async def body() -> None:
+        store = SqliteStore(tmp_path / "cluster.db")
+        old = await store.create(TOPIC, of_topic("b", "orders"))
+        await store.create(TOPIC, of_topic("c", "orders-2"))
+        await store.close()
+        with contextlib.closing(sqlite3.connect(tmp_path / "cluster.db")) as connection:
+            connection.execute("DROP INDEX by_topic")
+        store = SqliteStore(tmp_path / "cluster.db")
+        new = await store.create(TOPIC, of_topic("a", "orders"))
+        assert (await store.list(TOPIC, (LABEL_TOPIC, "orders")))[0] == [new, old]
+        await store.delete_if(TOPIC, "b", uid=old["metadata"]["uid"])
+        assert (await store.list(TOPIC, (LABEL_TOPIC, "orders")))[0] == [new]
         await store.close()
 
     run(body())

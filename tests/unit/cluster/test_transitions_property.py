@@ -305,7 +305,7 @@ def test_many_small_topics_spread_as_one_large_one_would(count: int, factor: int
         placed = assign_replicas(partitions, min(factor, count), brokers, load=load)
         states = assign(partitions, min(factor, count), brokers, load=load)
         assert [state.replicas for state in states] == placed
-        load.count_set(partition_set(*states))
+        load.replace((), [partition_set(*states)])
     for counter, slack in ((load.replicas, 1), (load.leaders, 2)):
         values = [counter[broker_id] for broker_id in range(count)]
         assert max(values) - min(values) <= slack

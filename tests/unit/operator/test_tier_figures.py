@@ -232,14 +232,9 @@ def test_a_new_user_learns_that_uploads_will_begin_and_when_they_did() -> None:
     )
 
     def finding(stored: int) -> Finding:
-        world = World(
-            "c",
-            0,
-            cluster,
-            storage={0: StorageReport(bucket="Ready")},
-            tiers={A: TopicBytes(None, 500, stored)},
-        )
-        return next(one for one in bucket_findings(world) if one.kind == PROTECTED)
+        world = World("c", 0, cluster, storage={0: StorageReport(bucket="Ready")})
+        findings = bucket_findings(world, TopicBytes(None, 500, stored))
+        return next(one for one in findings if one.kind == PROTECTED)
 
     waiting, begun = finding(0), finding(7)
     assert (waiting.reason, waiting.holds) == ("UploadsPending", True)
