@@ -24,7 +24,7 @@ import copy
 import json
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from pathlib import Path
@@ -75,6 +75,7 @@ Key = tuple[str, str]
 Signature = tuple[tuple[str, int, int, int], ...]
 
 # Instead of a file: standard input.
+_AT_ONCE = 64
 _STDIN = "-"
 
 
@@ -166,13 +167,10 @@ async def _show_changes(data_dir: Path, documents: Sequence[Document]) -> bool:
     refused: list[str] = []
     changed = False
     async with open_store(data_dir) as store:
-        for document in documents:
-            try:
-                change = await plan_change(store, document)
-            except (ManifestError, StoreError) as error:
-                refused.append(str(error))
-                continue
-            if change.outcome is not Applied.UNCHANGED:
+        async for _, change in _each(store, documents, plan_change):
+            if isinstance(change, Exception):
+                refused.append(str(change))
+            elif change.outcome is not Applied.UNCHANGED:
                 changed = True
                 click.echo("\n".join(change.lines()))
     if refused:
@@ -183,16 +181,11 @@ async def _show_changes(data_dir: Path, documents: Sequence[Document]) -> bool:
 async def _apply_all(data_dir: Path, documents: Sequence[Document], *, dry_run: bool) -> None:
     refused: list[str] = []
     async with open_store(data_dir) as store:
-        for document in documents:
-            kind, name = document.key
-            try:
-                if dry_run:
-                    outcome = (await plan_change(store, document)).outcome
-                else:
-                    outcome = await apply_document(store, document)
-            except (ManifestError, StoreError) as error:
-                refused.append(str(error))
+        async for document, change in _each(store, documents, plan_change if dry_run else apply_document):
+            if isinstance(change, Exception):
+                refused.append(str(change))
                 continue
+            (kind, name), outcome = document.key, change.outcome
             click.echo(f"{kind.lower()}/{name} {outcome}{' (dry run)' if dry_run else ''}")
             source = await _followed_file(store, document) if outcome is Applied.CONFIGURED else ""
             if source:
@@ -203,6 +196,29 @@ async def _apply_all(data_dir: Path, documents: Sequence[Document], *, dry_run: 
                 )
     if refused:
         raise click.ClickException("\n".join(refused))
+
+
+async def _each(
+    store: SqliteStore,
+    documents: Sequence[Document],
+    work: Callable[[SqliteStore, str, Document], Awaitable[ObjectChange]],
+) -> AsyncIterator[tuple[Document, ObjectChange | ManifestError | StoreError]]:
+    """Yield what became of each document, in their order. Several are under way at once: they share a sync of the disk.
+
+    Raises StoreError when the store does not even say which cluster it has.
+    """
+    cluster = await store.cluster_name(CLUSTER_NAME)
+
+    async def outcome(document: Document) -> ObjectChange | ManifestError | StoreError:
+        try:
+            return await work(store, cluster, document)
+        except (ManifestError, StoreError) as error:
+            return error
+
+    for first in range(0, len(documents), _AT_ONCE):
+        some = documents[first : first + _AT_ONCE]
+        for pair in zip(some, await asyncio.gather(*map(outcome, some)), strict=True):
+            yield pair
 
 
 async def _followed_file(store: SqliteStore, document: Document) -> str:
@@ -279,12 +295,12 @@ def _fields(obj: Object) -> dict[str, str]:
     return found
 
 
-async def plan_change(store: SqliteStore, document: Document) -> ObjectChange:
+async def plan_change(store: SqliteStore, cluster: str, document: Document) -> ObjectChange:
     """Return what a manifest changes; writes nothing.
 
     Raises ManifestError when the change is refused (a partition decrease, say), and the store's errors.
     """
-    wanted = localize(document.object, await store.cluster_name(CLUSTER_NAME))
+    wanted = localize(document.object, cluster)
     kind, name = wanted["kind"], wanted["metadata"]["name"]
     try:
         old = await store.get(kind, name)
@@ -303,11 +319,11 @@ async def plan_change(store: SqliteStore, document: Document) -> ObjectChange:
     return ObjectChange(old, apply_patch(old, operations), operations)
 
 
-async def apply_document(store: SqliteStore, document: Document) -> Applied:
+async def apply_document(store: SqliteStore, cluster: str, document: Document) -> ObjectChange:
     """Create or change the object that a manifest declares. Raises as `plan_change` does."""
 
-    async def attempt() -> Applied:
-        change = await plan_change(store, document)
+    async def attempt() -> ObjectChange:
+        change = await plan_change(store, cluster, document)
         kind, old = change.new["kind"], change.old
         if old is None:
             await store.create(kind, change.new)
@@ -315,7 +331,7 @@ async def apply_document(store: SqliteStore, document: Document) -> Applied:
             uid, name = old["metadata"]["uid"], old["metadata"]["name"]
             tests = [("/spec", old["spec"]), ("/metadata/deletionTimestamp", None)]
             await store.patch_if(kind, name, uid=uid, tests=tests, operations=change.operations)
-        return change.outcome
+        return change
 
     changed = (AlreadyExists, Conflict, NotFound)
     try:
@@ -408,25 +424,33 @@ class FolderSync:
         return present
 
     async def _apply(self, content: FolderContent) -> list[str]:
-        present = []
-        for document in content.documents:
-            kind, name = document.key
-            before = self._applied.get(document.key)
-            if before is None or before.object != document.object:
-                marked = _with_source(document)
-                if kind == CLUSTER and not self._wants_other_number(before, document):
-                    marked = replace(marked, given=marked.given - {_REPLICAS})
-                try:
-                    outcome = await apply_document(self._store, marked)
-                except ManifestError as error:
-                    self._say_once(f"refused: {error}")
-                    continue
-                if outcome is not Applied.UNCHANGED:
-                    self._say(f"{kind.lower()}/{name} {outcome}")
-            self._applied[document.key] = document
-            if kind == TOPIC:
-                present.append(name)
-        return present
+        due = {
+            document.key: document
+            for document in content.documents
+            if (before := self._applied.get(document.key)) is None or before.object != document.object
+        }
+        async for marked, change in _each(self._store, [*map(self._marked, due.values())], apply_document):
+            kind, name = key = marked.key
+            if isinstance(change, StoreError):
+                raise change
+            if isinstance(change, ManifestError):
+                self._say_once(f"refused: {change}")
+                continue
+            self._applied[key] = due.pop(key)
+            if change.outcome is not Applied.UNCHANGED:
+                self._say(f"{kind.lower()}/{name} {change.outcome}")
+        present = {document.key: document for document in content.documents if document.key not in due}
+        self._applied |= present
+        return [name for kind, name in present if kind == TOPIC]
+
+    def _marked(self, document: Document) -> Document:
+        """Return a document as it is to be applied."""
+        marked = _with_source(document)
+        if document.key[0] == CLUSTER and not self._wants_other_number(
+            self._applied.get(document.key), document
+        ):
+            return replace(marked, given=marked.given - {_REPLICAS})
+        return marked
 
     def _wants_other_number(self, before: Document | None, document: Document) -> bool:
         if before is None:

@@ -309,8 +309,10 @@ def rule_problems(value: Any, schema: Schema, old: Any = _ABSENT, path: str = ""
 
     `value` must already be valid by the schema and defaulted: rules rely on types.
     """
-    for rule in schema.get("x-kubernetes-validations", ()):
-        yield from _check(rule, value, old, path)
+    if rules := schema.get("x-kubernetes-validations"):
+        context = _context({"self": value} if old is _ABSENT else {"self": value, "oldSelf": old})
+        for rule in rules:
+            yield from _check(rule, context, path, has_old=old is not _ABSENT)
     if isinstance(value, dict):
         old_map = old if isinstance(old, dict) else {}
         properties: Schema = schema.get("properties", {})
@@ -340,19 +342,15 @@ def _list_key(item: Any, schema: Schema) -> tuple[Any, ...]:
     )
 
 
-def _check(rule: Mapping[str, Any], value: Any, old: Any, path: str) -> Iterator[Problem]:
+def _check(rule: Mapping[str, Any], context: Any, path: str, *, has_old: bool) -> Iterator[Problem]:
     expression = rule["rule"]
-    bindings = {"self": value}
-    if _OLD_SELF.search(expression):
-        if rule.get("optionalOldSelf"):
-            expression = with_optional(expression, is_there=old is not _ABSENT)
-        elif old is _ABSENT:
-            return
-        if old is not _ABSENT:
-            bindings["oldSelf"] = old
+    if rule.get("optionalOldSelf"):
+        expression = with_optional(expression, is_there=has_old)
+    elif not has_old and _OLD_SELF.search(expression):
+        return
     where = path + rule.get("fieldPath", "")
     try:
-        holds = evaluate(expression, bindings)
+        holds = _compiled(expression).execute(context)
     except EVALUATION_ERRORS as error:
         message = rule.get("message", f"breaks the rule {expression}")
         yield Problem(f"{error} evaluating rule: {message}", where.lstrip("."))
@@ -361,6 +359,7 @@ def _check(rule: Mapping[str, Any], value: Any, old: Any, path: str) -> Iterator
         yield Problem(rule.get("message", f"breaks the rule {expression}"), where.lstrip("."))
 
 
+@cache
 def with_optional(expression: str, *, is_there: bool) -> str:
     """Return a rule with `optionalOldSelf`, in which the old value is a CEL optional, for a plain `oldSelf` or none."""
     return _OLD_SELF.sub("optional.of(oldSelf)" if is_there else "optional.none()", expression)
@@ -368,12 +367,16 @@ def with_optional(expression: str, *, is_there: bool) -> str:
 
 def evaluate(expression: str, bindings: Mapping[str, Any]) -> Any:
     """Return the value of a CEL expression. Raises EVALUATION_ERRORS, ValueError for syntax."""
+    return _compiled(expression).execute(_context(bindings))
+
+
+def _context(bindings: Mapping[str, Any]) -> Any:
     import cel
 
     context = cel.Context(dict(bindings))
     for name, function in _KUBERNETES_FUNCTIONS.items():
         context.add_function(name, function)
-    return _compiled(expression).execute(context)
+    return context
 
 
 @cache

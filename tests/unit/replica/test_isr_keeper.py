@@ -244,15 +244,20 @@ def test_a_disk_or_store_that_fails_is_not_asked_with_every_fetch() -> None:
     scenario(test)
 
 
+async def overtake_a_join(bench: Bench, epoch_path: str) -> None:
+    """Let broker 2 catch up, and somebody else raise an epoch in the store before the keeper has seen it."""
+    await bench.begin(state_of((0, 1), (1, 1), replicas=(0, 1, 2)))
+    bench.fetched(2)
+    (obj,), _ = await bench.store.list(PARTITION_SET)
+    await SqliteStore.patch_if(
+        bench.store, PARTITION_SET, obj["metadata"]["name"], uid=obj["metadata"]["uid"], tests=[],
+        operations=[{"op": "replace", "path": epoch_path, "value": 9}],
+    )  # fmt: skip
+
+
 def test_a_refused_change_is_given_up() -> None:
     async def test(bench: Bench) -> None:
-        await bench.begin(state_of((0, 1), (1, 1), replicas=(0, 1, 2)))
-        bench.fetched(2)
-        (obj,), _ = await bench.store.list(PARTITION_SET)
-        await SqliteStore.patch_if(
-            bench.store, PARTITION_SET, obj["metadata"]["name"], uid=obj["metadata"]["uid"], tests=[],
-            operations=[{"op": "replace", "path": "/spec/partitions/0/partitionEpoch", "value": 9}],
-        )  # fmt: skip
+        await overtake_a_join(bench, "/spec/partitions/0/partitionEpoch")
         assert await bench.keeper._round()
         assert not bench.leadership.counts(2)
         assert (await bench.stored()).isr_ids == (0, 1)
@@ -262,13 +267,7 @@ def test_a_refused_change_is_given_up() -> None:
 
 def test_a_refused_change_is_decided_again_when_something_else_changes() -> None:
     async def test(bench: Bench) -> None:
-        await bench.begin(state_of((0, 1), (1, 1), replicas=(0, 1, 2)))
-        bench.fetched(2)
-        (obj,), _ = await bench.store.list(PARTITION_SET)
-        await SqliteStore.patch_if(
-            bench.store, PARTITION_SET, obj["metadata"]["name"], uid=obj["metadata"]["uid"], tests=[],
-            operations=[{"op": "replace", "path": "/spec/topicEpoch", "value": 9}],
-        )  # fmt: skip
+        await overtake_a_join(bench, "/spec/topicEpoch")
         bench.keeper._lag_max_s = lambda: 3600.0
         keeping = asyncio.create_task(bench.keeper.run())
         async with asyncio.timeout(10):
