@@ -54,6 +54,8 @@ FIRST_SWEEP_RETRY_S = 5.0
 LONGEST_SWEEP_RETRY_S = 600.0
 
 WRITES_AT_ONCE = 4
+_REST_S = 0.05
+"""Between so many writes and the next. Hundreds are due when another broker has died, and clients wait for this one."""
 SETTLE_S = 0.2
 """Slices of one topic change one after the other: so long is waited for the others."""
 FIRST_RETRY_S = 1.0
@@ -119,6 +121,8 @@ class TopicRecorder:
         """Write what is due, a few at once; `pending` says what failed."""
         due = self._due()
         for first in range(0, len(due), WRITES_AT_ONCE):
+            if first:
+                await asyncio.sleep(_REST_S)
             await asyncio.gather(*map(self._write, due[first : first + WRITES_AT_ONCE]))
         self.pending = len(self._due())
 

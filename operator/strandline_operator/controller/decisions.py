@@ -92,6 +92,8 @@ class Decider:
         self._tally = Tally()
         # Statuses that are still to be written, by the topic's name.
         self._unwritten: dict[str, list[StatusWrite]] = {}
+        # Names of topics whose statuses were not worked out, because statuses waited.
+        self._put_off: set[str] = set()
         # What was known of topics beside their objects.
         self._tiers: Figures = {}
         self._tier_troubles: Troubles = {}
@@ -160,6 +162,10 @@ class Decider:
             names |= {sets.topic_name for one in ids if (sets := inventory.by_id.get(one)) is not None}
             names |= {*_differences(self._unopened, world.unopened)}
             names |= self._restless
+        if world.topic_statuses_wait:
+            self._put_off |= names
+        else:
+            names, self._put_off = names | self._put_off, set()
         self._tiers, self._tier_troubles = world.tiers, world.tier_troubles
         self._unopened, self._purged = world.unopened, world.purged
         return names | INTERNAL_TOPICS
@@ -174,8 +180,9 @@ class Decider:
             for topic in world.inventory.topics_named.get(name, ()):
                 if not self._decide_topic(world, topic, placer, decision):
                     restless.add(name)
-        for name in sorted(self._unwritten):
-            decision.statuses += self._unwritten[name]
+        if not world.topic_statuses_wait:
+            for name in sorted(self._unwritten):
+                decision.statuses += self._unwritten[name]
         return restless
 
     def _decide_topic(self, world: World, topic: Topic, placer: Placer, decision: Decision) -> bool:
@@ -191,6 +198,9 @@ class Decider:
         if sets is not None and outcome.factor is not None and not outcome.actions:
             self._factors[sets.topic_id] = outcome.factor
             self._ids[topic.topic_name] = sets.topic_id
+        rests = not outcome.actions and not outcome.troubles
+        if world.topic_statuses_wait:
+            return rests
         status = topic_status(world, topic, sets, outcome.troubles, outcome.factor)
         if status != topic.status:
             patch = status_patch(TOPIC, topic.name, topic.uid, topic.meta.generation, status)
@@ -198,7 +208,7 @@ class Decider:
             self._unwritten.setdefault(topic.topic_name, []).append(write)
             if write.flips:
                 return False  # it says when that was; any other is the same until its turn comes
-        return not outcome.actions and not outcome.troubles
+        return rests
 
     def _decide_partitions(
         self,

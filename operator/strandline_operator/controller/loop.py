@@ -186,7 +186,7 @@ class Controller:
         self._unseen: set[Written] = set()
         self._grace_periods_ms: dict[UUID, int] = {}
         self._place_after: float | None = None
-        self._make_room_after = float("-inf")
+        self._make_room_after = self._topic_statuses_after = float("-inf")
         # The Rebalance that had no plan in the end, and when to try again.
         self._plan_again: tuple[str, float] = ("", float("-inf"))
         # Who may take partitions, and since when it is these.
@@ -407,7 +407,7 @@ class Controller:
         written: set[Written] = set()
         clean = await self._apply(decision.actions, written)
         if sum(action.priority is Priority.ELECTION for action in decision.actions) >= AT_ONCE:
-            self._pacer.hold_topics(self._monotonic() + AFTER_ELECTIONS_S)
+            self._topic_statuses_after = self._monotonic() + AFTER_ELECTIONS_S
         if clean and not written:
             clean = await self._plan(world, decision, written)
         clean &= await self._write_statuses(decision, written, passing=bool(written) and clean)
@@ -507,6 +507,7 @@ class Controller:
             tiers=self._tiers,
             tier_troubles=self._tier_troubles,
             room=self._room,
+            topic_statuses_wait=now < self._topic_statuses_after,
             without_room=self._without_room(running) if now >= self._make_room_after else frozenset(),
             storage={broker_id: leases[broker_id].storage for broker_id in running if broker_id in leases},
             unopened=unopened_partitions(leases[broker_id] for broker_id in running if broker_id in leases),
@@ -549,6 +550,8 @@ class Controller:
             waits.append(max(0.0, (decision.wake_at_ms - self._now_ms()) / 1000))
         if self._make_room_after > now and world.inventory.deleted:
             waits.append(self._make_room_after - now)
+        if world.topic_statuses_wait:
+            waits.append(max(0.0, self._topic_statuses_after - now))
         if self._place_after is not None and self._place_after > now:
             waits.append(self._place_after - now)
         if decision.unplanned is not None:
@@ -734,21 +737,14 @@ def _version(change: Change) -> str:
 class StatusPacer:
     """Remembers when each object's status was written; times are seconds of one monotonic clock."""
 
-    __slots__ = ("_topics_from", "_written_at")
+    __slots__ = ("_written_at",)
 
     def __init__(self) -> None:
         # The oldest first.
         self._written_at: OrderedDict[Key, float] = OrderedDict()
-        self._topics_from = float("-inf")
-
-    def hold_topics(self, until: float) -> None:
-        """Let no Topic's status be written before then."""
-        self._topics_from = until
 
     def wait_s(self, key: Key, now: float, *, flips: bool) -> float:
         """Return the seconds until the object's status may be written; 0 for now."""
-        if key[0] == TOPIC and now < self._topics_from:
-            return self._topics_from - now
         written_at = self._written_at.get(key)
         if flips or written_at is None:
             return 0.0

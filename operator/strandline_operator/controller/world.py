@@ -287,6 +287,8 @@ class World:
     room: Mapping[int, int] = field(default_factory=dict)
     # Records that only a person brings back, or gives up.
     tier_troubles: Troubles = field(default_factory=dict)
+    # Brokers and the store are needed for something else: what Topics should say is worked out later.
+    topic_statuses_wait: bool = False
     # The same topics and sets, where somebody keeps them in order from one decision to the next.
     kept: Inventory | None = field(default=None, compare=False, repr=False)
 

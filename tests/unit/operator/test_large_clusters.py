@@ -161,3 +161,21 @@ def test_statuses_that_wait_for_their_turn_are_not_worked_out_again() -> None:
         assert cost_of_another_pass(5) == cost_of_another_pass(50)
     finally:
         gc.enable()
+
+
+def test_statuses_of_topics_that_waited_come_afterwards_and_that_of_the_cluster_at_once() -> None:
+    inventory, decider = many(3), Decider()
+    now = replace(world(6), topics=inventory.topics, sets=inventory.sets, kept=inventory)
+    decider.decide(now)
+    now = replace(now, tiers={sets.topic_id: TopicBytes(1 << 20) for sets in inventory.sets})
+
+    def written(now: World) -> list[str]:
+        decision = decider.decide(now)
+        assert decision == decide(replace(now, kept=None))
+        return sorted(status.patch.name for status in decision.statuses)
+
+    waiting = replace(now, topic_statuses_wait=True)
+    assert written(waiting) == written(waiting) == ["demo"]
+    assert written(now) == ["demo", "t0", "t1", "t2"]
+    assert written(waiting) == ["demo"]
+    assert written(now) == ["demo", "t0", "t1", "t2"]

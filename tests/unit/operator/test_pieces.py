@@ -242,14 +242,6 @@ def test_statuses_are_paced_unless_a_condition_flips() -> None:
     assert pacer.wait_s(("Topic", "other"), 5.0, flips=False) == 0.0
 
 
-def test_topics_wait_after_elections_and_the_cluster_does_not() -> None:
-    pacer = StatusPacer()
-    pacer.hold_topics(3.0)
-    assert pacer.wait_s(("Topic", "orders"), 1.0, flips=True) == 2.0
-    assert pacer.wait_s(("Cluster", "demo"), 1.0, flips=True) == 0.0
-    assert pacer.wait_s(("Topic", "orders"), 3.0, flips=True) == 0.0
-
-
 def test_the_pacer_forgets_what_holds_nothing_back() -> None:
     pacer = StatusPacer()
     for number in range(5_000):
