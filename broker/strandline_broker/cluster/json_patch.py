@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from copy import copy
+from functools import lru_cache
 from typing import Any, Final
 
 import orjson
@@ -36,14 +37,14 @@ def pointer(*tokens: str | int) -> str:
     return "".join("/" + str(token).replace("~", "~0").replace("/", "~1") for token in tokens)
 
 
-def parse(path: str) -> list[str]:
+@lru_cache(maxsize=1_024)  # the same few, in thousands of patches
+def parse(path: str) -> tuple[str, ...]:
     """Return the reference tokens of a JSON pointer. Raises PatchError."""
     if path == "":
-        return []
+        return ()
     if not path.startswith("/"):
         raise PatchError(f"{path!r} is no JSON pointer")
-    tokens = path[1:].split("/")
-    return [token.replace("~1", "/").replace("~0", "~") for token in tokens] if "~" in path else tokens
+    return tuple(token.replace("~1", "/").replace("~0", "~") for token in path[1:].split("/"))
 
 
 def resolve(document: Any, path: str) -> Any:
@@ -79,7 +80,7 @@ def equal(a: Any, b: Any) -> bool:
     if a is b:
         return True  # a patched copy shares most with the original
     if isinstance(a, bool) or isinstance(b, bool):
-        return a is b
+        return False
     if isinstance(a, dict) and isinstance(b, dict):
         return a.keys() == b.keys() and all(equal(value, b[key]) for key, value in a.items())
     if isinstance(a, (list, tuple)) and isinstance(b, (list, tuple)):
@@ -148,7 +149,7 @@ def _unshared(document: Any, tokens: Iterable[str], own: set[int]) -> Any:
     """Return what `_resolve` does, with copies in place of all on the way that is not among the ids `own` yet."""
     value = document
     for token in tokens:
-        child = _resolve(value, (token,))
+        child = value.get(token) if isinstance(value, dict) else _resolve(value, (token,))
         if isinstance(child, (dict, list)) and id(child) not in own:
             child = value[int(token) if isinstance(value, list) else token] = child.copy()
             own.add(id(child))

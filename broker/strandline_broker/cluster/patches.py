@@ -8,6 +8,7 @@ tests the UID.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import lru_cache
 from typing import Any, NamedTuple
 
 from strandline_broker.cluster.json_patch import pointer
@@ -20,6 +21,10 @@ class Patch(NamedTuple):
 
     tests: list[Test]
     operations: list[Operation]
+
+
+# When a broker dies, thousands of partitions get one of a few states. Stores do not change what a patch holds.
+_stored_form = lru_cache(maxsize=256)(PartitionState.to_object)
 
 
 def patch_partitions(ps: PartitionSet, new_states: Mapping[int, PartitionState]) -> Patch:
@@ -38,7 +43,7 @@ def patch_partitions(ps: PartitionSet, new_states: Mapping[int, PartitionState])
             raise ValueError(f"partition {index} of {ps.topic_name} changed without a new partition epoch")
         path = f"/spec/partitions/{position}"
         tests.append((f"{path}/partitionEpoch", old.partition_epoch))
-        operations.append({"op": "replace", "path": path, "value": state.to_object()})
+        operations.append({"op": "replace", "path": path, "value": _stored_form(state)})
     return Patch(tests, operations)
 
 
