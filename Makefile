@@ -106,6 +106,8 @@ bench-replication: $(STAMP) ## failover, rolling restart, cost of replication at
 .PHONY: bench-scale
 bench-scale: $(STAMP) ## 100, 1,000 and 10,000 partitions; millions of small records a second, beside Kafka [java, mvn: skipped without]
 	$(BIN)/python -m benchmarks.partitions $(if $(PARTITIONS),--partitions $(PARTITIONS))
+	$(BIN)/python -m benchmarks.manifests $(if $(PARTITIONS),--manifests $(PARTITIONS))
+	$(BIN)/python -m benchmarks.standstill
 	$(BIN)/python -m benchmarks.replication --only without-keys --only with-keys
 
 .PHONY: foreign

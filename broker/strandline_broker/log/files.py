@@ -5,8 +5,8 @@ Two kinds count together against `max_open_files`:
 - files that are read, or written once in a while (sealed segments, indexes, partitions where nobody writes): the longest
   unused one is dropped;
 - active segments that keep their file for appends (`lend`). When there are too many of them, one that got nothing since it
-  was last looked at lets go of its file, and opens it again for its next append. At least a quarter of all is left for the
-  first kind.
+  was last looked at lets go of its file, and opens it again for its next append. At least a sixteenth of all is left for the
+  first kind: partitions that are written in turn all miss their files as soon as there is one too few.
 
 A file that is dropped while a response still sends from it stays open until that response lets go (see `disk.File`), so
 nothing is closed explicitly. While such responses hold too many, others get no further files (`open_to_send`): what is
@@ -120,7 +120,7 @@ class FileCache:
 
     def lend(self, writer: Writer) -> None:
         """Take note that `writer` is about to keep its file open. If there are too many, others let go of theirs."""
-        most = max(1, self.max_open_files * 3 // 4)
+        most = max(1, self.max_open_files * 15 // 16)
         while (idle := self._take_idle_writer(most)) is not None:
             try:
                 idle.release()

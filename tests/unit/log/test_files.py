@@ -75,6 +75,13 @@ def test_a_busy_partition_keeps_its_file(tmp_path: Path) -> None:
     assert busy.active._file is file
 
 
+def test_partitions_that_are_written_in_turn_keep_their_files_while_nearly_all_fit(tmp_path: Path) -> None:
+    _, opened = many_logs(LocalDisk(tmp_path), MOST * 9 // 10)
+    for log in opened:
+        append(log)
+    assert all(log.active._file is not None for log in opened)
+
+
 def test_what_was_written_before_a_file_was_let_go_is_synced() -> None:
     disk = SimDisk()
     _, (first, *others) = many_logs(disk, 2 * MOST)
