@@ -146,7 +146,7 @@ def _apply_one(document: Any, operation: dict[str, Any], own: set[int]) -> None:
 
 
 def _unshared(document: Any, tokens: Iterable[str], own: set[int]) -> Any:
-    """Return what `_resolve` does, with copies in place of all on the way that is not among the ids `own` yet."""
+    """Return the value at `tokens`, if any. All on the way whose id is not in `own` yet is replaced by a copy."""
     value = document
     for token in tokens:
         child = value.get(token) if isinstance(value, dict) else _resolve(value, (token,))

@@ -74,8 +74,9 @@ Key = tuple[str, str]
 # Name, time, size and inode of each file of a folder.
 Signature = tuple[tuple[str, int, int, int], ...]
 
-# Instead of a file: standard input.
+# Manifests that are applied together.
 _AT_ONCE = 64
+# Instead of a file: standard input.
 _STDIN = "-"
 
 
