@@ -5,8 +5,8 @@ Two kinds count together against `max_open_files`:
 - files that are read, or written once in a while (sealed segments, indexes, partitions where nobody writes): the longest
   unused one is dropped;
 - active segments that keep their file for appends (`lend`). When there are too many of them, one that got nothing since it
-  was last looked at lets go of its file, and opens it again for its next append. At least a sixteenth of all is left for the
-  first kind: partitions that are written in turn all miss their files as soon as there is one too few.
+  was last looked at lets go of its file, and opens it again for its next append. Only a sixteenth of all is always left
+  for the first kind: partitions that are written in turn all miss their files as soon as there is one too few.
 
 A file that is dropped while a response still sends from it stays open until that response lets go (see `disk.File`), so
 nothing is closed explicitly. While such responses hold too many, others get no further files (`open_to_send`): what is
