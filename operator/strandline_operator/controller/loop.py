@@ -754,5 +754,5 @@ class StatusPacer:
         """Note a write, and forget those that no longer hold anything back."""
         self._written_at[key] = now
         self._written_at.move_to_end(key)
-        while next(iter(self._written_at.values())) <= now - STATUS_INTERVAL_S:
+        while next(iter(self._written_at.values())) < now - STATUS_INTERVAL_S:  # never the one just noted
             self._written_at.popitem(last=False)

@@ -246,7 +246,7 @@ def test_the_pacer_forgets_what_holds_nothing_back() -> None:
     pacer = StatusPacer()
     for number in range(5_000):
         pacer.written(("Topic", str(number)), number * 1.0)
-    assert len(pacer._written_at) == STATUS_INTERVAL_S
+    assert len(pacer._written_at) == STATUS_INTERVAL_S + 1
 
 
 def make(troubles: list[Trouble], previous: list[dict[str, Any]], now_ms: int) -> dict[str, dict[str, Any]]:
