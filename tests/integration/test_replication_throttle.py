@@ -65,10 +65,10 @@ def test_a_throttled_catch_up_takes_its_time(tmp_path: Path, direction: str) -> 
             # Who is in sync does not wait, although the share is used up.
             slowest = 0.0
             while (behind := three.log_ends()[late]) < BATCHES:
+                assert len(three.isr()) == 2, f"in sync at {behind}"
                 writing = time.monotonic()
                 assert await three.write(b"y") == [0]
                 slowest = max(slowest, time.monotonic() - writing)
-                assert len(three.isr()) == 2, f"in sync at {behind}"
             took = time.monotonic() - began
 
             # One second's worth is free, and the last read may overdraw.
