@@ -49,8 +49,16 @@ run: $(if $(wildcard $(STAMP)),$(STAMP),$(PRODUCT)) ## start three brokers on lo
 # Tests at a time.
 WORKERS ?= auto
 .PHONY: test
-test: $(STAMP) ## the test suite, on every processor; WORKERS=0: one test after the other
-	$(BIN)/python -m pytest tests --numprocesses $(WORKERS) --maxprocesses 8 --dist worksteal
+test: $(STAMP) ## unit tests, replays, clusters on virtual time and a smoke test; WORKERS=0 runs them one by one
+	$(BIN)/python -m pytest tests/unit tests/replay tests/cluster --numprocesses $(WORKERS) --maxprocesses 8 --dist worksteal
+
+.PHONY: test-system
+test-system: $(STAMP) ## real processes, sockets, TLS, clients and commands
+	$(BIN)/python -m pytest tests/system --numprocesses $(WORKERS) --maxprocesses 8 --dist loadfile
+
+.PHONY: test-deep
+test-deep: $(STAMP) ## the searches: Hypothesis, simulator seeds, model worlds and mutants
+	$(BIN)/python -m pytest tests/deep --numprocesses $(WORKERS) --maxprocesses 8 --dist worksteal
 
 .PHONY: test-package
 test-package: $(STAMP) ## the wheel of the source distribution, installed and used [a package index]
@@ -121,7 +129,7 @@ conformance: $(STAMP) ## suites written by others, each with its allow-list; FAC
 .PHONY: crash
 crash: $(STAMP) ## 100 kill -9 under load, and 1,000 seeds of power loss
 	$(BIN)/python -m tests.crash.kill_harness --kills 100
-	STRANDLINE_SEEDS=1000 $(BIN)/python -m pytest tests/crash/test_power_loss.py
+	STRANDLINE_SEEDS=1000 $(BIN)/python -m pytest tests/deep/test_power_loss.py
 
 .PHONY: transactions
 transactions: $(STAMP) ## 5 minutes of transactions on three brokers, while brokers and clients are killed and paused

@@ -21,7 +21,7 @@ from typing import Any
 
 import pytest
 from benchmarks.kafka_jars import KafkaUnavailableError, ensure_jars
-from tests.unit.net.certificates import Authority
+from tests.harness.net.certificates import Authority
 
 from e2e.demo import Demo
 from e2e.environment import ROOT

@@ -16,7 +16,7 @@ import pytest
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page
-    from tests.crash.dev_cluster import DevCluster
+    from tests.harness.dev_cluster import DevCluster
 
 GROUP = "<img src=x onerror=alert(1)>"
 TOPICS = {"orders": 6, "payments": 3, "clicks": 12}
@@ -36,7 +36,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DevCluster]:
     """Three brokers with some topics, and a group with an odd name that has read a part."""
     from confluent_kafka import Consumer, Producer, TopicPartition
     from confluent_kafka.admin import AdminClient, NewTopic
-    from tests.crash.dev_cluster import DevCluster
+    from tests.harness.dev_cluster import DevCluster
 
     with DevCluster(tmp_path_factory.mktemp("browser") / "data", brokers=3) as running:
         client = {"bootstrap.servers": running.bootstrap, "client.id": GROUP}

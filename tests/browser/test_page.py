@@ -8,7 +8,7 @@ import signal
 import pytest
 from playwright.sync_api import Page, Route, expect
 from tests.browser.conftest import GROUP, RECORDS, TOPICS
-from tests.crash.dev_cluster import DevCluster
+from tests.harness.dev_cluster import DevCluster
 
 pytestmark = pytest.mark.browser
 

@@ -16,8 +16,8 @@ from pathlib import Path
 from types import TracebackType
 
 from tests.crash.cluster_state import Snapshot, read_state, wait_until_well
-from tests.crash.dev_cluster import DevCluster
 from tests.crash.volumes import Volume, wipe
+from tests.harness.dev_cluster import DevCluster
 
 HTTP_PORT_OFFSET = 1000
 _FIRST_PORT, _LAST_PORT = 15_000, 30_000

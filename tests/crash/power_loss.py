@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from uuid import UUID
 
 from tests.crash.log_model import LogModel, ProducerModel, Violation, demand, make_batch
-from tests.doubles.sim_disk import DEFAULT_CAPACITY_BYTES, PowerLoss, SimDisk
+from tests.harness.doubles.sim_disk import DEFAULT_CAPACITY_BYTES, PowerLoss, SimDisk
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.config import LogConfig

@@ -21,7 +21,6 @@ import time
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from tests.crash.dev_cluster import DevCluster
 from tests.crash.storm_check import Place, Register, StormHistory, StormVerdict, check
 from tests.crash.storm_cluster import (
     PATIENCE_S,
@@ -34,6 +33,7 @@ from tests.crash.storm_cluster import (
 )
 from tests.crash.storm_journal import JournalReader, StormCounts
 from tests.crash.storm_worker import AIOKAFKA, LIBRDKAFKA, SESSION_TIMEOUT_MS, Slot, WorkerSpec
+from tests.harness.dev_cluster import DevCluster
 
 LONGEST_WAIT_S = 60.0
 """Bound on the time from a record's acknowledgement to its first delivery in each group, kills included."""

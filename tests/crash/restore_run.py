@@ -32,10 +32,10 @@ from confluent_kafka import (
     Producer,
     TopicPartition,
 )
-from tests.crash.dev_cluster import DevCluster
 from tests.crash.real_records import Digests
 from tests.crash.tiering_run import TOPIC, create_topic, write
 from tests.crash.tiering_run import Outcome as Written
+from tests.harness.dev_cluster import DevCluster
 
 from strandline_tiered.directory_store import DirectoryStore
 from strandline_tiered.inspection import clusters, newest_manifest, read_manifest

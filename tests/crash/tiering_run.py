@@ -30,8 +30,8 @@ from typing import Any
 from confluent_kafka import Consumer, KafkaError, Message, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 from confluent_kafka.cimpl import NewTopic
-from tests.crash.dev_cluster import DevCluster
 from tests.crash.real_records import Digests, Source
+from tests.harness.dev_cluster import DevCluster
 
 from strandline_broker.cluster.model import LEASE
 from strandline_broker.cluster.sqlite_store import SqliteStore

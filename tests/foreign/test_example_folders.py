@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from tests.foreign.cluster import run
-from tests.integration.test_examples import ROOT, console_of, server  # noqa: F401
+from tests.system.test_examples import ROOT, console_of, server  # noqa: F401
 
 pytestmark = pytest.mark.foreign
 EXAMPLES = ROOT / "examples"

@@ -14,7 +14,7 @@ import pytest
 from benchmarks.kafka_jars import KafkaUnavailableError, java_command
 from benchmarks.systems import free_port
 from tests.foreign.cluster import run
-from tests.unit.net.certificates import Authority
+from tests.harness.net.certificates import Authority
 from tests.unit.security.test_oauth import AUDIENCE, ISSUER, KEY_SET, NAME, token
 
 pytestmark = pytest.mark.foreign

@@ -1,6 +1,6 @@
 """Transactions: a Java client that reads, transforms and writes, and the tools that Apache Kafka has for them.
 
-Librdkafka does the same in `tests/crash/test_transactions.py`; Kafka Streams and Connect are in `test_exactly_once.py`.
+Librdkafka does the same in `tests/system/test_transactions.py`; Kafka Streams and Connect are in `test_exactly_once.py`.
 """
 
 from __future__ import annotations

@@ -12,8 +12,8 @@ import struct
 from functools import cache
 
 from crc32c import crc32c
-from tests.doubles.sim_disk import SimDisk
 from tests.fuzz.target import Target, split
+from tests.harness.doubles.sim_disk import SimDisk
 
 from strandline_broker.errors import KafkaError
 from strandline_broker.log import checkpoints, producers

@@ -6,8 +6,8 @@ import struct
 from uuid import UUID
 
 from crc32c import crc32c
-from tests.doubles.bucket_objects import verify_segment
 from tests.fuzz.target import Target
+from tests.harness.doubles.bucket_objects import verify_segment
 
 from strandline_tiered.envelope import FormatError
 from strandline_tiered.epochs import history_of

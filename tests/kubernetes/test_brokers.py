@@ -15,8 +15,8 @@ from pathlib import Path
 
 import pytest
 from confluent_kafka import Consumer, KafkaError, Message, Producer
+from tests.harness.cluster.support import run, topic_object
 from tests.kubernetes import api as cluster
-from tests.unit.cluster.support import run, topic_object
 
 from strandline_broker.cluster.kubernetes_store import KubernetesStore
 from strandline_broker.cluster.model import CLUSTER, TOPIC, new_object

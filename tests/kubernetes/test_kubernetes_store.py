@@ -9,9 +9,9 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from tests.harness.cluster.store_contract import StoreContract, collect, names, put
+from tests.harness.cluster.support import add, replace, run, topic_object
 from tests.kubernetes import api as cluster
-from tests.unit.cluster.store_contract import StoreContract, collect, names, put
-from tests.unit.cluster.support import add, replace, run, topic_object
 
 from strandline_broker.api.changes import create_rules, delete_rules, write_quotas
 from strandline_broker.api.client_quotas import quotas_in

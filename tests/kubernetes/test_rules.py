@@ -9,6 +9,7 @@ from typing import Any
 import orjson
 import pytest
 import yaml
+from tests.harness.operator.rule_cases import CASES, TOPIC, Case
 from tests.kubernetes.api import (
     CRDS,
     DEFINITIONS,
@@ -19,7 +20,6 @@ from tests.kubernetes.api import (
     open_api,
     post,
 )
-from tests.unit.operator.rule_cases import CASES, TOPIC, Case
 
 from strandline_broker.cluster.kubernetes_api import ApiRefusal, KubernetesApi
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 
 import pytest
+from tests.harness.operator.kubernetes.builders import blueprint_of_spec
 from tests.kubernetes.api import open_api
-from tests.unit.operator.kubernetes.builders import blueprint_of_spec
 
 from strandline_broker.cluster.kubernetes_api import ApiRefusal
 from strandline_broker.cluster.model import CLUSTER, Object, new_object

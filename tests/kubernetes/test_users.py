@@ -17,9 +17,9 @@ import yaml
 from benchmarks.systems import free_port
 from confluent_kafka import KafkaException
 from confluent_kafka.admin import AdminClient
+from tests.harness.operator.kubernetes.builders import cluster_of
 from tests.kubernetes.api import create_namespace, delete_namespace, open_api, post
 from tests.kubernetes.test_brokers import Processes, controlled
-from tests.unit.operator.kubernetes.builders import cluster_of
 
 from strandline_broker.cluster.kubernetes_access import BearerToken
 from strandline_broker.cluster.kubernetes_api import KubernetesApi

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.unit.cluster.support import partition, partition_set
+from tests.harness.cluster.support import partition, partition_set
 
 from strandline_broker.cluster.leaving import retirement_round, takes_no_role
 from strandline_broker.cluster.model import ClusterState, Leaving

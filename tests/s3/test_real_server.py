@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.unit.tiered.s3_fault_proxy import Harm, Request, S3FaultProxy
-from tests.unit.tiered.store_contract import MIB, FileLike, StoreContract, keys, pattern, run
+from tests.harness.tiered.s3_fault_proxy import Harm, Request, S3FaultProxy
+from tests.harness.tiered.store_contract import MIB, FileLike, StoreContract, keys, pattern, run
 
 from strandline_tiered.object_store import AlreadyThere, InvalidKey, ObjectStore, Refused
 from strandline_tiered.probe import probe

@@ -2,7 +2,7 @@
 
 A request travels, is done in one atomic step, and its answer travels back. What was sent belongs to the bucket: it is done
 also when its sender is dead by then, or has given up. Between a host and the bucket are the cuts of `network.Links` and the
-faults of `tests.doubles.faulty_store`; a `Trap` waits for a request of some kind, and has something happen to its
+faults of `tests.harness.doubles.faulty_store`; a `Trap` waits for a request of some kind, and has something happen to its
 sender at that very moment.
 
 Who uses it: `Cluster`, where a schedule tiers. Nothing is ever overwritten with other content (design invariant 4): that is
@@ -17,7 +17,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, TypeVar
 
-from tests.doubles.faulty_store import FaultyStore, Kind, RandomFaults
+from tests.harness.doubles.faulty_store import FaultyStore, Kind, RandomFaults
 from tests.simulation.loop import VirtualLoop, current_process
 
 from strandline_tiered.keys import ClaimName, ManifestName, PageName, ParsedKey, SegmentName, parse_key
@@ -37,7 +37,7 @@ from strandline_tiered.retrying_store import RetryingStore, RetryPolicy
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from tests.doubles.faulty_store import Fault, FaultPlan
+    from tests.harness.doubles.faulty_store import Fault, FaultPlan
     from tests.simulation.journal import Journal
     from tests.simulation.network import Links
 

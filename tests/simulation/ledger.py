@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import TYPE_CHECKING, NamedTuple
 
-from tests.doubles.bucket_objects import verify_segment
+from tests.harness.doubles.bucket_objects import verify_segment
 
 from strandline_broker.wire.batch import iter_batches, iter_records
 from strandline_tiered.envelope import FormatError

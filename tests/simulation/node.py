@@ -7,7 +7,7 @@ import random
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from tests.doubles.sim_disk import PowerLoss, SimDisk
+from tests.harness.doubles.sim_disk import PowerLoss, SimDisk
 from tests.simulation.journal import Journal
 from tests.simulation.loop import Process, VirtualLoop
 from tests.simulation.peers import SimPeers

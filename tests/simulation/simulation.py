@@ -16,7 +16,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from tests.crash.history import Key, Read
-from tests.doubles.sim_disk import PowerLoss
+from tests.harness.doubles.sim_disk import PowerLoss
 from tests.simulation.admin import Admin
 from tests.simulation.checkers import check_history, check_lookups, check_offsets
 from tests.simulation.client import SimClient

@@ -1,7 +1,7 @@
 """The object store seam: the few operations on a bucket that tiered storage is built on.
 
 `DirectoryStore` is the embedded default of `strandline dev`, `S3Store` speaks to S3-compatible servers.
-`RetryingStore` and `CountingStore` wrap any of them. `tests/unit/tiered/store_contract.py` holds all stores, those of
+`RetryingStore` and `CountingStore` wrap any of them. `tests/harness/tiered/store_contract.py` holds all stores, those of
 the tests included, to this contract.
 
 What a store promises, and no more (design invariant 4 lives above it: every key is written by one process with one

@@ -1,6 +1,6 @@
 """The cluster store: the one place where cluster state lives, and the contract every implementation keeps.
 
-`SqliteStore` (embedded) and `KubernetesStore` implement it; `tests/unit/cluster/store_contract.py` holds both to it.
+`SqliteStore` (embedded) and `KubernetesStore` implement it; `tests/harness/cluster/store_contract.py` holds both to it.
 Objects are Kubernetes-shaped JSON values (`model.Object`): callers own what they pass in and what they get back; a
 store keeps copies.
 

@@ -42,7 +42,7 @@ def _load(path: Path) -> Any:
     return module
 
 
-_dev_cluster = _load(Path(__file__).resolve().parents[2] / "crash" / "dev_cluster.py")
+_dev_cluster = _load(Path(__file__).resolve().parents[2] / "harness" / "dev_cluster.py")
 
 
 class Broker:

@@ -6,7 +6,7 @@ import asyncio
 from typing import Any
 
 import pytest
-from tests.unit.api.support import FakeBroker, add_topic, broker, led, partition_set, run
+from tests.harness.api.support import FakeBroker, add_topic, broker, led, partition_set, run
 
 from strandline_broker.cluster.model import CLUSTER_STATE, PARTITION_SET, TOPIC, ClusterState, PartitionSet
 from strandline_broker.errors import ErrorCode

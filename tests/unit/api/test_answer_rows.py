@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from tests.unit.api.support import FakePartition, broker, run
+from tests.harness.api.support import FakePartition, broker, run
 
 from strandline_broker.api import answer_rows
 from strandline_broker.api.handlers import describe_configs

@@ -3,7 +3,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from tests.unit.api.support import FakeConnection, broker, call_frame, run
+from tests.harness.api.support import FakeConnection, broker, call_frame, run
 
 from strandline_broker.api.handlers.api_versions import ApiVersionsHandler
 from strandline_broker.errors import ErrorCode

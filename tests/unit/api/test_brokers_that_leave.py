@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from tests.unit.api.support import CLUSTER_NAME, broker, lease, led, partition_set, run
+from tests.harness.api.support import CLUSTER_NAME, broker, lease, led, partition_set, run
 from tests.unit.api.test_create_partitions import grow, make, wish
 from tests.unit.api.test_create_topics import assignments, create, topic
 from tests.unit.api.test_elections import add_topic, reassign

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
-from tests.unit.api.support import CLUSTER_NAME, FakeBroker, FakeConnection, broker, run
+from tests.harness.api.support import CLUSTER_NAME, FakeBroker, FakeConnection, broker, run
 
 from strandline_broker.api import changes
 from strandline_broker.api.dispatch import Dispatcher

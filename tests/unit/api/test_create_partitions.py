@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from tests.unit.api.support import FakeBroker, add_topic, broker, lease, led, partition_set, run
+from tests.harness.api.support import FakeBroker, add_topic, broker, lease, led, partition_set, run
 
 from strandline_broker.cluster.model import LEASE, NO_LEADER, TOPIC, PartitionState
 from strandline_broker.errors import ErrorCode

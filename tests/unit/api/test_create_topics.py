@@ -5,7 +5,16 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
-from tests.unit.api.support import CLUSTER_NAME, FakeBroker, add_topic, broker, lease, led, partition_set, run
+from tests.harness.api.support import (
+    CLUSTER_NAME,
+    FakeBroker,
+    add_topic,
+    broker,
+    lease,
+    led,
+    partition_set,
+    run,
+)
 
 from strandline_broker.cluster.model import LEASE, TOPIC, BrokerPhase, Topic, new_object
 from strandline_broker.cluster.placement import ANNOTATION_REPLICA_ASSIGNMENT, parse_assignment

@@ -6,7 +6,7 @@ from typing import Any
 from uuid import UUID, uuid4
 
 import pytest
-from tests.unit.api.support import CLUSTER_NAME, FakeBroker, add_topic, broker, led, partition_set, run
+from tests.harness.api.support import CLUSTER_NAME, FakeBroker, add_topic, broker, led, partition_set, run
 
 from strandline_broker.cluster.model import TOPIC, Topic, new_object
 from strandline_broker.errors import ErrorCode

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from tests.unit.api.support import (
+from tests.harness.api.support import (
     FakeBroker,
     FakeConnection,
     add_topic,

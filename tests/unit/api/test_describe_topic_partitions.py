@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from tests.unit.api.support import FakeBroker, FakeConnection, add_topic, broker, led, partition_set, run
+from tests.harness.api.support import FakeBroker, FakeConnection, add_topic, broker, led, partition_set, run
 
 from strandline_broker.api import authorization
 from strandline_broker.cluster.model import PARTITION_SET, ReplicaRef

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
-from tests.unit.api.support import broker, run
+from tests.harness.api.support import broker, run
 
 from strandline_broker.api import dispatch
 from strandline_broker.api.dispatch import Dispatcher

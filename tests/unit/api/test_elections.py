@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from tests.unit.api.support import FakeBroker, add_topic, broker, lease, led, partition_set, run
+from tests.harness.api.support import FakeBroker, add_topic, broker, lease, led, partition_set, run
 
 from strandline_broker.cluster.model import (
     LEASE,

@@ -4,7 +4,7 @@ import asyncio
 from typing import Any
 
 import pytest
-from tests.unit.api.support import FakeBroker, FakeConnection, FakePartition, broker, run
+from tests.harness.api.support import FakeBroker, FakeConnection, FakePartition, broker, run
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.replica.remote import OffsetAt

@@ -5,7 +5,7 @@ from typing import Any
 from uuid import uuid4
 
 import pytest
-from tests.unit.api.support import (
+from tests.harness.api.support import (
     CLUSTER_NAME,
     FakeBroker,
     FakeConnection,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from tests.unit.api.support import led
+from tests.harness.api.support import led
 
 from strandline_broker.api.brokers import offline_replicas
 

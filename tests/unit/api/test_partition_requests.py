@@ -7,7 +7,7 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
-from tests.unit.api.support import FakeBroker, FakePartition, broker, run
+from tests.harness.api.support import FakeBroker, FakePartition, broker, run
 
 from strandline_broker.api.handlers import delete_records
 from strandline_broker.errors import ErrorCode, KafkaError

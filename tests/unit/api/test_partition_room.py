@@ -6,7 +6,7 @@ import asyncio
 from typing import Any
 
 import pytest
-from tests.unit.api.support import FakeBroker, add_topic, broker, call_frame, led, partition_set, run
+from tests.harness.api.support import FakeBroker, add_topic, broker, call_frame, led, partition_set, run
 
 from strandline_broker.api.handlers.metadata import MetadataHandler
 from strandline_broker.cluster.model import CLUSTER_STATE, TOPIC, ClusterState, cluster_state_name, new_object

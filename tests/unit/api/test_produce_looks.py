@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from tests.unit.api.produce_support import Bench
-from tests.unit.log.support import make_batch, many_records
+from tests.harness.api.produce_support import Bench
+from tests.harness.log.support import make_batch, many_records
 
 from strandline_broker.api.handlers import produce
 from strandline_broker.errors import ErrorCode

@@ -8,8 +8,8 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from tests.unit.api.produce_support import Bench
-from tests.unit.log.support import NOW_MS, make_batch
+from tests.harness.api.produce_support import Bench
+from tests.harness.log.support import NOW_MS, make_batch
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.replica.disk_pressure import Pressure

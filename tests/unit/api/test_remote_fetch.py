@@ -9,9 +9,9 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
-from tests.doubles.sim_disk import SimDisk
+from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.replica.support import lead_alone
 from tests.unit.api.test_replica_fetch import ManualLoop
-from tests.unit.replica.support import lead_alone
 
 from strandline_broker.api import remote_reads
 from strandline_broker.api.fetch_sessions import FetchSessionCache

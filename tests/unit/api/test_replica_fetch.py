@@ -8,8 +8,8 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
-from tests.doubles.sim_disk import SimDisk
-from tests.unit.replica.support import state_of
+from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.replica.support import state_of
 
 from strandline_broker.api.fetch_sessions import FetchSessionCache
 from strandline_broker.api.handlers.fetch_replica import (

@@ -6,7 +6,7 @@ import hashlib
 from typing import Any
 
 import pytest
-from tests.unit.api.support import CLUSTER_NAME, FakeBroker, broker, run
+from tests.harness.api.support import CLUSTER_NAME, FakeBroker, broker, run
 
 from strandline_broker.cluster.model import CLUSTER_STATE, SECRET
 from strandline_broker.cluster.store import Unavailable

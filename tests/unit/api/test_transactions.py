@@ -7,8 +7,8 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
-from tests.unit.api.support import FakeBroker, add_topic, broker, lease, led, partition_set, run
-from tests.unit.txn.support import Driver
+from tests.harness.api.support import FakeBroker, add_topic, broker, lease, led, partition_set, run
+from tests.harness.txn.support import Driver
 
 from strandline_broker.api.handlers.api_versions import features
 from strandline_broker.cluster.model import ANNOTATION_INCARNATION, ANNOTATION_TRANSACTIONS, LEASE

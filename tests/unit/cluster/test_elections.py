@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from tests.unit.cluster.support import broker, live, offline, partition, refs
+from tests.harness.cluster.support import broker, live, offline, partition, refs
 
 from strandline_broker.cluster.model import NO_LEADER, ReplicaRef
 from strandline_broker.cluster.transitions import (

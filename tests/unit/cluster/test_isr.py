@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from tests.unit.cluster.support import broker, live, offline, partition, partition_set, refs
+from tests.harness.cluster.support import broker, live, offline, partition, partition_set, refs
 
 from strandline_broker.cluster.model import BrokerIdentity, PartitionState, ReplicaRef
 from strandline_broker.cluster.transitions import (

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 import yaml
 from aiohttp import web
-from tests.unit.cluster.support import run
-from tests.unit.net.certificates import Authority
+from tests.harness.cluster.support import run
+from tests.harness.net.certificates import Authority
 
 from strandline_broker.cluster.kubernetes_access import (
     Access,

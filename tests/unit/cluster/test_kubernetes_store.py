@@ -12,9 +12,9 @@ from typing import Any
 
 import pytest
 from aiohttp import web
-from tests.unit.cluster.fake_api_server import NAMESPACE, FakeApiServer, Handler, send, status
-from tests.unit.cluster.store_contract import StoreContract, collect, names
-from tests.unit.cluster.support import replace, run, topic_object
+from tests.harness.cluster.fake_api_server import NAMESPACE, FakeApiServer, Handler, send, status
+from tests.harness.cluster.store_contract import StoreContract, collect, names
+from tests.harness.cluster.support import replace, run, topic_object
 
 from strandline_broker.cluster.kubernetes_access import Access, BearerToken
 from strandline_broker.cluster.kubernetes_api import ApiLimits, KubernetesApi

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.unit.cluster.support import replace, rng, run
+from tests.harness.cluster.support import replace, rng, run
 
 from strandline_broker.cluster.lease_keeper import LeaseKeeper, LeaseLost, LeaseThread, Pulse
 from strandline_broker.cluster.model import (

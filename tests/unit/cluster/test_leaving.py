@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 
 import pytest
-from tests.unit.cluster.support import partition, partition_set
+from tests.harness.cluster.support import partition, partition_set
 
 from strandline_broker.cluster.leaving import retirement_round, takes_no_role, why_not_placed
 from strandline_broker.cluster.model import (

@@ -8,7 +8,7 @@ from uuid import UUID
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.unit.cluster.support import TOPIC_ID, partition, partition_set, topic_object
+from tests.harness.cluster.support import TOPIC_ID, partition, partition_set, topic_object
 
 from strandline_broker.cluster.model import (
     MALFORMED,

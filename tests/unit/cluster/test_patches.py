@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from tests.unit.cluster.support import partition, partition_set, refs
+from tests.harness.cluster.support import partition, partition_set, refs
 
 from strandline_broker.cluster import json_patch
 from strandline_broker.cluster.model import PartitionSet

@@ -6,7 +6,7 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from tests.unit.cluster.support import rng, run
+from tests.harness.cluster.support import rng, run
 
 from strandline_broker.cluster.backoff import Backoff
 from strandline_broker.cluster.model import CLUSTER_STATE, ClusterState

@@ -6,7 +6,7 @@ from collections import Counter
 from dataclasses import replace
 
 import pytest
-from tests.unit.cluster.support import broker, live, partition, refs
+from tests.harness.cluster.support import broker, live, partition, refs
 
 from strandline_broker.cluster.model import NO_LEADER, ReplicaRef
 from strandline_broker.cluster.placement import Load, NotEnoughBrokers, assign, assign_replicas, with_factor

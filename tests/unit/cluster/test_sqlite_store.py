@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.unit.cluster.store_contract import StoreContract, collect, names, put
-from tests.unit.cluster.support import replace, run, topic_object
+from tests.harness.cluster.store_contract import StoreContract, collect, names, put
+from tests.harness.cluster.support import replace, run, topic_object
 
 from strandline_broker.cluster.model import (
     CLUSTER_STATE,

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tests.unit.cluster.support import broker, partition_set
+from tests.harness.cluster.support import broker, partition_set
 
 from strandline_broker.cluster.model import NO_LEADER, BrokerIdentity, PartitionState
 from strandline_broker.cluster.placement import Load, assign, assign_replicas, with_factor

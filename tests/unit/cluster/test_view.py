@@ -10,8 +10,8 @@ from pathlib import Path
 from uuid import UUID
 
 import pytest
+from tests.harness.cluster.support import TOPIC_ID, partition, partition_set, replace, rng, run, topic_object
 from tests.simulation.loop import VirtualLoop, no_collections, simulate
-from tests.unit.cluster.support import TOPIC_ID, partition, partition_set, replace, rng, run, topic_object
 
 from strandline_broker.cluster.model import (
     ACCESS_RULES,

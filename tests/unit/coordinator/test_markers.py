@@ -8,8 +8,8 @@ from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, cast
 
 import pytest
-from tests.unit.api.support import lease, led, partition_set
-from tests.unit.coordinator.support import run
+from tests.harness.api.support import lease, led, partition_set
+from tests.harness.coordinator.support import run
 
 from strandline_broker.cluster.model import LEASE, PARTITION_SET, PartitionSet
 from strandline_broker.cluster.view import Change, ClusterCache, ClusterView

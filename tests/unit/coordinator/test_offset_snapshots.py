@@ -12,11 +12,11 @@ from typing import Any, cast
 from uuid import UUID
 
 import pytest
-from tests.doubles.bucket_objects import write_offsets
-from tests.doubles.faulty_store import Fault, FaultyStore, Kind, ScriptedFaults
-from tests.doubles.memory_store import MemoryStore
-from tests.unit.coordinator.support import NOW_MS, TOPIC, Bench, FakeShard, FakeTicket, run
-from tests.unit.replica.support import state_of
+from tests.harness.coordinator.support import NOW_MS, TOPIC, Bench, FakeShard, FakeTicket, run
+from tests.harness.doubles.bucket_objects import write_offsets
+from tests.harness.doubles.faulty_store import Fault, FaultyStore, Kind, ScriptedFaults
+from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.replica.support import state_of
 
 from strandline_broker.cluster.model import ReplicaRef
 from strandline_broker.coordinator.slot import Slot

@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.unit.coordinator.support import Bench, FakeShard
-from tests.unit.tiered.virtual_time import virtually
+from tests.harness.coordinator.support import Bench, FakeShard
+from tests.harness.tiered.virtual_time import virtually
 
 from strandline_broker.coordinator.loading import BATCH_BYTES, BATCH_RECORDS, batches
 from strandline_broker.coordinator.slot import Slot

@@ -10,9 +10,9 @@ import sys
 from pathlib import Path
 
 import pytest
-from tests.unit.coordinator.support import NOW_MS, Bench, FakeTicket, run
-from tests.unit.log.support import FailingDisk
-from tests.unit.replica.support import lead_alone
+from tests.harness.coordinator.support import NOW_MS, Bench, FakeTicket, run
+from tests.harness.log.support import FailingDisk
+from tests.harness.replica.support import lead_alone
 
 from strandline_broker.coordinator.slot import Phase
 from strandline_broker.errors import ErrorCode, KafkaError
@@ -371,7 +371,7 @@ def test_a_log_that_cannot_be_replayed_is_not_served_and_tried_again_later(
         bench.runtime.reconcile()
         assert len(bench.shards) == 1, "not at once"
         bench.runtime._slots[0].retry_at = asyncio.get_running_loop().time()
-        monkeypatch.setattr("tests.unit.coordinator.support.FakeShard.replay", lambda *_, **__: None)
+        monkeypatch.setattr("tests.harness.coordinator.support.FakeShard.replay", lambda *_, **__: None)
         bench.runtime.reconcile()
         await bench.until(lambda: code_of(bench) is ErrorCode.NONE)
         assert len(bench.shards) == 2

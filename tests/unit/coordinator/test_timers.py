@@ -7,7 +7,7 @@ from typing import Any, cast
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.unit.coordinator.support import FakeLoop
+from tests.harness.coordinator.support import FakeLoop
 
 from strandline_broker.coordinator.runtime import Timers
 

@@ -6,7 +6,7 @@ import random
 from uuid import UUID
 
 import pytest
-from tests.unit.group.support import Driver
+from tests.harness.group.support import Driver
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.group.config import GroupConfig

@@ -14,7 +14,7 @@ from typing import Any
 
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
-from tests.unit.group.support import Driver, subscription
+from tests.harness.group.support import Driver, subscription
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.group.classic_group import ClassicGroup, GroupState

@@ -6,7 +6,7 @@ import random
 from dataclasses import replace
 
 import pytest
-from tests.unit.group.support import Driver, subscription
+from tests.harness.group.support import Driver, subscription
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.group import classic_protocol

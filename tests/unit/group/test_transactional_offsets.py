@@ -6,7 +6,7 @@ import random
 from typing import Any
 
 import pytest
-from tests.unit.group.support import subscription
+from tests.harness.group.support import subscription
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.group.config import GroupConfig

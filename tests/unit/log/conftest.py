@@ -6,7 +6,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from tests.unit.log.support import NOW_MS, FailingDisk
+from tests.harness.log.support import NOW_MS, FailingDisk
 
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log

@@ -1,8 +1,8 @@
 from __future__ import annotations
 
 import pytest
+from tests.harness.log.support import NOW_MS, FailingDisk, append, make_batch, offsets, read_all
 from tests.unit.log.conftest import OpenLog
-from tests.unit.log.support import NOW_MS, FailingDisk, append, make_batch, offsets, read_all
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.config import LogConfig

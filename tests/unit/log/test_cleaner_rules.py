@@ -8,8 +8,8 @@ from dataclasses import replace
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tests.doubles.sim_disk import SimDisk
-from tests.unit.log.cleaner_support import (
+from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.log.cleaner_support import (
     Held,
     Pair,
     batches_of,
@@ -21,8 +21,8 @@ from tests.unit.log.cleaner_support import (
     prepare,
     random_pairs,
 )
+from tests.harness.log.support import NOW_MS, FailingDisk, append, max_timestamp, offset_for_timestamp
 from tests.unit.log.conftest import OpenLog
-from tests.unit.log.support import NOW_MS, FailingDisk, append, max_timestamp, offset_for_timestamp
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.cleaner import candidate, dirtiest

@@ -14,8 +14,8 @@ from pathlib import Path
 from uuid import UUID
 
 import pytest
-from tests.unit.log.cleaner_support import clean, contents, keyed, prepare
-from tests.unit.log.support import NOW_MS, append
+from tests.harness.log.cleaner_support import clean, contents, keyed, prepare
+from tests.harness.log.support import NOW_MS, append
 
 from strandline_broker.log.checkpoints import CLEANER_OFFSETS, read_offsets
 from strandline_broker.log.cleaner import CleanerConfig, LogCleaner, run_here

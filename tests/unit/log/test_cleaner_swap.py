@@ -10,9 +10,9 @@ from typing import cast
 from uuid import UUID
 
 import pytest
-from tests.doubles.sim_disk import SimDisk
-from tests.unit.log.cleaner_support import Held, clean, contents, keyed, prepare
-from tests.unit.log.support import NOW_MS, append, read_all
+from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.log.cleaner_support import Held, clean, contents, keyed, prepare
+from tests.harness.log.support import NOW_MS, append, read_all
 
 from strandline_broker.log.checkpoints import CLEANER_OFFSETS, read_offsets
 from strandline_broker.log.cleaner import Cleaning, CleaningResult

@@ -7,9 +7,9 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from tests.unit.log.cleaner_support import Held, batches_of, clean, contents, keyed
+from tests.harness.log.cleaner_support import Held, batches_of, clean, contents, keyed
+from tests.harness.log.support import NOW_MS, append
 from tests.unit.log.conftest import OpenLog
-from tests.unit.log.support import NOW_MS, append
 from tests.unit.log.test_cleaner_rules import COMPACT
 from tests.unit.log.test_transactions import aborted, end
 

@@ -7,8 +7,8 @@ from pathlib import Path
 from uuid import UUID
 
 import pytest
-from tests.doubles.sim_disk import SimDisk
-from tests.unit.log.support import NOW_MS, make_batch
+from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.log.support import NOW_MS, make_batch
 
 from strandline_broker.log import log as log_module
 from strandline_broker.log.config import LogConfig

@@ -7,8 +7,8 @@ from collections.abc import Awaitable
 from typing import Any
 
 import pytest
-from tests.doubles.sim_disk import SimDisk
-from tests.unit.log.support import NOW_MS, append, make_batch, many_records
+from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.log.support import NOW_MS, append, make_batch, many_records
 
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.inside import breathing, in_thread

@@ -9,8 +9,8 @@ from contextlib import suppress
 from uuid import UUID
 
 import pytest
-from tests.doubles.sim_disk import PowerLoss, SimDisk
-from tests.unit.log.support import NOW_MS, FailingDisk, append, make_batch, offsets
+from tests.harness.doubles.sim_disk import PowerLoss, SimDisk
+from tests.harness.log.support import NOW_MS, FailingDisk, append, make_batch, offsets
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.checkpoints import (

@@ -6,8 +6,8 @@ import random
 from pathlib import Path
 
 import pytest
-from tests.doubles.sim_disk import SimDisk
-from tests.unit.log.support import NOW_MS, make_batch
+from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.log.support import NOW_MS, make_batch
 
 from strandline_broker.errors import KafkaError
 from strandline_broker.log.config import LogConfig

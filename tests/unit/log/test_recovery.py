@@ -5,9 +5,8 @@ import random
 import struct
 
 import pytest
-from tests.doubles.sim_disk import SimDisk
-from tests.unit.log.conftest import OpenLog
-from tests.unit.log.support import (
+from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.log.support import (
     NOW_MS,
     FailingDisk,
     FailingFile,
@@ -17,6 +16,7 @@ from tests.unit.log.support import (
     offsets,
     read_all,
 )
+from tests.unit.log.conftest import OpenLog
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.config import LogConfig

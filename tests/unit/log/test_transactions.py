@@ -6,9 +6,9 @@ import random
 import struct
 
 import pytest
-from tests.doubles.sim_disk import SimDisk
+from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.log.support import NOW_MS, FailingDisk, append, make_batch
 from tests.unit.log.conftest import OpenLog
-from tests.unit.log.support import NOW_MS, FailingDisk, append, make_batch
 
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log

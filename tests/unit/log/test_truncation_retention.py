@@ -3,8 +3,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import pytest
-from tests.unit.log.conftest import OpenLog
-from tests.unit.log.support import (
+from tests.harness.log.support import (
     NOW_MS,
     FailingDisk,
     append,
@@ -13,6 +12,7 @@ from tests.unit.log.support import (
     offset_for_timestamp,
     offsets,
 )
+from tests.unit.log.conftest import OpenLog
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.config import LogConfig

@@ -3,7 +3,7 @@ from __future__ import annotations
 import struct
 
 import pytest
-from tests.unit.log.support import NOW_MS, make_batch, many_records
+from tests.harness.log.support import NOW_MS, make_batch, many_records
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.config import BATCH_RECORDS_MIN, UNPACKED_BYTES_MIN, LogConfig

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 
-from tests.unit.net.support import frame, run, serving, turns, until
+from tests.harness.net.support import frame, run, serving, turns, until
 
 
 def test_a_client_that_never_reads_is_not_read_from() -> None:

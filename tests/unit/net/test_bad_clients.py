@@ -7,7 +7,7 @@ import logging
 import struct
 
 import pytest
-from tests.unit.net.support import Client, ScriptedHandler, frame, run, serving, turns, until
+from tests.harness.net.support import Client, ScriptedHandler, frame, run, serving, turns, until
 
 from strandline_broker.net.connection import Connection
 from strandline_broker.net.limits import LOGIN_FRAME_BYTES

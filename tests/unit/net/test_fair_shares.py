@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 import pytest
-from tests.unit.net.support import Client, ScriptedHandler, frame, run, serving, until
+from tests.harness.net.support import Client, ScriptedHandler, frame, run, serving, until
 
 from strandline_broker.net import limits
 from strandline_broker.net.limits import BUSY_S, Limits, Newcomers

@@ -7,7 +7,7 @@ import os
 from pathlib import Path
 
 import pytest
-from tests.unit.net.support import ReadOnlyFile, Serving, file_range, frame, run, serving, until
+from tests.harness.net.support import ReadOnlyFile, Serving, file_range, frame, run, serving, until
 
 from strandline_broker.net.buffers import COPIED_SLICE_BYTES
 from strandline_broker.net.metrics import CloseReason

@@ -10,7 +10,7 @@ from typing import Any, cast
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tests.unit.net.support import ScriptedHandler, frame
+from tests.harness.net.support import ScriptedHandler, frame
 
 from strandline_broker.net.buffers import SMALL_FRAME_BYTES
 from strandline_broker.net.connection import Connection, Hub, Listener

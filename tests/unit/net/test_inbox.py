@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import cast
 
-from tests.unit.net.support import frame
+from tests.harness.net.support import frame
 
 from strandline_broker.net.buffers import BufferPool, Inbox, ReceiveBuffer
 from strandline_broker.seams.network import Stream

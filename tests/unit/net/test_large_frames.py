@@ -6,7 +6,7 @@ import asyncio
 import os
 import struct
 
-from tests.unit.net.support import Client, Serving, frame, run, serving, turns, until
+from tests.harness.net.support import Client, Serving, frame, run, serving, turns, until
 
 from strandline_broker.net.buffers import SMALL_FRAME_BYTES
 from strandline_broker.net.metrics import CloseReason

@@ -7,7 +7,7 @@ import errno
 import socket
 
 import pytest
-from tests.unit.net.support import run, until
+from tests.harness.net.support import run, until
 
 from strandline_broker.net.server import Ticker
 from strandline_broker.seams.local_network import LocalNetwork

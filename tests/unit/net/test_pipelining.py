@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Any, cast
 
 import pytest
-from tests.unit.net.support import ScriptedHandler, frame, run, serving, turns, until
+from tests.harness.net.support import ScriptedHandler, frame, run, serving, turns, until
 from tests.unit.net.test_frames_property import LIMITS, ManualLoop, PieceStream
 
 from strandline_broker.net.connection import Connection, Hub, Listener, Pending

@@ -8,7 +8,7 @@ import resource
 import socket
 
 import pytest
-from tests.unit.net.support import Client, ScriptedHandler, frame, run, serving, until
+from tests.harness.net.support import Client, ScriptedHandler, frame, run, serving, until
 
 from strandline_broker.net.limits import Limits
 from strandline_broker.net.metrics import CloseReason

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import cast
 
 import pytest
-from tests.unit.net.certificates import Authority
-from tests.unit.net.support import ReadOnlyFile, file_range, frame, run, serving, turns, until
+from tests.harness.net.certificates import Authority
+from tests.harness.net.support import ReadOnlyFile, file_range, frame, run, serving, turns, until
 
 from strandline_broker.net.metrics import CloseReason
 from strandline_broker.net.tls import TlsConfig, TlsScratch, TlsStream, principal_of

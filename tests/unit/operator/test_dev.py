@@ -46,7 +46,7 @@ from strandline_operator.cli.processes import (
 
 HERE = Path(__file__).parent
 DEADLINE_S = 20.0
-FAKE = str(HERE / "fake_broker.py")
+FAKE = str(HERE.parents[1] / "harness" / "operator" / "fake_broker.py")
 # Runs the real command line with the fake broker in place of the real one.
 DRIVER = """
 import sys

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 import yaml
-from tests.unit.operator.kubernetes.builders import SETTINGS, cluster_of, named
+from tests.harness.operator.kubernetes.builders import SETTINGS, cluster_of, named
 
 from strandline_broker.cluster import topic_config
 from strandline_operator.kubernetes.blueprint import Blueprint

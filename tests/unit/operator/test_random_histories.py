@@ -10,7 +10,7 @@ import contextlib
 import random
 
 import pytest
-from tests.unit.operator.trace_harness import Trace
+from tests.harness.operator.trace_harness import Trace
 
 from strandline_broker.cluster.store import StoreError
 

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 import pytest
-from tests.unit.tiered.bucket_support import NEW, OFFSETS, OLD, ORDERS
+from tests.harness.tiered.bucket_support import NEW, OFFSETS, OLD, ORDERS
 
 from strandline_broker.cluster.model import NO_LEADER, PartitionSet, Topic
 from strandline_operator.cli.tier_restore import ANNOTATION_RESTORED_FROM, make_objects, tiers

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from tests.unit.operator.rule_cases import CASES, Case
+from tests.harness.operator.rule_cases import CASES, Case
 
 from strandline_operator.validation import config_rules
 from strandline_operator.validation.manifests import validate

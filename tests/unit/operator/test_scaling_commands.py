@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 from click.testing import CliRunner, Result
-from tests.unit.cluster.support import partition, partition_set
+from tests.harness.cluster.support import partition, partition_set
 
 from strandline_broker.cluster.model import (
     CLUSTER,

@@ -9,7 +9,7 @@ from typing import Any, cast
 
 import pytest
 from rich.console import Console
-from tests.unit.cluster.support import offline, partition, partition_set, refs
+from tests.harness.cluster.support import offline, partition, partition_set, refs
 
 from strandline_broker.cluster.model import BrokerLease, BrokerPhase, Endpoint, PartitionState
 from strandline_broker.cluster.transitions import request_reassignment, start_reassignment

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
-from tests.unit.tiered.bucket_support import (
+from tests.harness.tiered.bucket_support import (
     OFFSETS,
     OLD,
     ORDERS,

@@ -9,7 +9,7 @@ from uuid import UUID
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
-from tests.unit.cluster.support import partition_set
+from tests.harness.cluster.support import partition_set
 
 from strandline_broker.cluster.model import (
     API_VERSION,

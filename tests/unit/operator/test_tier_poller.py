@@ -12,7 +12,7 @@ from typing import Any, cast
 import aiohttp
 import pytest
 from aiohttp import web
-from tests.unit.cluster.support import partition_set
+from tests.harness.cluster.support import partition_set
 
 from strandline_broker.cluster.model import BrokerLease, Endpoint, PartitionState, ReplicaRef, http_endpoint
 from strandline_operator.controller import tier_poller

@@ -11,8 +11,8 @@ from uuid import UUID, uuid4
 
 import pytest
 from click.testing import CliRunner, Result
-from tests.unit.cluster.fake_api_server import NAMESPACE, FakeApiServer
-from tests.unit.tiered.bucket_support import (
+from tests.harness.cluster.fake_api_server import NAMESPACE, FakeApiServer
+from tests.harness.tiered.bucket_support import (
     OFFSETS,
     OLD,
     ORDERS,

@@ -7,7 +7,7 @@ import os
 from pathlib import Path
 
 import pytest
-from tests.unit.operator.trace_harness import Trace
+from tests.harness.operator.trace_harness import Trace
 
 TRACES = sorted((Path(__file__).parent / "traces").glob("*.txt"))
 

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any, cast
 
 import pytest
-from tests.unit.operator.kopf_app.fake_api import FakeApi
-from tests.unit.operator.kubernetes.builders import cluster_of
+from tests.harness.operator.kopf_app.fake_api import FakeApi
+from tests.harness.operator.kubernetes.builders import cluster_of
 
 from strandline_broker.cluster.kubernetes_api import Denied, KubernetesApi
 from strandline_broker.cluster.model import (

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.unit.peers.support import OTHER_TOKEN, TOKEN, answer, between_brokers, peers_with
+from tests.harness.peers.support import OTHER_TOKEN, TOKEN, answer, between_brokers, peers_with
 
 from strandline_broker.net.connection import Pending
 from strandline_broker.net.metrics import CloseReason

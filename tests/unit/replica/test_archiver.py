@@ -9,10 +9,10 @@ from typing import Any
 from uuid import UUID
 
 import pytest
-from tests.doubles.faulty_store import Fault, FaultyStore, Kind
-from tests.doubles.memory_store import MemoryStore
-from tests.unit.replica.support import lead_alone, state_of
-from tests.unit.replica.tiered_support import (
+from tests.harness.doubles.faulty_store import Fault, FaultyStore, Kind
+from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.replica.support import lead_alone, state_of
+from tests.harness.replica.tiered_support import (
     KEYS,
     MEMORY_BYTES,
     NOW_MS,
@@ -22,7 +22,7 @@ from tests.unit.replica.tiered_support import (
     led,
     sealed,
 )
-from tests.unit.tiered.virtual_time import virtually
+from tests.harness.tiered.virtual_time import virtually
 
 from strandline_broker.cluster.model import ReplicaRef
 from strandline_broker.errors import ErrorCode, KafkaError

@@ -5,7 +5,7 @@ from __future__ import annotations
 from uuid import UUID
 
 import pytest
-from tests.unit.replica.support import state_of
+from tests.harness.replica.support import state_of
 
 from strandline_broker.replica.isr_keeper import decode_attempts, encode_attempts
 

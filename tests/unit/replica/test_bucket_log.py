@@ -9,9 +9,9 @@ from typing import Any
 from uuid import UUID
 
 import pytest
-from tests.doubles.faulty_store import Fault, FaultyStore, Kind, ScriptedFaults
-from tests.doubles.memory_store import MemoryStore
-from tests.unit.replica.tiered_support import (
+from tests.harness.doubles.faulty_store import Fault, FaultyStore, Kind, ScriptedFaults
+from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.replica.tiered_support import (
     KEYS,
     MEMORY_BYTES,
     NOW_MS,

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from tests.doubles.sim_disk import SimDisk
-from tests.unit.replica.support import state_of
+from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.replica.support import state_of
 
 from strandline_broker.cluster.model import ReplicaRef
 from strandline_broker.errors import ErrorCode, KafkaError

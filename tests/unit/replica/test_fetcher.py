@@ -9,7 +9,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 import pytest
-from tests.doubles.sim_disk import SimDisk
+from tests.harness.doubles.sim_disk import SimDisk
 
 from strandline_broker.cluster.model import ReplicaRef
 from strandline_broker.errors import ErrorCode

@@ -9,9 +9,9 @@ from dataclasses import replace
 from typing import Any, cast
 from uuid import UUID
 
-from tests.doubles.sim_disk import SimDisk
-from tests.unit.replica.support import state_of
-from tests.unit.replica.tiered_support import Waiter
+from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.replica.support import state_of
+from tests.harness.replica.tiered_support import Waiter
 
 from strandline_broker.cluster.model import (
     LEASE,

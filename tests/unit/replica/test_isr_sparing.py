@@ -7,8 +7,8 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
 
-from tests.doubles.sim_disk import SimDisk
-from tests.unit.cluster.support import TOPIC_ID, partition, partition_set, rng, run
+from tests.harness.cluster.support import TOPIC_ID, partition, partition_set, rng, run
+from tests.harness.doubles.sim_disk import SimDisk
 
 from strandline_broker.cluster.model import LEASE, PARTITION_SET, BrokerLease, BrokerPhase, ReplicaRef
 from strandline_broker.cluster.sqlite_store import SqliteStore

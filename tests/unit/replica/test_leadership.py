@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from tests.unit.replica.support import state_of
+from tests.harness.replica.support import state_of
 
 from strandline_broker.cluster.model import BrokerIdentity, PartitionState, ReplicaRef
 from strandline_broker.replica.leadership import JOIN_WITHIN_S, MAX_ATTEMPTS, Leadership

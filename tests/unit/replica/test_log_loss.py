@@ -10,9 +10,9 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from tests.doubles.sim_disk import SimDisk
-from tests.unit.log.support import NOW_MS, FailingDisk, make_batch
-from tests.unit.replica.support import state_of
+from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.log.support import NOW_MS, FailingDisk, make_batch
+from tests.harness.replica.support import state_of
 
 from strandline_broker.cluster.model import PARTITION_SET, PartitionState, derive_topic_id, new_partition_set
 from strandline_broker.cluster.view import ClusterCache

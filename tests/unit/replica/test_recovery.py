@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any, cast
 
 import pytest
-from tests.unit.replica.support import state_of
-from tests.unit.replica.tiered_support import NOW_MS, PER_BATCH, Waiter, append, led
+from tests.harness.replica.support import state_of
+from tests.harness.replica.tiered_support import NOW_MS, PER_BATCH, Waiter, append, led
 
 from strandline_broker.cluster.model import ReplicaRef
 from strandline_broker.errors import ErrorCode, KafkaError

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 
-from tests.unit.replica.support import state_of
+from tests.harness.replica.support import state_of
 
 from strandline_broker.cluster.model import BrokerIdentity, ReplicaRef
 from strandline_broker.replica.leadership import REJOIN_FIRST_S, REJOIN_MAX_S, Leadership

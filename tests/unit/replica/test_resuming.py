@@ -8,8 +8,8 @@ from typing import cast
 from uuid import UUID
 
 import pytest
-from tests.doubles.sim_disk import SimDisk
-from tests.unit.replica.support import state_of
+from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.replica.support import state_of
 
 from strandline_broker.cluster.model import PARTITION_SET, PartitionState, new_partition_set
 from strandline_broker.cluster.sqlite_store import SqliteStore

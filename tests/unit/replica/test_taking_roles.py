@@ -11,10 +11,10 @@ from types import FrameType, SimpleNamespace
 from typing import Any
 
 import pytest
-from tests.doubles.sim_disk import SimDisk
-from tests.unit.log.support import NOW_MS
-from tests.unit.replica.support import state_of
-from tests.unit.replica.transactional import end, write
+from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.log.support import NOW_MS
+from tests.harness.replica.support import state_of
+from tests.harness.replica.transactional import end, write
 
 from strandline_broker.cluster.model import (
     CLUSTER_STATE,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from uuid import UUID
 
-from tests.unit.replica.tiered_support import KEYS, NOW_MS, led
-from tests.unit.replica.transactional import end, write
+from tests.harness.replica.tiered_support import KEYS, NOW_MS, led
+from tests.harness.replica.transactional import end, write
 from tests.unit.server.test_http import fake_broker
 
 from strandline_broker.replica.transaction_watch import GRACE_S, HangingTransaction, TransactionWatch

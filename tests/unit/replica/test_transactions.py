@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Any, cast
 
 import pytest
-from tests.doubles.sim_disk import SimDisk
-from tests.unit.log.support import NOW_MS, make_batch, read_all
-from tests.unit.replica.support import lead_alone, state_of
+from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.log.support import NOW_MS, make_batch, read_all
+from tests.harness.replica.support import lead_alone, state_of
 
 from strandline_broker.cluster.model import ReplicaRef
 from strandline_broker.errors import ErrorCode, KafkaError

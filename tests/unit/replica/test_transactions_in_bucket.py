@@ -6,12 +6,12 @@ import asyncio
 from uuid import UUID
 
 import pytest
-from tests.doubles.sim_disk import SimDisk
-from tests.unit.replica.support import lead_alone
+from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.replica.support import lead_alone
+from tests.harness.replica.tiered_support import KEYS, NOW_MS, led
+from tests.harness.replica.transactional import Seen, end, read_committed, read_committed_remote, write
+from tests.harness.tiered.bucket_support import put_topic
 from tests.unit.replica.test_archiver import Always, World, recovering, run, settled
-from tests.unit.replica.tiered_support import KEYS, NOW_MS, led
-from tests.unit.replica.transactional import Seen, end, read_committed, read_committed_remote, write
-from tests.unit.tiered.bucket_support import put_topic
 from tests.unit.tiered.test_restore_plan import tiers
 
 from strandline_broker.log.config import LogConfig

@@ -9,12 +9,12 @@ from dataclasses import dataclass, field
 from typing import Any, ClassVar, cast
 
 import pytest
-from tests.doubles.memory_store import MemoryStore
-from tests.doubles.sim_disk import SimDisk
-from tests.unit.log.cleaner_support import clean
-from tests.unit.replica.support import state_of
-from tests.unit.replica.tiered_support import KEYS, MEMORY_BYTES, NOW_MS, sealed, uploader
-from tests.unit.replica.transactional import Seen, end, read_committed, read_committed_remote, write
+from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.log.cleaner_support import clean
+from tests.harness.replica.support import state_of
+from tests.harness.replica.tiered_support import KEYS, MEMORY_BYTES, NOW_MS, sealed, uploader
+from tests.harness.replica.transactional import Seen, end, read_committed, read_committed_remote, write
 
 from strandline_broker.cluster.model import ReplicaRef
 from strandline_broker.log.config import LogConfig

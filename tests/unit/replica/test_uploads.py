@@ -7,11 +7,11 @@ from collections.abc import Coroutine
 from typing import Any
 
 import pytest
-from tests.doubles.bucket_objects import verify_segment
-from tests.doubles.faulty_store import Fault, FaultyStore, Kind, ScriptedFaults
-from tests.doubles.memory_store import MemoryStore
-from tests.unit.replica.tiered_support import KEYS, PER_BATCH, LoopClock, archived, led, sealed, uploader
-from tests.unit.tiered.virtual_time import virtually
+from tests.harness.doubles.bucket_objects import verify_segment
+from tests.harness.doubles.faulty_store import Fault, FaultyStore, Kind, ScriptedFaults
+from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.replica.tiered_support import KEYS, PER_BATCH, LoopClock, archived, led, sealed, uploader
+from tests.harness.tiered.virtual_time import virtually
 
 from strandline_broker.errors import KafkaError
 from strandline_broker.log.producers import decode, snapshot_path

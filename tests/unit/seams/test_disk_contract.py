@@ -7,7 +7,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from tests.doubles.sim_disk import SimDisk
+from tests.harness.doubles.sim_disk import SimDisk
 
 from strandline_broker.seams.disk import Disk, DiskError, File, FileSlice
 from strandline_broker.seams.local_disk import LocalDisk

@@ -3,7 +3,7 @@ from __future__ import annotations
 import hashlib
 
 import pytest
-from tests.unit.security.support import SECRET, entry, users
+from tests.harness.security.support import SECRET, entry, users
 
 from strandline_broker.security.exchange import Check, Failure, Success
 from strandline_broker.security.plain import PlainExchange

@@ -9,7 +9,7 @@ import pytest
 from aiokafka.conn import ScramAuthenticator  # type: ignore[import-untyped]
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.unit.security.support import SECRET, FixedNonce, ScramClient, entry, users
+from tests.harness.security.support import SECRET, FixedNonce, ScramClient, entry, users
 
 from strandline_broker.security.exchange import Challenge, Failure, Success
 from strandline_broker.security.scram import MAX_TOKEN_BYTES, ScramExchange

@@ -6,7 +6,7 @@ import random
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.unit.security.support import FixedNonce, users
+from tests.harness.security.support import FixedNonce, users
 
 from strandline_broker.security.exchange import Challenge, Failure, Success
 from strandline_broker.security.scram import (

@@ -3,7 +3,7 @@ from __future__ import annotations
 import random
 
 import pytest
-from tests.unit.security.support import ScramClient, users
+from tests.harness.security.support import ScramClient, users
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.security.exchange import MECHANISMS, Check

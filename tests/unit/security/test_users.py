@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 import yaml
-from tests.unit.security.support import SECRET, entry, users
+from tests.harness.security.support import SECRET, entry, users
 
 from strandline_broker.security.users import (
     ScramMechanism,

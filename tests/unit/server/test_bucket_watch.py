@@ -8,11 +8,11 @@ from dataclasses import replace
 from typing import Any, cast
 
 import pytest
-from tests.doubles.faulty_store import Fault, FaultyStore, Kind
-from tests.doubles.memory_store import MemoryStore
-from tests.unit.replica.tiered_support import KEYS, NOW_MS, InlineThreads, LoopClock, led
+from tests.harness.doubles.faulty_store import Fault, FaultyStore, Kind
+from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.replica.tiered_support import KEYS, NOW_MS, InlineThreads, LoopClock, led
+from tests.harness.tiered.virtual_time import virtually
 from tests.unit.server.test_tier_reports import Replicas
-from tests.unit.tiered.virtual_time import virtually
 
 from strandline_broker.cluster.model import BrokerLease, StorageReport
 from strandline_broker.replica.disk_pressure import DiskPressure

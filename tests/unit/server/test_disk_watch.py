@@ -8,9 +8,9 @@ import logging
 from collections.abc import Callable
 
 import pytest
-from tests.doubles.sim_disk import SimDisk
-from tests.unit.replica.tiered_support import LoopClock
-from tests.unit.tiered.virtual_time import virtually
+from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.replica.tiered_support import LoopClock
+from tests.harness.tiered.virtual_time import virtually
 
 from strandline_broker.replica.disk_pressure import Pressure
 from strandline_broker.seams.disk import DiskError

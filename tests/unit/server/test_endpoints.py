@@ -10,8 +10,8 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from tests.unit.replica.tiered_support import LoopClock
-from tests.unit.tiered.virtual_time import virtually
+from tests.harness.replica.tiered_support import LoopClock
+from tests.harness.tiered.virtual_time import virtually
 
 from strandline_broker.cluster.model import Endpoint
 from strandline_broker.net.server import ListenerConfig

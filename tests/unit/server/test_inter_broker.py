@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from tests.unit.peers.support import OTHER_TOKEN, TOKEN
+from tests.harness.peers.support import OTHER_TOKEN, TOKEN
 
 from strandline_broker.cluster.model import LEASE, BrokerLease, Endpoint
 from strandline_broker.cluster.sqlite_store import SqliteStore

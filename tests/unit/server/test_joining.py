@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from tests.unit.tiered.virtual_time import virtually
+from tests.harness.tiered.virtual_time import virtually
 
 from strandline_broker.cluster.model import CLUSTER_STATE, ClusterState
 from strandline_broker.cluster.view import ClusterCache

@@ -8,9 +8,9 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 import pytest
-from tests.doubles.sim_disk import SimDisk
-from tests.unit.replica.tiered_support import NOW_MS, LoopClock, append, led
-from tests.unit.tiered.virtual_time import virtually
+from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.replica.tiered_support import NOW_MS, LoopClock, append, led
+from tests.harness.tiered.virtual_time import virtually
 
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log

@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 from cryptography import x509
-from tests.unit.peers.support import EXECUTOR, TOKEN, Handler
+from tests.harness.peers.support import EXECUTOR, TOKEN, Handler
 
 from strandline_broker.cluster.model import ANNOTATION_CERTIFICATE, BrokerLease
 from strandline_broker.net.metrics import CloseReason

@@ -8,8 +8,8 @@ from collections.abc import Callable, Coroutine
 from types import SimpleNamespace
 from typing import Any
 
-from tests.unit.replica.tiered_support import LoopClock
-from tests.unit.tiered.virtual_time import virtually
+from tests.harness.replica.tiered_support import LoopClock
+from tests.harness.tiered.virtual_time import virtually
 
 from strandline_broker.cluster.model import BrokerLease, BrokerPhase, Endpoint, Object
 from strandline_broker.cluster.store import NotFound, Unavailable

@@ -8,8 +8,8 @@ from uuid import UUID
 
 import orjson
 import pytest
-from tests.doubles.sim_disk import SimDisk
-from tests.unit.cluster.support import partition, partition_set
+from tests.harness.cluster.support import partition, partition_set
+from tests.harness.doubles.sim_disk import SimDisk
 
 from strandline_broker.cluster.model import PARTITION_SET
 from strandline_broker.cluster.store import Event, EventType

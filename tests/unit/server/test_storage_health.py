@@ -7,7 +7,7 @@ import errno
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from tests.doubles.sim_disk import SimDisk
+from tests.harness.doubles.sim_disk import SimDisk
 from tests.simulation.loop import VirtualLoop, simulate
 from tests.simulation.seams import SimClock
 

@@ -7,8 +7,8 @@ import random
 from typing import Any, cast
 from uuid import UUID
 
-from tests.doubles.memory_store import MemoryStore
-from tests.unit.replica.tiered_support import KEYS, led, sealed
+from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.replica.tiered_support import KEYS, led, sealed
 from tests.unit.server.test_http import fake_broker
 
 from strandline_broker.replica.partition import Partition

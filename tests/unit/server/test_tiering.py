@@ -10,11 +10,11 @@ from typing import Any, cast
 from uuid import UUID
 
 import pytest
-from tests.doubles.bucket_objects import write_offsets
-from tests.doubles.memory_store import MemoryStore
-from tests.unit.replica.support import lead_alone
-from tests.unit.replica.tiered_support import KEYS, InlineThreads, LoopClock, append, led
-from tests.unit.tiered.virtual_time import virtually
+from tests.harness.doubles.bucket_objects import write_offsets
+from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.replica.support import lead_alone
+from tests.harness.replica.tiered_support import KEYS, InlineThreads, LoopClock, append, led
+from tests.harness.tiered.virtual_time import virtually
 
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log

@@ -12,10 +12,10 @@ from typing import Any
 from uuid import UUID
 
 import pytest
-from tests.doubles.faulty_store import Fault, FaultyStore, Kind, ScriptedFaults
-from tests.doubles.memory_store import MemoryStore
-from tests.unit.replica.support import state_of
-from tests.unit.tiered.virtual_time import virtually
+from tests.harness.doubles.faulty_store import Fault, FaultyStore, Kind, ScriptedFaults
+from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.replica.support import state_of
+from tests.harness.tiered.virtual_time import virtually
 
 from strandline_broker.cluster import transitions
 from strandline_broker.cluster.model import (

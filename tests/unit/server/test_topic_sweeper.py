@@ -9,9 +9,9 @@ from types import SimpleNamespace
 from typing import Any, cast
 from uuid import UUID
 
-from tests.doubles.faulty_store import Fault, FaultyStore, Kind, ScriptedFaults
-from tests.doubles.memory_store import MemoryStore
-from tests.unit.tiered.virtual_time import virtually
+from tests.harness.doubles.faulty_store import Fault, FaultyStore, Kind, ScriptedFaults
+from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.tiered.virtual_time import virtually
 
 from strandline_broker.cluster.model import BrokerLease, BrokerPhase, ClusterState
 from strandline_broker.cluster.view import ClusterView

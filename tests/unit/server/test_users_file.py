@@ -9,7 +9,7 @@ import random
 from pathlib import Path
 
 import pytest
-from tests.unit.security.support import entry
+from tests.harness.security.support import entry
 
 from strandline_broker.cluster.model import CLUSTER_STATE, ClusterState, Object
 from strandline_broker.cluster.sqlite_store import SqliteStore

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.unit.tiered.store_contract import pattern, run
+from tests.harness.tiered.store_contract import pattern, run
 
 from strandline_tiered.chunk_cache import MAX_PENDING, ChunkCache, ChunkName, DiskCache
 

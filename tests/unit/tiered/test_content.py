@@ -7,7 +7,7 @@ import pytest
 from crc32c import crc32c
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.unit.tiered.store_contract import FileLike, pattern
+from tests.harness.tiered.store_contract import FileLike, pattern
 
 from strandline_tiered.object_store import (
     PIECE_BYTES,

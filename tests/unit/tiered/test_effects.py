@@ -7,8 +7,8 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 from uuid import UUID
 
-from tests.doubles.faulty_store import Fault, FaultyStore, Kind, ScriptedFaults
-from tests.doubles.memory_store import MemoryStore
+from tests.harness.doubles.faulty_store import Fault, FaultyStore, Kind, ScriptedFaults
+from tests.harness.doubles.memory_store import MemoryStore
 
 from strandline_tiered.effects import BucketEffects
 from strandline_tiered.keys import ClaimName, ManifestName, Name, PartitionKeys, SegmentName

@@ -5,7 +5,7 @@ from uuid import UUID
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tests.unit.tiered.manifest_support import CLUSTER, KEYS, TOPIC_ID
+from tests.harness.tiered.manifest_support import CLUSTER, KEYS, TOPIC_ID
 
 from strandline_tiered.keys import (
     MANIFESTS,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from uuid import UUID
 
-from tests.unit.tiered.bucket_support import NEW, ORDERS
+from tests.harness.tiered.bucket_support import NEW, ORDERS
 
 from strandline_tiered.keys import (
     ClaimName,

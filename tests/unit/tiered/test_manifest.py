@@ -6,7 +6,7 @@ from uuid import UUID
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tests.unit.tiered.manifest_support import FOREIGN, KEYS, NOW_MS, Drawn, entry, histories, manifest_of
+from tests.harness.tiered.manifest_support import FOREIGN, KEYS, NOW_MS, Drawn, entry, histories, manifest_of
 
 from strandline_tiered.epochs import EpochStart, epoch_at
 from strandline_tiered.keys import ManifestName

@@ -10,7 +10,7 @@ import pytest
 from crc32c import crc32c
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tests.unit.tiered.manifest_support import FOREIGN, Drawn, entry, histories, manifest_of
+from tests.harness.tiered.manifest_support import FOREIGN, Drawn, entry, histories, manifest_of
 
 from strandline_tiered.envelope import FormatError, UnsupportedVersion, seal
 from strandline_tiered.epochs import EpochStart

@@ -11,8 +11,8 @@ from uuid import UUID
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.doubles.bucket_objects import write_offsets
-from tests.doubles.memory_store import MemoryStore
+from tests.harness.doubles.bucket_objects import write_offsets
+from tests.harness.doubles.memory_store import MemoryStore
 from tests.unit.tiered.test_offsets_snapshot import SNAPSHOT
 from tests.unit.tiered.test_topic_manifest import MANIFEST, TOMBSTONE, TOPIC
 

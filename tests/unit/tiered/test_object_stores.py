@@ -5,8 +5,8 @@ import shutil
 from pathlib import Path
 
 import pytest
-from tests.doubles.memory_store import MemoryStore
-from tests.unit.tiered.store_contract import StoreContract, run
+from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.tiered.store_contract import StoreContract, run
 
 from strandline_tiered.directory_store import DirectoryStore
 from strandline_tiered.object_store import ObjectStore, Unavailable

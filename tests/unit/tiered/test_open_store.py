@@ -5,7 +5,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from tests.unit.tiered.store_contract import run
+from tests.harness.tiered.store_contract import run
 
 from strandline_tiered.open_store import open_bucket
 

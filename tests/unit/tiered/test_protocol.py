@@ -4,8 +4,8 @@ from dataclasses import replace
 from uuid import UUID
 
 import pytest
-from tests.unit.tiered.manifest_support import TOPIC_ID, entry, manifest_of
-from tests.unit.tiered.protocol_support import Leader, log_of, successor
+from tests.harness.tiered.manifest_support import TOPIC_ID, entry, manifest_of
+from tests.harness.tiered.protocol_support import Leader, log_of, successor
 
 from strandline_tiered.keys import ClaimName, ManifestName, SegmentName
 from strandline_tiered.manifest import PAGE_ENTRIES, TAIL_ENTRIES, PageRef

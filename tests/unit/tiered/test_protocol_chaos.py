@@ -12,7 +12,7 @@ from typing import TypeAlias
 from uuid import UUID
 
 import pytest
-from tests.unit.tiered.manifest_support import TOPIC_ID
+from tests.harness.tiered.manifest_support import TOPIC_ID
 
 from strandline_tiered.epochs import EpochStart
 from strandline_tiered.keys import ClaimName, ManifestName, Name, SegmentName

@@ -14,11 +14,11 @@ from typing import Any
 import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
-from tests.doubles.faulty_store import Fault, FaultyStore, Kind, RandomFaults, ScriptedFaults
-from tests.doubles.memory_store import MemoryStore
-from tests.unit.tiered.segment_objects import companions_of, info_of
-from tests.unit.tiered.store_contract import MIB, pattern
-from tests.unit.tiered.virtual_time import virtually
+from tests.harness.doubles.faulty_store import Fault, FaultyStore, Kind, RandomFaults, ScriptedFaults
+from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.tiered.segment_objects import companions_of, info_of
+from tests.harness.tiered.store_contract import MIB, pattern
+from tests.harness.tiered.virtual_time import virtually
 
 from strandline_tiered.chunk_cache import DiskCache
 from strandline_tiered.envelope import FormatError

@@ -6,9 +6,17 @@ import asyncio
 from collections.abc import Callable
 
 import pytest
-from tests.doubles.faulty_store import Fault, FaultyStore, Kind, ScriptedFaults
-from tests.doubles.memory_store import MemoryStore
-from tests.unit.tiered.bucket_support import NEW, OFFSETS, OLD, ORDERS, put_offsets, put_partition, put_topic
+from tests.harness.doubles.faulty_store import Fault, FaultyStore, Kind, ScriptedFaults
+from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.tiered.bucket_support import (
+    NEW,
+    OFFSETS,
+    OLD,
+    ORDERS,
+    put_offsets,
+    put_partition,
+    put_topic,
+)
 from tests.unit.tiered.test_restore_plan import tiers
 
 from strandline_operator.cli.batch_check import BatchCheck

@@ -8,8 +8,8 @@ from uuid import UUID
 
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.doubles.memory_store import MemoryStore
-from tests.unit.tiered.bucket_support import (
+from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.tiered.bucket_support import (
     FIRST_MS,
     NEW,
     OFFSETS,

@@ -8,8 +8,8 @@ from dataclasses import replace
 from uuid import UUID
 
 import pytest
-from tests.doubles.memory_store import MemoryStore
-from tests.unit.tiered.bucket_support import (
+from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.tiered.bucket_support import (
     NEW,
     OFFSETS,
     OLD,

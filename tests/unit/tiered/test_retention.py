@@ -5,7 +5,7 @@ from uuid import UUID
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tests.unit.tiered.manifest_support import Drawn, entry, histories, manifest_of
+from tests.harness.tiered.manifest_support import Drawn, entry, histories, manifest_of
 
 from strandline_tiered.manifest import (
     Entry,

@@ -7,10 +7,10 @@ import random
 from collections.abc import Sequence
 
 import pytest
-from tests.doubles.faulty_store import Fault, FaultyStore, Kind, RandomFaults, ScriptedFaults
-from tests.doubles.memory_store import MemoryStore
-from tests.unit.tiered.store_contract import FileLike, keys, pattern
-from tests.unit.tiered.virtual_time import virtually
+from tests.harness.doubles.faulty_store import Fault, FaultyStore, Kind, RandomFaults, ScriptedFaults
+from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.tiered.store_contract import FileLike, keys, pattern
+from tests.harness.tiered.virtual_time import virtually
 
 from strandline_tiered.object_store import (
     AlreadyThere,

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 from aiohttp import web
-from tests.unit.tiered.store_contract import FileLike, pattern, run
+from tests.harness.tiered.store_contract import FileLike, pattern, run
 
 from strandline_tiered import s3_client
 from strandline_tiered.object_store import Refused

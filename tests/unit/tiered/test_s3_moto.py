@@ -12,10 +12,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.unit.tiered.moto_server import create_bucket, moto_server
-from tests.unit.tiered.s3_fault_proxy import Harm, Request, S3FaultProxy
-from tests.unit.tiered.segment_objects import companions_of, info_of
-from tests.unit.tiered.store_contract import MIB, FileLike, StoreContract, keys, pattern, run
+from tests.harness.tiered.moto_server import create_bucket, moto_server
+from tests.harness.tiered.s3_fault_proxy import Harm, Request, S3FaultProxy
+from tests.harness.tiered.segment_objects import companions_of, info_of
+from tests.harness.tiered.store_contract import MIB, FileLike, StoreContract, keys, pattern, run
 
 from strandline_tiered import s3_store
 from strandline_tiered.object_store import (

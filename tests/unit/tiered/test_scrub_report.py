@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from uuid import UUID
 
-from tests.doubles.memory_store import MemoryStore
-from tests.unit.tiered.bucket_support import ORDERS, put_partition
+from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.tiered.bucket_support import ORDERS, put_partition
 
 from strandline_tiered.inspection import Leftover, leftovers, scan
 from strandline_tiered.keys import ClaimName, ManifestName, Name, PageName, SegmentName

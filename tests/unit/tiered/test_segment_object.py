@@ -9,9 +9,9 @@ import pytest
 from crc32c import crc32c
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.doubles.bucket_objects import verify_segment
-from tests.unit.tiered.segment_objects import RECORD_BYTES, companions_of, info_of, make_object
-from tests.unit.tiered.store_contract import FileLike, pattern
+from tests.harness.doubles.bucket_objects import verify_segment
+from tests.harness.tiered.segment_objects import RECORD_BYTES, companions_of, info_of, make_object
+from tests.harness.tiered.store_contract import FileLike, pattern
 
 from strandline_tiered.envelope import FormatError
 from strandline_tiered.epochs import history_of

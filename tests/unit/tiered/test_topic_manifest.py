@@ -8,7 +8,7 @@ import orjson
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tests.unit.tiered.manifest_support import CLUSTER, NOW_MS, TOPIC_ID
+from tests.harness.tiered.manifest_support import CLUSTER, NOW_MS, TOPIC_ID
 from tests.unit.tiered.test_manifest_format import golden
 
 from strandline_tiered.envelope import FormatError, UnsupportedVersion, seal

@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Callable
 
 import pytest
-from tests.doubles.memory_store import MemoryStore
-from tests.unit.tiered.bucket_support import (
+from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.tiered.bucket_support import (
     OFFSETS,
     OLD,
     ORDERS,

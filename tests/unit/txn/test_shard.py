@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from tests.unit.txn.support import FIRST_MS, A, B, Driver
+from tests.harness.txn.support import FIRST_MS, A, B, Driver
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.machine import ProducerEpoch

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from kio.schema.index import api_key_map, schema_name_map
-from tests.unit.wire import oracle
+from tests.harness.wire import oracle
 
 from strandline_broker.errors import DecodeError, EncodeError, ErrorCode, UnsupportedVersion
 from strandline_broker.wire import cold, schema

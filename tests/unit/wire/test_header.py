@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from kio.schema.request_header import v1, v2
-from tests.unit.wire import oracle
+from tests.harness.wire import oracle
 
 from strandline_broker.errors import DecodeError
 from strandline_broker.wire.apis import RequestHeader, decode_request_header, request_header_version

@@ -8,7 +8,7 @@ from collections.abc import Callable
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tests.unit.wire import oracle
+from tests.harness.wire import oracle
 
 from strandline_broker.errors import DecodeError
 from strandline_broker.wire import cold

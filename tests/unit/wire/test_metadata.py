@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tests.unit.wire import oracle
+from tests.harness.wire import oracle
 
 from strandline_broker.errors import DecodeError, EncodeError
 from strandline_broker.wire.apis import decode_request_header

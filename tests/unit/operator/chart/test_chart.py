@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 import yaml
-from tests.unit.operator.kubernetes.builders import blueprint_of_spec
+from tests.harness.operator.kubernetes.builders import blueprint_of_spec
 
 from strandline_broker.cluster.model import Object
 from strandline_operator.kubernetes.blueprint import OperatorSettings

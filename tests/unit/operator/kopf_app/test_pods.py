@@ -4,7 +4,7 @@ import asyncio
 import random
 from typing import Any, cast
 
-from tests.unit.operator.kopf_app.fake_api import FakeApi
+from tests.harness.operator.kopf_app.fake_api import FakeApi
 
 from strandline_broker.cluster.kubernetes_api import KubernetesApi
 from strandline_broker.cluster.model import BrokerLease, Endpoint, Object

@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from typing import Any, cast
 
 import pytest
-from tests.unit.operator.kopf_app.fake_api import FakeApi
+from tests.harness.operator.kopf_app.fake_api import FakeApi
 
 from strandline_broker.cluster.backoff import Backoff
 from strandline_broker.cluster.kubernetes_api import KubernetesApi

@@ -19,12 +19,12 @@ from pathlib import Path
 from typing import Any, TypeVar, cast
 
 import pytest
+from tests.harness.operator.kopf_app.fake_api import FakeApi
+from tests.harness.operator.kubernetes.builders import SETTINGS, blueprint_of_spec
 from tests.simulation.loop import Process, VirtualLoop, current_process, no_collections, simulate
 from tests.simulation.seams import SimThreads
 from tests.simulation.store import MemoryStore
 from tests.simulation.store_server import StoreServer
-from tests.unit.operator.kopf_app.fake_api import FakeApi
-from tests.unit.operator.kubernetes.builders import SETTINGS, blueprint_of_spec
 
 from strandline_broker.cluster import transitions
 from strandline_broker.cluster.kubernetes_api import KubernetesApi

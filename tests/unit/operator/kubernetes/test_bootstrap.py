@@ -3,7 +3,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from tests.unit.operator.kubernetes.builders import blueprint_of_spec
+from tests.harness.operator.kubernetes.builders import blueprint_of_spec
 
 from strandline_broker.cluster.model import Object
 from strandline_operator.kubernetes.addresses import (

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import fields
 
 import yaml
-from tests.unit.operator.kubernetes.builders import blueprint_of_spec
+from tests.harness.operator.kubernetes.builders import blueprint_of_spec
 
 from strandline_broker.server.config import BrokerConfig
 from strandline_operator.kopf_app.resources import outside_troubles

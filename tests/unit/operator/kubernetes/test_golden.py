@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 import yaml
-from tests.unit.operator.kubernetes.builders import SETTINGS, blueprint_of_spec, named
+from tests.harness.operator.kubernetes.builders import SETTINGS, blueprint_of_spec, named
 
 from strandline_broker.server.config import load
 from strandline_operator.kubernetes.blueprint import OperatorSettings

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from tests.unit.operator.kubernetes.builders import blueprint_of_spec, named
+from tests.harness.operator.kubernetes.builders import blueprint_of_spec, named
 
 from strandline_broker.cluster.model import Object
 from strandline_operator.kubernetes.objects import children

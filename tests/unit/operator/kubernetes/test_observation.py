@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.unit.operator.kubernetes.builders import SETTINGS, blueprint_of_spec, cluster_of, named
+from tests.harness.operator.kubernetes.builders import SETTINGS, blueprint_of_spec, cluster_of, named
 
 from strandline_broker.cluster.model import Cluster, ClusterState, Leaving, Object
 from strandline_operator.controller.scaling import broker_count, may_remove

@@ -3,7 +3,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from tests.unit.operator.kubernetes.builders import blueprint_of_spec
+from tests.harness.operator.kubernetes.builders import blueprint_of_spec
 
 from strandline_broker.cluster.model import Object
 from strandline_broker.server.endpoints import parse_placement

@@ -3,7 +3,7 @@ from __future__ import annotations
 import copy
 from typing import Any
 
-from tests.unit.operator.kubernetes.builders import UID, blueprint_of_spec
+from tests.harness.operator.kubernetes.builders import UID, blueprint_of_spec
 
 from strandline_broker.cluster.model import Object
 from strandline_operator.kubernetes.objects import children

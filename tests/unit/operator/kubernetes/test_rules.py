@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.unit.operator.kubernetes.builders import SETTINGS, UID, blueprint_of_spec, named
+from tests.harness.operator.kubernetes.builders import SETTINGS, UID, blueprint_of_spec, named
 from tests.unit.operator.kubernetes.test_golden import CASES
 
 from strandline_broker.cluster.model import Object

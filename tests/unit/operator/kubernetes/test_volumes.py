@@ -2,7 +2,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.unit.operator.kubernetes.builders import blueprint_of_spec
+from tests.harness.operator.kubernetes.builders import blueprint_of_spec
 
 from strandline_broker.cluster.model import Object
 from strandline_operator.kopf_app.volumes import growth, names_of

@@ -1,0 +1,94 @@
+"""What a broker does beside answering requests: all of it begins again after a failure."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from typing import Any
+
+import pytest
+from tests.cluster.test_produce_fetch import row
+from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.in_process import batch, cluster, leads, produce, run, running, until
+
+from strandline_broker.server import broker as broker_module
+from strandline_broker.server.tasks import Tasks, name_of
+from strandline_broker.wire.apis import ApiKey
+
+BESIDE_TASKS = {"LogCleaner.run"}
+"""Runs until it is told to stop, and outlives whatever fails in it (tests/unit/log/test_cleaner_schedule.py)."""
+
+
+class FailingOnce(Tasks):
+    """Whatever is begun fails the first time; rounds come quickly."""
+
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self.begun: dict[str, int] = {}
+
+    def keep(self, work: Any) -> None:
+        super().keep(self._failing_once(work))
+
+    def every(self, interval_s: float, work: Any) -> None:
+        super().every(min(interval_s, 0.05), self._failing_once(work))
+
+    def _failing_once(self, work: Any) -> Any:
+        name = name_of(work)
+        self.begun[name] = 0
+
+        async def failing_once() -> None:
+            self.begun[name] += 1
+            if self.begun[name] == 1:
+                raise RuntimeError("dictionary changed size during iteration")
+            await work()
+
+        failing_once.__qualname__ = name
+        return failing_once
+
+
+def test_all_background_work_of_a_broker_begins_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(broker_module, "Tasks", FailingOnce)
+
+    async def scenario() -> None:
+        async with cluster(tmp_path) as made:
+            made.bucket = MemoryStore()
+            async with running(made) as broker:
+                tasks = broker.tasks
+                assert isinstance(tasks, FailingOnce)
+                assert len(tasks.begun) >= 15
+                await until(lambda: min(tasks.begun.values()) >= 2)
+                assert {name: tasks.failures[name] for name in tasks.begun} == dict.fromkeys(tasks.begun, 1)
+                for name in tasks.begun:
+                    assert f"{name} failed, it begins again" in caplog.text
+                await made.create_topic("orders")
+                await leads(broker, "orders")
+                client = await made.connect(broker)
+                answer = await client.ask(ApiKey.PRODUCE, 9, produce("orders", {0: batch(b"a")}))
+                assert row(answer).error_code == 0
+
+    run(scenario())
+
+
+def test_nothing_runs_beside_what_begins_again(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with cluster(tmp_path) as made:
+            made.bucket = MemoryStore()
+            await made.create_topic("orders")
+            async with running(made) as broker:
+                await leads(broker, "orders")
+                await made.stop_controller()
+                kept = set(broker.tasks.failures) | BESIDE_TASKS
+                parts = {"Tasks._keep", "Tasks._repeat", "ClusterView._follow", "LocalRetention.run"}
+                # Of the test itself, and the two halves of `BucketWatch` and `DiskSpace`.
+                parts |= {"run.<locals>.bounded", "BucketWatch._look_again_and_again"}
+                parts |= {"DiskSpace._look_again_and_again", "Tiering.probe"}
+
+                def others() -> set[str]:
+                    running_now = {task.get_coro().__qualname__ for task in asyncio.all_tasks()}
+                    return running_now - kept - parts
+
+                await until(lambda: not others())
+
+    run(scenario())

@@ -1,0 +1,203 @@
+"""The first requests for a partition: whoever comes before its leader has opened the log waits, in the order of coming."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from tests.cluster.test_lifecycle import crash
+from tests.cluster.test_produce_fetch import FETCH_V, PRODUCE_V, row, values
+from tests.harness.in_process import Client, batch, cluster, fetch, leads, produce, run, running, until
+from tests.harness.trio import trio
+
+from strandline_broker.api import held_requests
+from strandline_broker.api.brokers import is_live
+from strandline_broker.errors import ErrorCode
+from strandline_broker.server.broker import Broker
+from strandline_broker.wire.apis import ApiKey
+
+CREATE_V = 7
+LIST_OFFSETS_V = 6
+
+
+@contextlib.contextmanager
+def slow_disk(broker: Broker, topic: str) -> Iterator[threading.Event]:
+    """Let no log of a topic be opened before the event is set."""
+    let_go = threading.Event()
+    open_or_create = broker.logs.open_or_create
+
+    def wait(name: str, *arguments: Any) -> Any:
+        if name == topic:
+            let_go.wait(30)
+        return open_or_create(name, *arguments)
+
+    broker.logs.open_or_create = wait  # type: ignore[method-assign]
+    try:
+        yield let_go
+    finally:
+        let_go.set()
+
+
+def creation(names: list[str], partitions: int, replicas: int) -> dict[str, Any]:
+    """Return a CreateTopics body."""
+    return {
+        "topics": [
+            {
+                "name": name,
+                "num_partitions": partitions,
+                "replication_factor": replicas,
+                "assignments": [],
+                "configs": [],
+            }
+            for name in names
+        ],
+        "timeout": 30_000,
+        "validate_only": False,
+    }
+
+
+async def produced(client: Client, count: int) -> list[tuple[int, int]]:
+    """Return (error, base offset) of the next answers."""
+    answers = [row(await client.receive(ApiKey.PRODUCE, PRODUCE_V)) for _ in range(count)]
+    return [(int(answer.error_code), answer.base_offset) for answer in answers]
+
+
+def test_requests_for_a_log_that_is_being_opened_wait_in_order(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with cluster(tmp_path) as made, running(made) as broker:
+            await made.create_topic("other")
+            await leads(broker, "other")
+            with slow_disk(broker, "t") as let_go:
+                client, reader, asker = [await made.connect(broker) for _ in range(3)]
+                answer = await client.ask(ApiKey.CREATE_TOPICS, CREATE_V, creation(["t"], 1, 1))
+                assert answer.topics[0].error_code == ErrorCode.NONE
+                for number in range(20):
+                    client.send(ApiKey.PRODUCE, PRODUCE_V, produce("t", {0: batch(b"%d" % number)}, acks=1))
+                reader.send(ApiKey.FETCH, FETCH_V, fetch("t", {0: 0}, max_wait_ms=9_000))
+                asker.send(
+                    ApiKey.LIST_OFFSETS,
+                    LIST_OFFSETS_V,
+                    {
+                        "replica_id": -1,
+                        "isolation_level": 0,
+                        "topics": [
+                            {
+                                "name": "t",
+                                "partitions": [
+                                    {"partition_index": 0, "current_leader_epoch": -1, "timestamp": -2}
+                                ],
+                            }
+                        ],
+                    },
+                )
+                await until(lambda: len(broker.handlers.held) == 3)
+                # A connection of its own does not wait.
+                other = await made.connect(broker)
+                answer = await other.ask(ApiKey.PRODUCE, PRODUCE_V, produce("other", {0: batch(b"x")}))
+                assert row(answer).error_code == ErrorCode.NONE
+                let_go.set()
+                assert await produced(client, 20) == [(ErrorCode.NONE, number) for number in range(20)]
+                assert values(row(await reader.receive(ApiKey.FETCH, FETCH_V)))[0] == (0, b"0")
+                offset = (await asker.receive(ApiKey.LIST_OFFSETS, LIST_OFFSETS_V)).topics[0].partitions[0]
+                assert (offset.error_code, offset.offset) == (ErrorCode.NONE, 0)
+                assert len(broker.handlers.held) == 0
+
+    run(scenario())
+
+
+def test_a_topic_that_this_broker_has_not_heard_of_is_waited_for(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with cluster(tmp_path) as made, running(made) as broker:
+            client = await made.connect(broker)
+            client.send(ApiKey.PRODUCE, PRODUCE_V, produce("t", {0: batch(b"a")}))
+            await until(lambda: len(broker.handlers.held) == 1)
+            await made.create_topic("t")
+            assert await produced(client, 1) == [(ErrorCode.NONE, 0)]
+
+    run(scenario())
+
+
+def test_waiting_has_an_end_and_does_not_begin_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(held_requests, "UNHEARD_S", 0.05)
+    monkeypatch.setattr(held_requests, "COMING_S", 0.05)
+
+    async def scenario() -> None:
+        async with cluster(tmp_path) as made, running(made) as broker:
+            client = await made.connect(broker)
+            held = broker.handlers.held
+
+            async def refused(topic: str, error: ErrorCode) -> None:
+                times: list[bool] = []
+                hold = held.hold
+                monkeypatch.setattr(
+                    held, "hold", lambda *arguments: times.append(hold(*arguments)) or times[-1]
+                )
+                for _ in range(2):
+                    answer = await client.ask(ApiKey.PRODUCE, PRODUCE_V, produce(topic, {0: batch(b"a")}))
+                    assert row(answer).error_code == error
+                assert times == [True, False, False], "held once, then refused; the next one at once"
+                monkeypatch.setattr(held, "hold", hold)
+
+            await refused("nobody's", ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+            with slow_disk(broker, "t"):
+                await client.ask(ApiKey.CREATE_TOPICS, CREATE_V, creation(["t"], 1, 1))
+                await refused("t", ErrorCode.NOT_LEADER_OR_FOLLOWER)
+
+    run(scenario())
+
+
+def test_a_producer_of_a_restarted_leader_waits_for_its_new_epoch(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with cluster(tmp_path) as made:
+            broker = made.broker()
+            await broker.start()
+            await made.create_topic("t")
+            await leads(broker, "t")
+            await made.stop_controller()
+            await crash(broker)
+            async with running(made) as again:
+                client = await made.connect(again)
+                client.send(ApiKey.PRODUCE, PRODUCE_V, produce("t", {0: batch(b"a")}))
+                await until(lambda: len(again.handlers.held) == 1)
+                await made.start_controller()
+                assert await produced(client, 1) == [(ErrorCode.NONE, 0)]
+
+    run(scenario())
+
+
+def test_the_first_records_of_many_topics_are_taken_by_every_leader(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with trio(tmp_path) as three:
+            clients = {
+                broker_id: await three.made.connect(broker) for broker_id, broker in three.brokers.items()
+            }
+            names = [f"t{number}" for number in range(30)]
+            # Three replicas need three brokers, and each learns of the others by itself.
+            await until(lambda: sum(map(is_live, three.brokers[0].view.leases.values())) == 3)
+            answer = await clients[0].ask(ApiKey.CREATE_TOPICS, CREATE_V, creation(names, 3, 3))
+            assert {topic.error_code for topic in answer.topics} == {ErrorCode.NONE}
+            view = three.brokers[0].view
+            asked = [
+                (state.leader, name, index)
+                for name in names
+                for index, state in view.topics[name].partitions()
+            ]
+            assert {leader for leader, _, _ in asked} == {0, 1, 2}
+            for leader, name, index in asked:
+                clients[leader].send(
+                    ApiKey.PRODUCE, PRODUCE_V, produce(name, {index: batch(b"first")}, timeout_ms=30_000)
+                )
+            outcomes = await asyncio.gather(
+                *(
+                    produced(client, sum(leader == broker_id for leader, _, _ in asked))
+                    for broker_id, client in clients.items()
+                )
+            )
+            assert [outcome for each in outcomes for outcome in each] == [(ErrorCode.NONE, 0)] * len(asked)
+
+    run(scenario())

@@ -1,0 +1,92 @@
+"""A broker that leads two partitions of topic `t`, and a client that produces to them."""
+
+from __future__ import annotations
+
+import asyncio
+from types import SimpleNamespace
+from typing import Any, cast
+
+from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.log.support import NOW_MS
+from tests.harness.replica.support import lead_alone
+
+from strandline_broker.api.handlers.produce import ProduceHandler
+from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.log.config import LogConfig
+from strandline_broker.log.log import Log
+from strandline_broker.net.connection import Pending
+from strandline_broker.replica.disk_pressure import Pressure
+from strandline_broker.replica.partition import FlushMode, Partition
+from strandline_broker.seams.clock import ManualClock
+from strandline_broker.wire import cold
+from strandline_broker.wire.apis import ApiKey, decode_request_header
+
+VERSION = 9
+
+
+class Connection:
+    listener = SimpleNamespace(internal=False, name="C")
+
+    def __init__(self) -> None:
+        self.closed = ""
+
+    def close(self, reason: str) -> None:
+        self.closed = reason
+
+
+class Bench:
+    """A broker that leads the compacted topic `t` of two partitions, and one client of it."""
+
+    def __init__(self, config: LogConfig | None = None, gate: Any = None, access: Any = None) -> None:
+        self.clock = ManualClock(wall_ms=NOW_MS)
+        disk = SimDisk()
+        config = config or LogConfig(cleanup_policy=frozenset({"compact"}))
+        self.partitions = {}
+        for index in (0, 1):
+            log = Log.open(disk, f"t-{index}", config, now_ms=NOW_MS, clean=False)
+            self.partitions[index] = Partition("t", bytes(16), index, log, FlushMode.REPLICATED, 0)
+            lead_alone(self.partitions[index], 1)
+        replicas = SimpleNamespace(
+            by_key={"t": SimpleNamespace(partitions=self.partitions, internal=False)},
+            why_absent=lambda key, index: KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION),
+            current_leader=lambda key, index: None,
+        )
+        free = SimpleNamespace(level=Pressure.FREE, refuses=False)
+        self.handler = ProduceHandler(
+            cast("Any", replicas),
+            cast("Any", None),
+            self.clock,
+            30_000,
+            cast("Any", free),
+            cast("Any", SimpleNamespace(hold=lambda *request: False)),
+            cast("Any", access or SimpleNamespace(is_on=False, refusal=lambda *right: None)),
+            cast("Any", SimpleNamespace(on_produce=False)),
+            gate,
+        )
+        self.connection = Connection()
+
+    def send(
+        self, *batches: bytes, acks: int = -1, version: int = VERSION, transactional_id: str | None = None
+    ) -> Pending | None:
+        """Produce one batch to each partition, from 0 on."""
+        rows = [{"index": index, "records": bytes(batch)} for index, batch in enumerate(batches)]
+        body = {
+            "transactional_id": transactional_id,
+            "acks": acks,
+            "timeout": 30_000,
+            "topic_data": [{"name": "t", "partition_data": rows}],
+        }
+        frame = memoryview(bytearray(cold.encode_request(ApiKey.PRODUCE, version, 1, "c", body)))[4:]
+        pending = self.handler.handle(cast("Any", self.connection), decode_request_header(frame), frame)
+        self.handler.end_of_burst()
+        frame[:] = bytes(len(frame))  # as the next request would overwrite it
+        return pending
+
+    async def answer(self, pending: Pending | None) -> list[Any]:
+        """Return the rows of the answer."""
+        assert pending is not None
+        while not pending.done:
+            await asyncio.sleep(0.001)
+        assert isinstance(pending.response, bytes)
+        _, body = cold.decode_response(ApiKey.PRODUCE, VERSION, memoryview(pending.response)[4:])
+        return list(body.responses[0].partition_responses)

@@ -1,0 +1,83 @@
+"""The steps of docs/security.md, with its manifests, as clients of `strandline dev` see them."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+import time
+from pathlib import Path
+from typing import Any
+
+import yaml
+from benchmarks.systems import free_port
+from tests.harness.dev_cluster import DevCluster
+
+PAGE = Path(__file__).resolve().parents[2] / "docs" / "security.md"
+PROGRAM = str(Path(sys.executable).with_name("strandline"))
+# Time for a change to reach every broker; a busy machine takes longer.
+SOON_S = 30.0
+REFUSED = "Topic authorization failed"
+
+
+def documented(of: str) -> dict[str, Any]:
+    """Return the spec that the page shows for a kind."""
+    (block,) = re.findall(rf"^ *spec: # of the {of}\n(.*?)^ *```", PAGE.read_text(), re.DOTALL | re.MULTILINE)
+    found: dict[str, Any] = yaml.safe_load(block)
+    return found
+
+
+def manifest(kind: str, name: str, **spec: Any) -> dict[str, Any]:
+    return {"apiVersion": "strandline.io/v1alpha1", "kind": kind, "metadata": {"name": name}, "spec": spec}
+
+
+class Site:
+    def __init__(self, folder: Path, cluster: DevCluster) -> None:
+        self.folder = folder
+        self.cluster = cluster
+
+    def apply(self, *manifests: dict[str, Any]) -> None:
+        command = [PROGRAM, "apply", "-f", "-", "--data-dir", str(self.cluster.data_dir)]
+        subprocess.run(command, input=yaml.safe_dump_all(manifests), text=True, check=True, timeout=60)
+
+    def write(self, user: str, topic: str) -> str:
+        """Write a record; return the complaint."""
+        who = ["--server", self.cluster.bootstrap]
+        if user:
+            who = ["--properties", str(self.cluster.data_dir / "users" / f"{user}.properties")]
+        done = subprocess.run(
+            [PROGRAM, "produce", topic, *who],
+            input="x\n",
+            text=True,
+            capture_output=True,
+            timeout=60,
+            check=False,
+        )
+        return "" if done.returncode == 0 else done.stderr
+
+    def until(self, user: str, topic: str, *, refused: bool) -> None:
+        deadline = time.monotonic() + SOON_S
+        while (REFUSED in (said := self.write(user, topic))) != refused or (said and not refused):
+            assert time.monotonic() < deadline, (user, topic, said)
+
+
+def test_a_cluster_is_closed_step_by_step(tmp_path: Path) -> None:
+    listener = f"SASL_PLAINTEXT://127.0.0.1:{free_port()}"
+    with DevCluster(tmp_path / "data", options=("--listener", listener)) as cluster:
+        site = Site(tmp_path, cluster)
+        login = {"clusterRef": {"name": "any"}, "authentication": {"type": "scram-sha-512"}}
+        site.apply(*(manifest("Topic", name, clusterRef={"name": "any"}) for name in ("orders", "other")))
+        site.apply(*(manifest("User", name, **login) for name in ("admin", "shop")))
+        for user in ("admin", "shop", ""):
+            site.until(user, "orders", refused=False)
+        step = documented("Cluster")
+        site.apply(manifest("Cluster", "any", **step))
+        site.apply(manifest("User", "shop", **login, **documented("User")))
+        site.until("", "orders", refused=True)
+        for user, topic in (("shop", "orders"), ("admin", "orders"), ("", "other")):
+            site.until(user, topic, refused=False)
+        del step["authorization"]["allowEveryoneIfNoAclFound"]
+        site.apply(manifest("Cluster", "any", **step))
+        site.until("shop", "other", refused=True)
+        for user, topic in (("shop", "orders"), ("admin", "other")):
+            site.until(user, topic, refused=False)

@@ -1,0 +1,114 @@
+"""Users that the cluster has: made by a Kafka client at one broker, known to all, gone from all."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from confluent_kafka.admin import (
+    AdminClient,
+    ScramCredentialInfo,
+    ScramMechanism,
+    UserScramCredentialDeletion,
+    UserScramCredentialUpsertion,
+)
+from tests.harness.in_process import Client, Cluster, cluster, run, running
+from tests.unit.server.test_users_file import Written
+
+from strandline_broker.errors import ErrorCode
+from strandline_broker.net.metrics import CloseReason
+from strandline_broker.server.broker import Broker
+from strandline_broker.wire.apis import ApiKey
+
+SETTINGS = {
+    "listeners": "LOGIN://127.0.0.1:0,OPEN://127.0.0.1:0",
+    "listener_security_protocol_map": "OPEN:PLAINTEXT,LOGIN:SASL_PLAINTEXT",
+    "sasl_enabled_mechanisms": "PLAIN,SCRAM-SHA-512",
+    "connection_failed_authentication_delay_ms": "0",
+}
+# What a change may take to reach every broker.
+SOON_S = 2.0
+
+
+@contextlib.asynccontextmanager
+async def two_brokers(directory: Path, **keys: str) -> AsyncIterator[tuple[Cluster, list[Broker]]]:
+    async with (
+        cluster(directory, 2) as made,
+        running(made, **SETTINGS, **keys) as one,
+        running(made, broker_id=1, **SETTINGS) as other,
+    ):
+        yield made, [one, other]
+
+
+async def login(made: Cluster, broker: Broker, name: str, password: str) -> Client | None:
+    client = await made.connect(broker, "LOGIN")
+    await client.ask(ApiKey.SASL_HANDSHAKE, 1, {"mechanism": "PLAIN"})
+    answer = await client.ask(ApiKey.SASL_AUTHENTICATE, 2, {"auth_bytes": f"\0{name}\0{password}".encode()})
+    return client if answer.error_code == ErrorCode.NONE else None
+
+
+async def logged_in(made: Cluster, broker: Broker, name: str, password: str) -> Client:
+    began = time.monotonic()
+    while (client := await login(made, broker, name, password)) is None:
+        assert time.monotonic() - began < SOON_S, f"{name} cannot log in"
+    return client
+
+
+async def alter(broker: Broker, *changes: Any) -> None:
+    host, port = broker.server.address("OPEN")
+    admin = AdminClient({"bootstrap.servers": f"{host}:{port}"})
+    for future in admin.alter_user_scram_credentials(list(changes)).values():
+        await asyncio.to_thread(future.result, 10)
+
+
+def new_password(name: str, password: str) -> UserScramCredentialUpsertion:
+    info = ScramCredentialInfo(ScramMechanism.SCRAM_SHA_512, 4096)
+    return UserScramCredentialUpsertion(name, info, password.encode())
+
+
+def test_all_brokers_know_a_new_user_soon_and_end_a_removed_one(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with two_brokers(tmp_path) as (made, brokers):
+            assert await login(made, brokers[1], "alice", "one") is None
+            await alter(brokers[0], new_password("alice", "one"), new_password("bob", "two"))
+            clients = [await logged_in(made, broker, "alice", "one") for broker in brokers]
+            staying = await logged_in(made, brokers[1], "bob", "two")
+            await alter(brokers[1], new_password("alice", "three"))
+            await logged_in(made, brokers[0], "alice", "three")
+            assert await login(made, brokers[0], "alice", "one") is None
+            assert (await clients[0].ask(ApiKey.METADATA, 12, {"topics": None})).cluster_id, (
+                "who is in stays in"
+            )
+            removed = time.monotonic()
+            await alter(brokers[0], UserScramCredentialDeletion("alice", ScramMechanism.SCRAM_SHA_512))
+            for client in clients:
+                assert await client.closed()
+            assert time.monotonic() - removed < SOON_S
+            assert brokers[1].server.metrics.closed[CloseReason.USER_REMOVED] == 1
+            assert (await staying.ask(ApiKey.METADATA, 12, {"topics": None})).cluster_id
+            assert await login(made, brokers[1], "alice", "three") is None
+
+    run(scenario())
+
+
+def test_the_users_file_goes_on_working_beside(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("strandline_broker.server.sasl.USERS_CHECK_INTERVAL_S", 0.05)
+    file = Written(tmp_path / "users.json")
+    file.users(alice="from-file", bob="from-file", __broker="x")
+
+    async def scenario() -> None:
+        async with two_brokers(tmp_path, sasl_users_file=str(file.path)) as (made, brokers):
+            client = await logged_in(made, brokers[0], "alice", "from-file")
+            assert await login(made, brokers[0], "__broker", "x") is None, "the name is reserved"
+            await alter(brokers[1], new_password("bob", "from-cluster"))
+            await logged_in(made, brokers[0], "bob", "from-cluster")
+            assert await login(made, brokers[0], "bob", "from-file") is None, "the cluster's user wins"
+            file.users(bob="from-file")
+            assert await client.closed()
+
+    run(scenario())

@@ -1,0 +1,204 @@
+"""Clients that log in with a token: their settings are what `docs/listeners.md` shows."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import logging
+import tempfile
+import time
+import warnings
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import aiokafka
+import confluent_kafka
+import pytest
+from aiokafka.abc import AbstractTokenProvider
+from tests.harness.in_process import cluster, leads, run, running, until
+from tests.unit.security.test_oauth import AUDIENCE, NAME, token
+from tests.unit.server.test_token_issuer import Issuer
+
+from strandline_broker.api.brokers import live_brokers
+from strandline_broker.cluster.model import ACCESS_RULES, AccessRules
+from strandline_broker.security.acl import AclRule, Operation, ResourceType
+from strandline_broker.server.broker import Broker
+from strandline_broker.server.config import STANDARD_AUTHORIZER
+
+with warnings.catch_warnings():
+    warnings.simplefilter("ignore", DeprecationWarning)  # of importlib.resources, by kafka-python
+    import kafka
+    from kafka.net.sasl.oauth import AbstractTokenProvider as KafkaPythonProvider
+
+TOPIC, LISTENER = "t", "SASL_PLAINTEXT"
+
+
+@asynccontextmanager
+async def site(directory: Path, **more: str) -> AsyncIterator[tuple[Broker, Issuer]]:
+    async with Issuer().running() as issuer, cluster(directory) as made:
+        keys = {
+            "listeners": f"{LISTENER}://127.0.0.1:0",
+            "sasl_enabled_mechanisms": "OAUTHBEARER",
+            "sasl_oauthbearer_expected_issuer": issuer.url,
+            "sasl_oauthbearer_expected_audience": AUDIENCE,
+            **more,
+        }
+        async with running(made, **keys) as broker:
+            await made.create_topic(TOPIC)
+            await leads(broker, TOPIC)
+            await until(lambda: len(live_brokers(broker.view, LISTENER)) == 1)
+            yield broker, issuer
+
+
+def fresh(issuer: Issuer, **claims: Any) -> str:
+    now = time.time()
+    return token(**{"iss": issuer.url, "exp": now + 60, "nbf": now - 1, "iat": now} | claims)
+
+
+def confluent_login(address: str, shown: str) -> str:
+    return produce_by_confluent(address, {"oauth_cb": lambda _: (shown, time.time() + 60)})
+
+
+def confluent_login_by_settings(address: str, shown: str) -> str:
+    """The brokers' token endpoint needs no code in the client."""
+    with tempfile.NamedTemporaryFile("w") as file:
+        file.write(f"{shown}\n")
+        file.flush()
+        settings = {
+            "sasl.oauthbearer.method": "oidc",
+            "sasl.oauthbearer.grant.type": "urn:ietf:params:oauth:grant-type:jwt-bearer",
+            "sasl.oauthbearer.assertion.file": file.name,
+            "sasl.oauthbearer.token.endpoint.url": f"http://{address}/token",
+        }
+        return produce_by_confluent(address, settings)
+
+
+def produce_by_confluent(address: str, settings: dict[str, Any]) -> str:
+    complaints: list[str] = []
+    producer = confluent_kafka.Producer(
+        {
+            "bootstrap.servers": address,
+            "security.protocol": LISTENER,
+            "sasl.mechanisms": "OAUTHBEARER",
+            "error_cb": lambda error: complaints.append(error.str()),
+            "logger": logging.getLogger("rdkafka"),
+            **settings,
+        }
+    )
+    producer.produce(TOPIC, b"x")
+    deadline = time.monotonic() + 15
+    while len(producer) and not complaints and time.monotonic() < deadline:
+        producer.poll(0.05)
+    if len(producer):
+        producer.purge()
+    return " ".join(complaints)
+
+
+def kafka_python_login(address: str, shown: str) -> str:
+    class Provider(KafkaPythonProvider):  # type: ignore[misc]
+        def token(self) -> str:
+            return shown
+
+    try:
+        producer = kafka.KafkaProducer(
+            bootstrap_servers=address,
+            security_protocol=LISTENER,
+            sasl_mechanism="OAUTHBEARER",
+            sasl_oauth_token_provider=Provider(),
+            bootstrap_timeout_ms=1_000,
+        )
+    except kafka.errors.KafkaError as error:
+        said = repr(error)
+        del error
+        gc.collect()  # it leaves sockets, which must not come up in another test
+        return said
+    try:
+        producer.send(TOPIC, b"x").get(timeout=15)
+    finally:
+        producer.close(timeout=5)
+    return ""
+
+
+async def aiokafka_login(address: str, shown: str) -> str:
+    class Provider(AbstractTokenProvider):  # type: ignore[misc]
+        async def token(self) -> str:
+            return shown
+
+    producer = aiokafka.AIOKafkaProducer(
+        bootstrap_servers=address,
+        security_protocol=LISTENER,
+        sasl_mechanism="OAUTHBEARER",
+        sasl_oauth_token_provider=Provider(),
+    )
+    try:
+        await producer.start()
+        await producer.send_and_wait(TOPIC, b"x")
+    except aiokafka.errors.KafkaError as error:
+        return repr(error)
+    finally:
+        await producer.stop()
+    return ""
+
+
+LOGINS: tuple[Callable[..., Any], ...] = (
+    confluent_login,
+    confluent_login_by_settings,
+    kafka_python_login,
+    aiokafka_login,
+)
+
+
+async def complaint(login: Callable[..., Any], broker: Broker, shown: str) -> str:
+    """Log in and produce; return what the client says if it cannot."""
+    address = f"127.0.0.1:{broker.server.address(LISTENER)[1]}"
+    if login is aiokafka_login:
+        return await aiokafka_login(address, shown)
+    return str(await asyncio.to_thread(login, address, shown))
+
+
+def every_login(test: Callable[..., None]) -> Callable[..., None]:
+    ignored = (
+        "ignore::DeprecationWarning",
+        "ignore::ResourceWarning",
+        "ignore::pytest.PytestUnraisableExceptionWarning",  # sockets that kafka-python leaves
+    )
+    return pytest.mark.filterwarnings(*ignored)(pytest.mark.parametrize("login", LOGINS)(test))
+
+
+@every_login
+def test_a_service_account_logs_in_with_its_token(
+    tmp_path: Path, login: Callable[..., Any], caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.DEBUG, "strandline_broker.api.sasl")
+
+    async def scenario() -> None:
+        async with site(tmp_path) as (broker, issuer):
+            assert not await complaint(login, broker, fresh(issuer))
+            assert f"User:{NAME} by OAUTHBEARER" in caplog.text
+            assert await complaint(login, broker, fresh(issuer, aud="https://kubernetes.default.svc"))
+            assert f"not for this cluster, whose audience is '{AUDIENCE}'" in caplog.text
+
+    run(scenario())
+
+
+@every_login
+def test_a_service_account_without_rights_is_told_which_user_to_apply(
+    tmp_path: Path, login: Callable[..., Any], caplog: pytest.LogCaptureFixture
+) -> None:
+    wanted = "apply a User in namespace shop with clusterRef.name"
+
+    async def scenario() -> None:
+        async with site(tmp_path, authorizer_class_name=STANDARD_AUTHORIZER) as (broker, issuer):
+            await until(lambda: broker.view.access_rules() is not None)
+            said = await complaint(login, broker, fresh(issuer))
+            assert wanted in said + caplog.text
+            assert "serviceAccountName orders" in said + caplog.text
+            rule = AclRule(ResourceType.TOPIC, TOPIC, f"User:{NAME}", Operation.WRITE)
+            rules = AccessRules(broker.view.cluster_name, "User/orders", (rule,))
+            await broker.store.create(ACCESS_RULES, rules.to_object())
+            await until(broker.view.access_rules)
+            assert not await complaint(login, broker, fresh(issuer))
+
+    run(scenario())
