@@ -96,6 +96,12 @@ ANNOTATION_OBEYS_RULES: Final = f"{GROUP}/obeys-access-rules"
 ANNOTATION_TRANSACTIONS: Final = f"{GROUP}/transaction-version"
 ANNOTATION_CERTIFICATE: Final = f"{GROUP}/certificate"
 ANNOTATION_INCARNATION: Final = f"{GROUP}/incarnation"
+ANNOTATION_FORMAT_VERSION: Final = f"{GROUP}/format-version"
+
+FORMAT_VERSION: Final = 3
+"""The version of stored and inter-broker formats that this broker announces (docs/formats.md, "Format versions")."""
+UNANNOUNCED_FORMAT_VERSION: Final = 2
+"""Assumed for a broker whose Lease announces no format version."""
 
 # What `from_object` raises on an object of another shape.
 MALFORMED: Final = (KeyError, TypeError, ValueError, AttributeError)
@@ -906,6 +912,8 @@ class BrokerLease:
 
     `transaction_version` is the highest that the broker has, 0 for older versions, which have no transactions.
 
+    `format_version` is the highest format version that the broker supports. It stays valid while the broker is down.
+
     `certificate` is by what other brokers know this one (DER in base64), empty if it does not encrypt what it sends them.
 
     An older version leaves annotations as they are that it does not know. So they name the incarnation that wrote them, and
@@ -927,6 +935,7 @@ class BrokerLease:
     retired: int = 0
     obeys_rules: bool = False
     transaction_version: int = 0
+    format_version: int = UNANNOUNCED_FORMAT_VERSION
     certificate: str = ""
     cluster: str = ""
     lease_duration_ms: int = 10_000
@@ -984,6 +993,7 @@ class BrokerLease:
             retired=int(annotations.get(ANNOTATION_RETIRED) or 0),
             obeys_rules=up_to_date and annotations.get(ANNOTATION_OBEYS_RULES) == "true",
             transaction_version=int(annotations.get(ANNOTATION_TRANSACTIONS) or 0) if up_to_date else 0,
+            format_version=_announced_format_version(annotations, spec.get("leaseTransitions", 0)),
             certificate=(annotations.get(ANNOTATION_CERTIFICATE) or "") if up_to_date else "",
             cluster=(metadata.get("labels") or {}).get(LABEL_CLUSTER, ""),
             lease_duration_ms=1000 * spec.get("leaseDurationSeconds", 10),
@@ -1015,6 +1025,7 @@ class BrokerLease:
             ANNOTATION_RETIRED: str(self.retired) if self.retired else "",
             ANNOTATION_OBEYS_RULES: "true" if self.obeys_rules else "",
             ANNOTATION_TRANSACTIONS: str(self.transaction_version) if self.transaction_version else "",
+            ANNOTATION_FORMAT_VERSION: f"{self.format_version}/{self.transitions}",
             ANNOTATION_CERTIFICATE: self.certificate,
             ANNOTATION_INCARNATION: self.incarnation,
         }
@@ -1040,6 +1051,23 @@ class BrokerLease:
             uid=self.uid,
             resource_version=self.resource_version,
         )
+
+
+def _announced_format_version(annotations: Mapping[str, str], transitions: int) -> int:
+    """Return the format version that the current or last holder of a Lease announced.
+
+    An older broker leaves the annotation in place when it takes the Lease over, but it increments `leaseTransitions`. The
+    annotation therefore includes that counter, and applies only while the counter matches.
+    """
+    version, _, announced_at = annotations.get(ANNOTATION_FORMAT_VERSION, "").partition("/")
+    if version.isdecimal() and announced_at == str(transitions):
+        return int(version)
+    return UNANNOUNCED_FORMAT_VERSION
+
+
+def lowest_format_version(leases: Iterable[BrokerLease]) -> int:
+    """Return the highest format version that every broker supports, including brokers that are down."""
+    return min((lease.format_version for lease in leases), default=UNANNOUNCED_FORMAT_VERSION)
 
 
 _MAX_UNOPENED_CHARACTERS: Final = 4_000

@@ -50,6 +50,7 @@ from strandline_broker.cluster.model import (
     Rebalance,
     Topic,
     User,
+    lowest_format_version,
 )
 from strandline_broker.cluster.store import ClusterStore, Event, EventType, Gone, Unavailable
 
@@ -207,6 +208,11 @@ class ClusterCache:
     def leases(self) -> Mapping[int, BrokerLease]:
         """Leases by broker id; one that is not `held` belongs to a broker that stopped."""
         return MappingProxyType(self._leases)
+
+    @property
+    def format_version(self) -> int:
+        """The highest format version that every broker supports, including brokers that are down."""
+        return lowest_format_version(self._leases.values())
 
     @property
     def topics(self) -> Mapping[str, TopicView]:

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 from strandline_broker.cluster.lease_keeper import LeaseKeeper, LeaseLost, micro_time
 from strandline_broker.cluster.model import (
+    FORMAT_VERSION,
     PARTITION_SET,
     BrokerLease,
     BrokerPhase,
@@ -141,6 +142,7 @@ class Registration:
                 retired=retired,
                 obeys_rules=True,
                 transaction_version=EPOCH_PER_TRANSACTION,
+                format_version=FORMAT_VERSION,
                 certificate=certificate,
                 cluster=config.cluster_name,
                 lease_duration_ms=config.lease_duration_ms,

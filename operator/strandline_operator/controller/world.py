@@ -24,6 +24,7 @@ from strandline_broker.cluster.model import (
     Rebalance,
     StorageReport,
     Topic,
+    lowest_format_version,
     parse_partitions,
 )
 from strandline_broker.cluster.placement import Load
@@ -301,6 +302,11 @@ class World:
     def topic_defaults(self) -> dict[str, str]:
         """What topics inherit from the Cluster, and from what Kafka clients set for all brokers."""
         return config_defaults(self).merged
+
+    @cached_property
+    def format_version(self) -> int:
+        """The highest format version that every broker supports, including brokers that are down."""
+        return lowest_format_version(self.leases.values())
 
     @cached_property
     def live_by_id(self) -> Mapping[int, BrokerIdentity]:

@@ -1,0 +1,39 @@
+"""Brokers announce a format version in their Leases, and the cluster uses the lowest."""
+
+import pytest
+
+from strandline_broker.cluster.model import ANNOTATION_FORMAT_VERSION, LEASE, BrokerLease
+from strandline_broker.cluster.view import ClusterCache
+
+
+def lease(broker_id, *, holder="first", transitions=4):
+    announced = BrokerLease(broker_id, "first", 1, {}, cluster="c", format_version=3, transitions=4)
+    stored = announced.to_object()
+    stored["spec"] |= {"holderIdentity": holder, "leaseTransitions": transitions}
+    return stored
+
+
+def version_of(*leases):
+    view = ClusterCache("c")
+    view.replace(LEASE, leases)
+    return view.format_version
+
+
+def test_a_stopped_broker_keeps_its_version():
+    assert version_of(lease(0), lease(1, holder="")) == 3
+
+
+@pytest.mark.parametrize("holder", ["older", ""])
+def test_the_announcement_does_not_carry_over_to_an_older_broker(holder):
+    assert version_of(lease(0), lease(1, holder=holder, transitions=5)) == 2
+
+
+@pytest.mark.parametrize("text", ["", "3", "three/4"])
+def test_a_missing_or_malformed_announcement_means_version_2(text):
+    silent = lease(1)
+    silent["metadata"]["annotations"][ANNOTATION_FORMAT_VERSION] = text
+    assert version_of(lease(0), silent) == 2
+
+
+def test_a_view_without_leases_uses_no_new_format():
+    assert version_of() == 2
