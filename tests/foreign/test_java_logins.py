@@ -15,7 +15,7 @@ from benchmarks.kafka_jars import KafkaUnavailableError, java_command
 from benchmarks.systems import free_port
 from tests.foreign.cluster import run
 from tests.harness.net.certificates import Authority
-from tests.unit.security.test_oauth import AUDIENCE, ISSUER, KEY_SET, NAME, token
+from tests.harness.security.tokens import AUDIENCE, ISSUER, KEY_SET, NAME, token
 
 pytestmark = pytest.mark.foreign
 

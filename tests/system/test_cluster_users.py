@@ -18,7 +18,7 @@ from confluent_kafka.admin import (
     UserScramCredentialUpsertion,
 )
 from tests.harness.in_process import Client, Cluster, cluster, run, running
-from tests.unit.server.test_users_file import Written
+from tests.harness.security.users_file import Written
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.net.metrics import CloseReason

@@ -18,8 +18,8 @@ import confluent_kafka
 import pytest
 from aiokafka.abc import AbstractTokenProvider
 from tests.harness.in_process import cluster, leads, run, running, until
-from tests.unit.security.test_oauth import AUDIENCE, NAME, token
-from tests.unit.server.test_token_issuer import Issuer
+from tests.harness.security.issuer import Issuer
+from tests.harness.security.tokens import AUDIENCE, NAME, token
 
 from strandline_broker.api.brokers import live_brokers
 from strandline_broker.cluster.model import ACCESS_RULES, AccessRules

@@ -6,7 +6,10 @@ import random
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from tests.harness.log.support import NOW_MS, read_all
+from tests.harness.log.support import (
+    NOW_MS,
+    read_all,
+)
 
 from strandline_broker.log.cleaner import (
     Cleaning,
@@ -17,8 +20,15 @@ from strandline_broker.log.cleaner import (
     sources_of,
 )
 from strandline_broker.log.cleaner_worker import InlineWorker, Job, Worker
+from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
-from strandline_broker.wire.batch import BatchHeader, Record, build_batch, iter_batches, iter_records
+from strandline_broker.wire.batch import (
+    BatchHeader,
+    Record,
+    build_batch,
+    iter_batches,
+    iter_records,
+)
 from strandline_broker.wire.compression import Compression
 
 Pair = tuple[bytes | None, bytes | None]
@@ -152,3 +162,11 @@ def random_pairs(rng: random.Random, count: int, keys: int) -> list[Pair]:
         key = b"key-%d" % number if number % 3 else b"a-long-key-" * 5 + b"%d" % number
         pairs.append((key, None if rng.random() < 0.15 else rng.randbytes(rng.choice((0, 5, 70, 200)))))
     return pairs
+
+
+COMPACT = LogConfig(
+    cleanup_policy=frozenset({"compact"}),
+    segment_bytes=700,
+    delete_retention_ms=60_000,
+    index_interval_bytes=100,
+)

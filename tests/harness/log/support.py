@@ -162,3 +162,6 @@ def read_all(log: Log, max_bytes: int = 1 << 20, start: int | None = None) -> by
 def offsets(log: Log) -> list[tuple[int, int]]:
     """Return (base offset, last offset) of every batch that a consumer sees."""
     return [(header.base_offset, header.last_offset) for _, header in iter_batches(read_all(log))]
+
+
+OpenLog = Callable[..., Log]

@@ -5,10 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from tests.harness.api.support import CLUSTER_NAME, broker, lease, led, partition_set, run
-from tests.unit.api.test_create_partitions import grow, make, wish
-from tests.unit.api.test_create_topics import assignments, create, topic
-from tests.unit.api.test_elections import add_topic, reassign
+from tests.harness.api.support import CLUSTER_NAME, add_topic, broker, lease, led, partition_set, run
+from tests.harness.api.topic_requests import assignments, create, grow, make, reassign, topic, wish
 
 from strandline_broker.cluster.model import CLUSTER_STATE, LEASE, ClusterState
 from strandline_broker.errors import ErrorCode

@@ -7,34 +7,10 @@ from typing import Any
 
 import pytest
 from tests.harness.api.support import FakeBroker, add_topic, broker, lease, led, partition_set, run
+from tests.harness.api.topic_requests import grow, make, wish
 
 from strandline_broker.cluster.model import LEASE, NO_LEADER, TOPIC, PartitionState
 from strandline_broker.errors import ErrorCode
-from strandline_broker.wire.apis import ApiKey
-
-
-def wish(name: str, count: int, *assignments: tuple[int, ...]) -> dict[str, Any]:
-    rows = tuple({"broker_ids": brokers} for brokers in assignments)
-    return {"name": name, "count": count, "assignments": rows or None}
-
-
-async def grow(
-    fake: FakeBroker,
-    *topics: dict[str, Any],
-    version: int = 3,
-    timeout_ms: int = 10_000,
-    validate_only: bool = False,
-) -> dict[str, Any]:
-    body = {"topics": topics, "timeout": timeout_ms, "validate_only": validate_only}
-    answer = await fake.call(ApiKey.CREATE_PARTITIONS, version, body)
-    return {row.name: row for row in answer.results}
-
-
-async def make(fake: FakeBroker, name: str, count: int = 2) -> None:
-    topic = {"name": name, "num_partitions": count, "replication_factor": 1, "assignments": (), "configs": ()}
-    body = {"topics": (topic,), "timeout": 10_000, "validate_only": False}
-    (row,) = (await fake.call(ApiKey.CREATE_TOPICS, 7, body)).topics
-    assert row.error_code is ErrorCode.NONE
 
 
 def count_of(fake: FakeBroker, name: str) -> int:

@@ -1,7 +1,6 @@
 from __future__ import annotations
 
 import asyncio
-from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -15,36 +14,15 @@ from tests.harness.api.support import (
     partition_set,
     run,
 )
+from tests.harness.api.topic_requests import assignments, create, topic
 
 from strandline_broker.cluster.model import LEASE, TOPIC, BrokerPhase, Topic, new_object
 from strandline_broker.cluster.placement import ANNOTATION_REPLICA_ASSIGNMENT, parse_assignment
 from strandline_broker.errors import ErrorCode
-from strandline_broker.wire.apis import ApiKey
-
-
-def topic(name: str, partitions: int = 1, replicas: int = 1, **more: Any) -> dict[str, Any]:
-    fields = {"assignments": (), "configs": (), **more}
-    return {"name": name, "num_partitions": partitions, "replication_factor": replicas, **fields}
 
 
 def configs(**values: str | None) -> tuple[dict[str, Any], ...]:
     return tuple({"name": name.replace("_", "."), "value": value} for name, value in values.items())
-
-
-def assignments(*replicas: tuple[int, ...]) -> tuple[dict[str, Any], ...]:
-    return tuple({"partition_index": index, "broker_ids": brokers} for index, brokers in enumerate(replicas))
-
-
-async def create(
-    fake: FakeBroker,
-    *topics: dict[str, Any],
-    version: int = 7,
-    validate_only: bool = False,
-    timeout_ms: int = 20_000,
-) -> list[Any]:
-    body = {"topics": topics, "timeout": timedelta(milliseconds=timeout_ms), "validate_only": validate_only}
-    answer = await fake.call(ApiKey.CREATE_TOPICS, version, body)
-    return list(answer.topics)
 
 
 async def error_of(fake: FakeBroker, *topics: dict[str, Any], **options: Any) -> ErrorCode:

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
 import pytest
 from tests.harness.api.support import FakeBroker, add_topic, broker, lease, led, partition_set, run
+from tests.harness.api.topic_requests import reassign
 
 from strandline_broker.cluster.model import (
     LEASE,
@@ -154,28 +154,6 @@ def test_an_unclean_election_is_waited_for() -> None:
 # -- reassignments -----------------------------------------------------------------------------------------------------
 
 MOVING = replace(led(1, 0, leader=0, isr=(0,)), adding=(1,), removing=(0,))
-
-
-async def reassign(
-    fake: FakeBroker,
-    targets: Mapping[tuple[str, int], tuple[int, ...] | None],
-    *,
-    version: int = 1,
-    **fields: Any,
-) -> dict[tuple[str, int], tuple[ErrorCode, str | None]]:
-    topics: dict[str, list[dict[str, Any]]] = {}
-    for (topic, number), target in targets.items():
-        topics.setdefault(topic, []).append({"partition_index": number, "replicas": target})
-    rows = tuple({"name": topic, "partitions": tuple(parts)} for topic, parts in topics.items())
-    answer = await fake.call(
-        ApiKey.ALTER_PARTITION_REASSIGNMENTS, version, {"topics": rows, "timeout": 1000, **fields}
-    )
-    assert (answer.error_code, answer.error_message) == (ErrorCode.NONE, None)
-    return {
-        (topic.name, part.partition_index): (part.error_code, part.error_message)
-        for topic in answer.responses
-        for part in topic.partitions
-    }
 
 
 async def listed(

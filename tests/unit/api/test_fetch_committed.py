@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any, cast
 
+from tests.harness.api.remote_fetch import MAX_WAIT_MS, NOW_MS, Broker, Consumer, Waiter, scenario
 from tests.harness.log.support import make_batch
-from tests.unit.api.test_remote_fetch import MAX_WAIT_MS, NOW_MS, Broker, Consumer, Waiter, scenario
 
 from strandline_broker.replica.partition import Marker, Partition
 from strandline_broker.wire.batch import iter_batches

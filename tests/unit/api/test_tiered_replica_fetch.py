@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, cast
 
-from tests.unit.api.test_replica_fetch import Follower, Leader, settled
+from tests.harness.api.replica_fetch import Follower, Leader, settled
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.replica.partition import Partition

@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from tests.harness.log.support import NOW_MS, FailingDisk
+from tests.harness.log.support import NOW_MS, FailingDisk, OpenLog
 
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
-
-OpenLog = Callable[..., Log]
 
 
 @pytest.fixture

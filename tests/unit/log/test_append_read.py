@@ -1,8 +1,7 @@
 from __future__ import annotations
 
 import pytest
-from tests.harness.log.support import NOW_MS, FailingDisk, append, make_batch, offsets, read_all
-from tests.unit.log.conftest import OpenLog
+from tests.harness.log.support import NOW_MS, FailingDisk, OpenLog, append, make_batch, offsets, read_all
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.config import LogConfig

@@ -10,6 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.harness.doubles.sim_disk import SimDisk
 from tests.harness.log.cleaner_support import (
+    COMPACT,
     Held,
     Pair,
     batches_of,
@@ -21,8 +22,14 @@ from tests.harness.log.cleaner_support import (
     prepare,
     random_pairs,
 )
-from tests.harness.log.support import NOW_MS, FailingDisk, append, max_timestamp, offset_for_timestamp
-from tests.unit.log.conftest import OpenLog
+from tests.harness.log.support import (
+    NOW_MS,
+    FailingDisk,
+    OpenLog,
+    append,
+    max_timestamp,
+    offset_for_timestamp,
+)
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.cleaner import candidate, dirtiest
@@ -36,12 +43,6 @@ from strandline_broker.seams.clock import ManualClock
 from strandline_broker.wire.batch import build_end_txn_marker
 from strandline_broker.wire.compression import Compression
 
-COMPACT = LogConfig(
-    cleanup_policy=frozenset({"compact"}),
-    segment_bytes=700,
-    delete_retention_ms=60_000,
-    index_interval_bytes=100,
-)
 HOUR_MS = 3_600_000
 
 

@@ -7,11 +7,9 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from tests.harness.log.cleaner_support import Held, batches_of, clean, contents, keyed
-from tests.harness.log.support import NOW_MS, append
-from tests.unit.log.conftest import OpenLog
-from tests.unit.log.test_cleaner_rules import COMPACT
-from tests.unit.log.test_transactions import aborted, end
+from tests.harness.log.cleaner_support import COMPACT, Held, batches_of, clean, contents, keyed
+from tests.harness.log.support import NOW_MS, OpenLog, append
+from tests.harness.log.transactions import aborted, end
 
 from strandline_broker.log.cleaner_worker import ChildWorker, InlineWorker, Worker
 from strandline_broker.log.log import Log

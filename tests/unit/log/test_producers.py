@@ -7,8 +7,7 @@ from dataclasses import dataclass, field
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tests.harness.log.support import NOW_MS, FailingDisk, append, make_batch
-from tests.unit.log.conftest import OpenLog
+from tests.harness.log.support import NOW_MS, FailingDisk, OpenLog, append, make_batch
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log import producers

@@ -10,13 +10,13 @@ from tests.harness.log.support import (
     NOW_MS,
     FailingDisk,
     FailingFile,
+    OpenLog,
     append,
     make_batch,
     offset_for_timestamp,
     offsets,
     read_all,
 )
-from tests.unit.log.conftest import OpenLog
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.config import LogConfig

@@ -5,8 +5,7 @@ from __future__ import annotations
 import errno
 
 import pytest
-from tests.harness.log.support import NOW_MS, FailingDisk, append, make_batch, offsets
-from tests.unit.log.conftest import OpenLog
+from tests.harness.log.support import NOW_MS, FailingDisk, OpenLog, append, make_batch, offsets
 
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log

@@ -7,8 +7,8 @@ import struct
 
 import pytest
 from tests.harness.doubles.sim_disk import SimDisk
-from tests.harness.log.support import NOW_MS, FailingDisk, append, make_batch
-from tests.unit.log.conftest import OpenLog
+from tests.harness.log.support import NOW_MS, FailingDisk, OpenLog, append, make_batch
+from tests.harness.log.transactions import aborted, end
 
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
@@ -24,24 +24,6 @@ def write(log: Log, producer_id: int, sequence: int = 0) -> None:
     batch = memoryview(make_batch(producer=(producer_id, 0, sequence), transactional=True))
     log.stage(batch, 0, NOW_MS, None, verification)
     log.commit()
-
-
-def end(log: Log, producer_id: int, *, committed: bool = False) -> None:
-    log.stage_marker(
-        0,
-        NOW_MS,
-        producer_id=producer_id,
-        producer_epoch=0,
-        coordinator_epoch=1,
-        committed=committed,
-        transaction_version=1,
-    )
-    log.commit()
-
-
-def aborted(log: Log, start: int = 0, stop: int = ALL_SETTLED) -> list[tuple[int, int, int]]:
-    """Return (producer id, first offset, offset of the marker)."""
-    return [one[:3] for one in log.aborted_transactions(start, stop)]
 
 
 def fill(log: Log, count: int = 12) -> list[tuple[int, int, int]]:

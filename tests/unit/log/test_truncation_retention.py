@@ -6,13 +6,13 @@ import pytest
 from tests.harness.log.support import (
     NOW_MS,
     FailingDisk,
+    OpenLog,
     append,
     make_batch,
     max_timestamp,
     offset_for_timestamp,
     offsets,
 )
-from tests.unit.log.conftest import OpenLog
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.config import LogConfig

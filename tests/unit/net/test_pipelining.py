@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from typing import Any, cast
 
 import pytest
+from tests.harness.net.manual_stream import LIMITS, ManualLoop, PieceStream
 from tests.harness.net.support import ScriptedHandler, frame, run, serving, turns, until
-from tests.unit.net.test_frames_property import LIMITS, ManualLoop, PieceStream
 
 from strandline_broker.net.connection import Connection, Hub, Listener, Pending
 from strandline_broker.net.metrics import DURATION_BOUNDS_S, Durations, NetMetrics

@@ -7,7 +7,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 import pytest
-from tests.unit.replica.test_fetcher import NOW_MS, Bench, Row, entry, records
+from tests.harness.replica.fetcher_bench import NOW_MS, Bench, Row, entry, records
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.log.producers import ProducerEntry

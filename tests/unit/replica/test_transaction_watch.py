@@ -6,7 +6,7 @@ from uuid import UUID
 
 from tests.harness.replica.tiered_support import KEYS, NOW_MS, led
 from tests.harness.replica.transactional import end, write
-from tests.unit.server.test_http import fake_broker
+from tests.harness.server.fake_broker import fake_broker
 
 from strandline_broker.replica.transaction_watch import GRACE_S, HangingTransaction, TransactionWatch
 from strandline_broker.seams.clock import ManualClock

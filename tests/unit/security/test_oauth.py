@@ -9,9 +9,21 @@ from urllib.parse import urlencode
 
 import jwt
 import pytest
-from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+from cryptography.hazmat.primitives.asymmetric import rsa
 from hypothesis import given
 from hypothesis import strategies as st
+from tests.harness.security.tokens import (
+    AUDIENCE,
+    CLAIMS,
+    EC_KEY,
+    ED_KEY,
+    ISSUER,
+    KEY_SET,
+    NAME,
+    NOW,
+    RSA_KEY,
+    token,
+)
 
 from strandline_broker.security.exchange import Failure, Success
 from strandline_broker.security.oauth import (
@@ -24,29 +36,7 @@ from strandline_broker.security.oauth import (
 )
 from strandline_broker.security.session import SaslSession, SessionState, TokenAnswer
 
-NOW = 1_800_000_000.0
-ISSUER, AUDIENCE = "https://kubernetes.default.svc.cluster.local", "strandline:shop/demo"
-RSA_KEY = rsa.generate_private_key(65537, 2048)
-EC_KEY = ec.generate_private_key(ec.SECP256R1())
-ED_KEY = ed25519.Ed25519PrivateKey.generate()
 STRANGER = rsa.generate_private_key(65537, 2048)
-NAME = "system:serviceaccount:shop:orders"
-
-
-def public(key: Any, kid: str, **more: str) -> dict[str, Any]:
-    algorithm = {"rsa": "RS256", "ec": "ES256", "ed": "EdDSA"}[kid]
-    document = jwt.get_algorithm_by_name(algorithm).to_jwk(key.public_key(), as_dict=True)
-    return {**document, "kid": kid, "use": "sig", **more}
-
-
-KEY_SET = {"keys": [public(RSA_KEY, "rsa", alg="RS256"), public(EC_KEY, "ec"), public(ED_KEY, "ed")]}
-CLAIMS = {"iss": ISSUER, "aud": [AUDIENCE], "sub": NAME, "exp": NOW + 600, "nbf": NOW - 5, "iat": NOW - 5}
-
-
-def token(*, key: Any = RSA_KEY, algorithm: str = "RS256", kid: str | None = "rsa", **claims: Any) -> str:
-    """As the API server makes them: without `typ`; a claim that is None is left out."""
-    held = {name: value for name, value in {**CLAIMS, **claims}.items() if value is not None}
-    return jwt.encode(held, key, algorithm, headers={"typ": None, **({"kid": kid} if kid else {})})
 
 
 def verifier(**settings: Any) -> Verifier:

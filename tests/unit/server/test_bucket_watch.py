@@ -11,8 +11,8 @@ import pytest
 from tests.harness.doubles.faulty_store import Fault, FaultyStore, Kind
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.replica.tiered_support import KEYS, NOW_MS, InlineThreads, LoopClock, led
+from tests.harness.server.single_leader import Replicas
 from tests.harness.tiered.virtual_time import virtually
-from tests.unit.server.test_tier_reports import Replicas
 
 from strandline_broker.cluster.model import BrokerLease, StorageReport
 from strandline_broker.replica.disk_pressure import DiskPressure

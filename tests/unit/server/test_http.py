@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import AsyncIterator, Coroutine, Iterable, Iterator
+from collections.abc import AsyncIterator, Coroutine, Iterator
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
 from typing import Any
@@ -10,6 +10,7 @@ from typing import Any
 import aiohttp
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
+from tests.harness.server.fake_broker import Replicas, fake_broker
 
 from strandline_broker.cluster.model import (
     PARTITION_SET,
@@ -18,21 +19,13 @@ from strandline_broker.cluster.model import (
     derive_topic_id,
     new_partition_set,
 )
-from strandline_broker.cluster.view import ClusterCache
-from strandline_broker.log.cleaner import CleanerMetrics
-from strandline_broker.net.metrics import CloseReason, NetMetrics
+from strandline_broker.net.metrics import CloseReason
 from strandline_broker.replica.copying import FIRST_RATE
-from strandline_broker.replica.disk_pressure import DiskPressure
-from strandline_broker.seams.clock import ManualClock
-from strandline_broker.security.quotas import DEFAULT, Entity, Limit
 from strandline_broker.server import http
 from strandline_broker.server.group_lag import GroupLag, Lags
 from strandline_broker.server.http import KEPT_S, HttpServer
 from strandline_broker.server.metrics import MetricsRegistry, take_snapshot
-from strandline_broker.server.replication import Throttles, make_copying
 from strandline_broker.server.reports import RateSampler, report
-from strandline_broker.txn.config import TransactionConfig
-from strandline_broker.txn.shard import TransactionShard
 from strandline_broker.wire.apis import ApiKey
 
 
@@ -80,74 +73,6 @@ def leading(
     )
     followers = {broker: SimpleNamespace(log_end=end) for broker, end in (ends or {}).items()}
     return {"leadership": SimpleNamespace(state=state, followers=followers), "isr_size": len(isr)}
-
-
-def replication() -> Any:
-    view = ClusterCache("dev")
-    throttles = Throttles.make(0, view)
-    throttles.leader.set_rate(5000.0, 0.0)
-    copying = make_copying(throttles, view)
-    copying.leader.copied_bytes = 17
-    copying.follower.held_back = 18
-    return SimpleNamespace(
-        fetchers=SimpleNamespace(
-            followed_count=12,
-            leader_count=2,
-            counters=SimpleNamespace(connections=3, failures=1, refusals=5),
-        ),
-        keeper=SimpleNamespace(shrinks=6, expansions=7),
-        throttles=throttles,
-        copying=copying,
-    )
-
-
-class Replicas(list[Any]):
-    """Partitions, and logs that could not be opened."""
-
-    def __init__(self, partitions: Iterable[Any]) -> None:
-        super().__init__(partitions)
-        self.not_open: list[tuple[str, int, str]] = []
-        self.has_retired = False
-
-    def unopened(self) -> Iterator[tuple[str, int, str]]:
-        return iter(self.not_open)
-
-
-def fake_broker(*partitions: Any) -> Any:
-    view: Any = ClusterCache("dev")
-    view.fresh_since = 1.0
-    return SimpleNamespace(
-        config=SimpleNamespace(broker_id=0),
-        access=SimpleNamespace(refusals={("Write", "Topic"): 8}),
-        quotas=SimpleNamespace(delays={(Limit.PRODUCE, Entity("alice", DEFAULT)): 4}),
-        own_ref=ReplicaRef(0, 7),
-        cluster_id="abc",
-        ready=True,
-        clock=ManualClock(),
-        view=view,
-        replicas=Replicas(partitions),
-        server=SimpleNamespace(metrics=NetMetrics()),
-        handlers=SimpleNamespace(fetch=SimpleNamespace(parked_count=4), sessions=[1, 2]),
-        groups=SimpleNamespace(active_slots=list),
-        transactions=SimpleNamespace(
-            shards=lambda: iter([TransactionShard(TransactionConfig())]),
-            outcomes={"commit": 21, "abort": 3},
-            markers=SimpleNamespace(waiting=5, retries=6),
-        ),
-        flusher=SimpleNamespace(groups=9),
-        replication=replication(),
-        tasks=SimpleNamespace(failures={"Tiering.run": 2}),
-        storage=SimpleNamespace(health=SimpleNamespace(writable=True, failures=0)),
-        disk_watch=SimpleNamespace(pressure=DiskPressure(85, 95), retention=SimpleNamespace(freed_bytes=55)),
-        tiering=None,
-        transaction_watch=SimpleNamespace(hanging=()),
-        keeper=None,
-        cleaning=SimpleNamespace(
-            cleaner=SimpleNamespace(
-                metrics=CleanerMetrics(cleanings=3, bytes_freed=700, cpu_s=1.5), uncleanable=["t-0"]
-            )
-        ),
-    )
 
 
 @asynccontextmanager

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 import random
 from typing import Any, cast
-from uuid import UUID
 
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.replica.tiered_support import KEYS, led, sealed
-from tests.unit.server.test_http import fake_broker
+from tests.harness.server.fake_broker import fake_broker
+from tests.harness.server.single_leader import Replicas
 
 from strandline_broker.replica.partition import Partition
 from strandline_broker.seams.clock import ManualClock
@@ -19,16 +19,6 @@ from strandline_broker.server.config import load
 from strandline_broker.server.metrics import MetricsRegistry, take_snapshot
 from strandline_broker.server.reports import RateSampler, TierReport, report
 from strandline_tiered.counting_store import RequestCounts
-
-
-class Replicas:
-    """Leads one partition, or nothing."""
-
-    def __init__(self, *partitions: Partition) -> None:
-        self._partitions = partitions
-
-    def led(self, _keys: object = None) -> list[tuple[tuple[UUID, int], Partition]]:
-        return [((KEYS.topic_id, 0), partition) for partition in self._partitions]
 
 
 def tiering_of(incarnation: str = "i") -> Tiering:

@@ -2,14 +2,13 @@ from __future__ import annotations
 
 import asyncio
 import base64
-import json
 import logging
-import os
 import random
 from pathlib import Path
 
 import pytest
 from tests.harness.security.support import entry
+from tests.harness.security.users_file import Written
 
 from strandline_broker.cluster.model import CLUSTER_STATE, ClusterState, Object
 from strandline_broker.cluster.sqlite_store import SqliteStore
@@ -25,20 +24,6 @@ from strandline_broker.security.users import ScramMechanism, UsersError
 from strandline_broker.server.sasl import KnownUsers, UsersFile
 
 SHA_256 = ScramMechanism.SHA_256
-
-
-class Written:
-    def __init__(self, path: Path) -> None:
-        self.path = path
-        self._time_ns = 1_700_000_000_000_000_000
-
-    def write(self, text: str) -> None:
-        self.path.write_text(text)
-        self._time_ns += 1_000_000_000
-        os.utime(self.path, ns=(self._time_ns, self._time_ns))
-
-    def users(self, **passwords: str) -> None:
-        self.write(json.dumps({"users": {name: entry(password) for name, password in passwords.items()}}))
 
 
 @pytest.fixture

@@ -1,9 +1,7 @@
 from __future__ import annotations
 
-import re
 import struct
 from dataclasses import replace
-from pathlib import Path
 from uuid import UUID
 
 import pytest
@@ -11,6 +9,7 @@ from crc32c import crc32c
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.harness.tiered.manifest_support import FOREIGN, Drawn, entry, histories, manifest_of
+from tests.harness.tiered.samples import golden
 
 from strandline_tiered.envelope import FormatError, UnsupportedVersion, seal
 from strandline_tiered.epochs import EpochStart
@@ -25,7 +24,6 @@ from strandline_tiered.manifest_format import (
     make_page,
 )
 
-GOLDEN = Path(__file__).parent / "data"
 ENTRIES = (
     entry(0, 10, max_timestamp=-1),
     entry(10, 25, epoch=4, origin=FOREIGN),
@@ -35,12 +33,6 @@ ENTRIES = (
 WHOLE = manifest_of(*ENTRIES, epochs=(EpochStart(4, 0), EpochStart(7, 28)))
 PAGE, PAGE_BYTES = make_page(WHOLE.entries[:2], 7, UUID(int=77))
 GOLDEN_MANIFEST = apply(apply(WHOLE, Spilled(PAGE)), LogStartRaised(3))
-
-
-def golden(name: str) -> bytes:
-    """Bytes of a file of hexadecimal digits with comments."""
-    text = (GOLDEN / name).read_text(encoding="utf-8")
-    return bytes.fromhex(re.sub(r"#.*", "", text))
 
 
 def test_the_bytes_of_a_manifest_never_change() -> None:

@@ -13,8 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from tests.harness.doubles.bucket_objects import write_offsets
 from tests.harness.doubles.memory_store import MemoryStore
-from tests.unit.tiered.test_offsets_snapshot import SNAPSHOT
-from tests.unit.tiered.test_topic_manifest import MANIFEST, TOMBSTONE, TOPIC
+from tests.harness.tiered.samples import MANIFEST, SNAPSHOT, TOMBSTONE, TOPIC
 
 from strandline_tiered.envelope import FormatError, UnsupportedVersion, seal
 from strandline_tiered.keys import ManifestName, OffsetsName, PartitionKeys, SegmentName, TopicKeys

@@ -6,8 +6,8 @@ import orjson
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tests.harness.tiered.manifest_support import NOW_MS, TOPIC_ID
-from tests.unit.tiered.test_manifest_format import golden
+from tests.harness.tiered.manifest_support import NOW_MS
+from tests.harness.tiered.samples import SNAPSHOT, golden
 
 from strandline_tiered.envelope import FormatError, UnsupportedVersion, seal
 from strandline_tiered.keys import MAX_PARTITION, OffsetsName
@@ -20,20 +20,6 @@ from strandline_tiered.offsets_snapshot import (
     decode_offsets,
     encode_offsets,
     encode_topic,
-)
-
-SNAPSHOT = OffsetsSnapshot(
-    partition=17,
-    name=OffsetsName(4, 2),
-    end_offset=123,
-    groups={
-        "billing": {
-            TopicPartition("orders", 0): CommittedOffset(1000, 4, "", NOW_MS, -1, TOPIC_ID),
-            TopicPartition("orders", 11): CommittedOffset(0, -1, "m", NOW_MS, NOW_MS + 1),
-        },
-        "a/b c": {TopicPartition("x", 2): CommittedOffset(1 << 60, 0, "\u00e9", NOW_MS)},
-    },
-    written_at_ms=NOW_MS,
 )
 
 OFFSETS = st.builds(

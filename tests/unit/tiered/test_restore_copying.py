@@ -17,7 +17,7 @@ from tests.harness.tiered.bucket_support import (
     put_partition,
     put_topic,
 )
-from tests.unit.tiered.test_restore_plan import tiers
+from tests.harness.tiered.restore_support import tiers
 
 from strandline_operator.cli.batch_check import BatchCheck
 from strandline_tiered.envelope import FormatError

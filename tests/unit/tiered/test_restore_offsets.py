@@ -19,7 +19,7 @@ from tests.harness.tiered.bucket_support import (
     put_partition,
     put_topic,
 )
-from tests.unit.tiered.test_restore_plan import named, tiers
+from tests.harness.tiered.restore_support import named, tiers
 
 from strandline_tiered.epochs import EpochStart
 from strandline_tiered.keys import OffsetsName, TopicKeys

@@ -18,6 +18,7 @@ from tests.harness.tiered.bucket_support import (
     put_partition,
     put_topic,
 )
+from tests.harness.tiered.restore_support import named, tiers
 
 from strandline_tiered.epochs import EpochStart
 from strandline_tiered.keys import (
@@ -30,15 +31,9 @@ from strandline_tiered.keys import (
 from strandline_tiered.manifest import Entry, PageRef, check
 from strandline_tiered.manifest_format import decode_manifest, decode_page, encode_manifest, load_page
 from strandline_tiered.restore import read_cluster
-from strandline_tiered.restore_plan import Choice, FoundPartition, FoundTopic, Tiers, TopicsPlan, plan_topics
+from strandline_tiered.restore_plan import Choice, FoundPartition, FoundTopic, TopicsPlan, plan_topics
 
 NEW_ORDERS = TopicKeys(NEW, ORDERS.topic, ORDERS.topic_id)
-
-
-def tiers(config: Mapping[str, str]) -> Tiers:
-    if config.get("cleanup.policy") == "compact":
-        return Tiers.NEVER
-    return Tiers.SWITCHED_OFF if config.get("remote.storage.enable") == "false" else Tiers.YES
 
 
 def read(store: MemoryStore) -> list[FoundTopic]:
@@ -177,10 +172,6 @@ def bare(
         return FoundTopic(keys, manifest.name.leader_epoch, manifest)
 
     return asyncio.run(work())
-
-
-def named(name: str, number: int = 1) -> TopicKeys:
-    return TopicKeys(OLD, name, UUID(int=number))
 
 
 def test_deleted_and_unwanted_topics_are_skipped() -> None:

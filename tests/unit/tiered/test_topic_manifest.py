@@ -8,8 +8,8 @@ import orjson
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tests.harness.tiered.manifest_support import CLUSTER, NOW_MS, TOPIC_ID
-from tests.unit.tiered.test_manifest_format import golden
+from tests.harness.tiered.manifest_support import TOPIC_ID
+from tests.harness.tiered.samples import MANIFEST, TOMBSTONE, TOPIC, golden
 
 from strandline_tiered.envelope import FormatError, UnsupportedVersion, seal
 from strandline_tiered.keys import (
@@ -18,7 +18,6 @@ from strandline_tiered.keys import (
     ClaimName,
     ManifestName,
     SegmentName,
-    TopicKeys,
     TopicManifestName,
     parse_key,
 )
@@ -31,19 +30,6 @@ from strandline_tiered.topic_manifest import (
     says_the_same,
     swept,
 )
-
-TOPIC = TopicKeys(CLUSTER, "orders", TOPIC_ID)
-MANIFEST = TopicManifest(
-    topic="orders",
-    topic_id=TOPIC_ID,
-    name=TopicManifestName(4, 2),
-    topic_epoch=7,
-    partitions=12,
-    replicas=3,
-    config={"retention.ms": "-1", "min.insync.replicas": "2"},
-    written_at_ms=NOW_MS,
-)
-TOMBSTONE = replace(MANIFEST, name=TopicManifestName(4, 3), deleted_at_ms=NOW_MS)
 
 MANIFESTS = st.builds(
     TopicManifest,

@@ -10,7 +10,7 @@ from uuid import UUID
 import pytest
 from tests.harness.doubles.faulty_store import Fault, FaultyStore, Kind, ScriptedFaults
 from tests.harness.doubles.memory_store import MemoryStore
-from tests.unit.tiered.test_topic_manifest import MANIFEST, TOMBSTONE, TOPIC
+from tests.harness.tiered.samples import MANIFEST, TOMBSTONE, TOPIC
 
 from strandline_tiered.keys import (
     ClaimName,

@@ -5,6 +5,7 @@ import random
 from typing import Any, cast
 
 from tests.harness.operator.kopf_app.fake_api import FakeApi
+from tests.harness.operator.kopf_app.pods import pod
 
 from strandline_broker.cluster.kubernetes_api import KubernetesApi
 from strandline_broker.cluster.model import BrokerLease, Endpoint, Object
@@ -24,18 +25,6 @@ PODS = "/api/v1/namespaces/shop/pods"
 
 def terminated(incarnation: str) -> dict[str, Any]:
     return {"terminated": {"exitCode": 137, "message": f"incarnation={incarnation}\n"}}
-
-
-def pod(broker_id: int = 0, *, state: Any = None, last: Any = None, **status: Any) -> Object:
-    name = f"demo-broker-{broker_id}"
-    labels = {"strandline.io/cluster": "demo", "apps.kubernetes.io/pod-index": str(broker_id)}
-    container = {"name": "broker", "state": state or {"running": {}}, "lastState": last or {}}
-    return {
-        "apiVersion": "v1",
-        "kind": "Pod",
-        "metadata": {"name": name, "namespace": "shop", "labels": labels},
-        "status": {"containerStatuses": [container], **status},
-    }
 
 
 def test_the_broker_is_the_index_of_the_pod() -> None:

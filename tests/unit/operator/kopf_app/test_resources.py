@@ -10,8 +10,8 @@ from typing import Any, cast
 
 import pytest
 from tests.harness.operator.kopf_app.fake_api import FakeApi
+from tests.harness.operator.kopf_app.pods import pod
 from tests.harness.operator.kubernetes.builders import SETTINGS
-from tests.unit.operator.kopf_app.test_pods import pod
 
 from strandline_broker.cluster.kubernetes_api import ApiRefusal, Denied, KubernetesApi
 from strandline_broker.cluster.model import CLUSTER, LEASE, BrokerLease, Object, new_object

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from tests.harness.operator.kubernetes.builders import SETTINGS, UID, blueprint_of_spec, named
-from tests.unit.operator.kubernetes.test_golden import CASES
+from tests.harness.operator.kubernetes.golden_cases import CASES
 
 from strandline_broker.cluster.model import Object
 from strandline_operator.cli.operate import on_all_addresses

@@ -1,0 +1,108 @@
+"""Archivers that share a bucket, on virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Callable, Coroutine
+from typing import Any
+from uuid import UUID
+
+from tests.harness.doubles.faulty_store import Fault, FaultyStore, Kind
+from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.replica.support import state_of
+from tests.harness.replica.tiered_support import (
+    KEYS,
+    MEMORY_BYTES,
+    Inline,
+    LoopClock,
+)
+from tests.harness.tiered.virtual_time import virtually
+
+from strandline_broker.cluster.model import ReplicaRef
+from strandline_broker.replica.partition import Partition, Recovery
+from strandline_broker.replica.tier import PartitionTier
+from strandline_broker.tiering.archiver import (
+    Archiver,
+    SegmentUploader,
+)
+from strandline_broker.tiering.bucket_log import BucketReader
+from strandline_tiered.effects import BucketEffects
+from strandline_tiered.keys import PartitionKeys
+
+
+class Always:
+    """The same fault for every request of some kinds."""
+
+    def __init__(self, *operations: str) -> None:
+        self._operations = operations
+
+    def draw(self, operation: str, key: str) -> Fault | None:
+        return Fault(Kind.UNAVAILABLE) if operation in self._operations else None
+
+
+class World:
+    """A bucket, and what shares it."""
+
+    def __init__(self) -> None:
+        self.bucket = MemoryStore()
+        self.store = FaultyStore(self.bucket)
+        self.rng = random.Random(3)
+        self.reader = BucketReader(self.store, MEMORY_BYTES)
+        self.uploader = SegmentUploader(
+            self.store,
+            executor=Inline(),
+            clock=LoopClock(),
+            new_id=self.new_id,
+            max_uploads=2,
+            bytes_per_second=0,
+        )
+
+    def new_id(self) -> UUID:
+        return UUID(int=self.rng.getrandbits(128), version=4)
+
+    def archive(
+        self,
+        partition: Partition,
+        *,
+        may_write: bool = True,
+        wants_epoch: bool = False,
+        keys: PartitionKeys = KEYS,
+    ) -> tuple[Archiver, PartitionTier]:
+        tier = partition.start_tiering()
+        archiver = Archiver(
+            partition,
+            keys,
+            bucket=BucketEffects(self.store, keys, partition.leader_epoch, self.new_id),
+            uploader=self.uploader,
+            reader=self.reader,
+            clock=LoopClock(),
+            loop=asyncio.get_running_loop(),
+            rng=self.rng,
+            may_write=may_write,
+            max_uploads=2,
+            wants_epoch=wants_epoch,
+        )
+        archiver.begin()
+        return archiver, tier
+
+    def names(self, kind: type) -> list[Any]:
+        return [name for key in sorted(self.bucket.objects) if isinstance(name := KEYS.parse(key), kind)]
+
+
+def recovering(partition: Partition, epoch: int) -> Partition:
+    """Let the partition be led here after an election that may have lost what is in the bucket."""
+    state = state_of((0, 1), epoch=epoch, recovering=True)
+    partition.lead(ReplicaRef(0, 1), state, 1, 0.0, recovery=Recovery.LOG)
+    return partition
+
+
+def run(test: Callable[[World], Coroutine[Any, Any, None]]) -> None:
+    virtually(lambda: test(World()))
+
+
+async def settled(archiver: Archiver) -> None:
+    """Wait until the archiver has nothing to do."""
+    while archiver._tasks:
+        await asyncio.wait(archiver._tasks)
+        await asyncio.sleep(0)

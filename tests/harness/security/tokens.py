@@ -1,0 +1,32 @@
+"""Signing keys and service account tokens for OAUTHBEARER tests."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import jwt
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+
+NOW = 1_800_000_000.0
+ISSUER, AUDIENCE = "https://kubernetes.default.svc.cluster.local", "strandline:shop/demo"
+RSA_KEY = rsa.generate_private_key(65537, 2048)
+EC_KEY = ec.generate_private_key(ec.SECP256R1())
+ED_KEY = ed25519.Ed25519PrivateKey.generate()
+
+NAME = "system:serviceaccount:shop:orders"
+
+
+def public(key: Any, kid: str, **more: str) -> dict[str, Any]:
+    algorithm = {"rsa": "RS256", "ec": "ES256", "ed": "EdDSA"}[kid]
+    document = jwt.get_algorithm_by_name(algorithm).to_jwk(key.public_key(), as_dict=True)
+    return {**document, "kid": kid, "use": "sig", **more}
+
+
+KEY_SET = {"keys": [public(RSA_KEY, "rsa", alg="RS256"), public(EC_KEY, "ec"), public(ED_KEY, "ed")]}
+CLAIMS = {"iss": ISSUER, "aud": [AUDIENCE], "sub": NAME, "exp": NOW + 600, "nbf": NOW - 5, "iat": NOW - 5}
+
+
+def token(*, key: Any = RSA_KEY, algorithm: str = "RS256", kid: str | None = "rsa", **claims: Any) -> str:
+    """As the API server makes them: without `typ`; a claim that is None is left out."""
+    held = {name: value for name, value in {**CLAIMS, **claims}.items() if value is not None}
+    return jwt.encode(held, key, algorithm, headers={"typ": None, **({"kid": kid} if kid else {})})

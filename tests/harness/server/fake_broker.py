@@ -1,0 +1,88 @@
+"""A fake broker with the state that the HTTP routes and metrics read."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from types import SimpleNamespace
+from typing import Any
+
+from strandline_broker.cluster.model import (
+    ReplicaRef,
+)
+from strandline_broker.cluster.view import ClusterCache
+from strandline_broker.log.cleaner import CleanerMetrics
+from strandline_broker.net.metrics import NetMetrics
+from strandline_broker.replica.disk_pressure import DiskPressure
+from strandline_broker.seams.clock import ManualClock
+from strandline_broker.security.quotas import DEFAULT, Entity, Limit
+from strandline_broker.server.replication import Throttles, make_copying
+from strandline_broker.txn.config import TransactionConfig
+from strandline_broker.txn.shard import TransactionShard
+
+
+def replication() -> Any:
+    view = ClusterCache("dev")
+    throttles = Throttles.make(0, view)
+    throttles.leader.set_rate(5000.0, 0.0)
+    copying = make_copying(throttles, view)
+    copying.leader.copied_bytes = 17
+    copying.follower.held_back = 18
+    return SimpleNamespace(
+        fetchers=SimpleNamespace(
+            followed_count=12,
+            leader_count=2,
+            counters=SimpleNamespace(connections=3, failures=1, refusals=5),
+        ),
+        keeper=SimpleNamespace(shrinks=6, expansions=7),
+        throttles=throttles,
+        copying=copying,
+    )
+
+
+class Replicas(list[Any]):
+    """Partitions, and logs that could not be opened."""
+
+    def __init__(self, partitions: Iterable[Any]) -> None:
+        super().__init__(partitions)
+        self.not_open: list[tuple[str, int, str]] = []
+        self.has_retired = False
+
+    def unopened(self) -> Iterator[tuple[str, int, str]]:
+        return iter(self.not_open)
+
+
+def fake_broker(*partitions: Any) -> Any:
+    view: Any = ClusterCache("dev")
+    view.fresh_since = 1.0
+    return SimpleNamespace(
+        config=SimpleNamespace(broker_id=0),
+        access=SimpleNamespace(refusals={("Write", "Topic"): 8}),
+        quotas=SimpleNamespace(delays={(Limit.PRODUCE, Entity("alice", DEFAULT)): 4}),
+        own_ref=ReplicaRef(0, 7),
+        cluster_id="abc",
+        ready=True,
+        clock=ManualClock(),
+        view=view,
+        replicas=Replicas(partitions),
+        server=SimpleNamespace(metrics=NetMetrics()),
+        handlers=SimpleNamespace(fetch=SimpleNamespace(parked_count=4), sessions=[1, 2]),
+        groups=SimpleNamespace(active_slots=list),
+        transactions=SimpleNamespace(
+            shards=lambda: iter([TransactionShard(TransactionConfig())]),
+            outcomes={"commit": 21, "abort": 3},
+            markers=SimpleNamespace(waiting=5, retries=6),
+        ),
+        flusher=SimpleNamespace(groups=9),
+        replication=replication(),
+        tasks=SimpleNamespace(failures={"Tiering.run": 2}),
+        storage=SimpleNamespace(health=SimpleNamespace(writable=True, failures=0)),
+        disk_watch=SimpleNamespace(pressure=DiskPressure(85, 95), retention=SimpleNamespace(freed_bytes=55)),
+        tiering=None,
+        transaction_watch=SimpleNamespace(hanging=()),
+        keeper=None,
+        cleaning=SimpleNamespace(
+            cleaner=SimpleNamespace(
+                metrics=CleanerMetrics(cleanings=3, bytes_freed=700, cpu_s=1.5), uncleanable=["t-0"]
+            )
+        ),
+    )

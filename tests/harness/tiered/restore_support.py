@@ -1,0 +1,25 @@
+"""Topic keys and tier settings for restore tests."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from uuid import UUID
+
+from tests.harness.tiered.bucket_support import (
+    OLD,
+)
+
+from strandline_tiered.keys import (
+    TopicKeys,
+)
+from strandline_tiered.restore_plan import Tiers
+
+
+def tiers(config: Mapping[str, str]) -> Tiers:
+    if config.get("cleanup.policy") == "compact":
+        return Tiers.NEVER
+    return Tiers.SWITCHED_OFF if config.get("remote.storage.enable") == "false" else Tiers.YES
+
+
+def named(name: str, number: int = 1) -> TopicKeys:
+    return TopicKeys(OLD, name, UUID(int=number))
