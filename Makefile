@@ -50,15 +50,18 @@ run: $(if $(wildcard $(STAMP)),$(STAMP),$(PRODUCT)) ## start three brokers on lo
 WORKERS ?= auto
 .PHONY: test
 test: $(STAMP) ## unit tests, replays, clusters on virtual time and a smoke test; WORKERS=0 runs them one by one
-	$(BIN)/python -m pytest tests/unit tests/replay tests/cluster --numprocesses $(WORKERS) --maxprocesses 8 --dist worksteal
+	PYTHONHASHSEED=0 $(BIN)/python -m pytest tests/unit tests/replay tests/cluster --numprocesses $(WORKERS) --maxprocesses 8 --dist worksteal
 
 .PHONY: test-system
 test-system: $(STAMP) ## real processes, sockets, TLS, clients and commands
 	$(BIN)/python -m pytest tests/system --numprocesses $(WORKERS) --maxprocesses 8 --dist loadfile
 
+# The slice is for CI, so its seed is fixed. Otherwise each run searches from a new seed.
+SEED ?= $(if $(SLICE),1,$(shell $(PYTHON) -c 'import random; print(random.randrange(2, 1_000_000))'))
 .PHONY: test-deep
-test-deep: $(STAMP) ## the searches: Hypothesis, simulator seeds, model worlds and mutants
-	$(BIN)/python -m pytest tests/deep --numprocesses $(WORKERS) --maxprocesses 8 --dist worksteal
+test-deep: $(STAMP) ## the searches: Hypothesis, simulator seeds, model worlds, mutants; SEED=n repeats a run, SLICE=1 runs a part
+	seed=$(SEED); STRANDLINE_DEPTH=$(if $(SLICE),slice,full) STRANDLINE_SEED=$$seed PYTHONHASHSEED=$$seed \
+	  $(BIN)/python -m pytest tests/deep tests/unit -m 'deep or hypothesis' --numprocesses $(WORKERS) --maxprocesses 8 --dist worksteal
 
 .PHONY: test-package
 test-package: $(STAMP) ## the wheel of the source distribution, installed and used [a package index]

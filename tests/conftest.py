@@ -1,8 +1,50 @@
-"""What holds for every test."""
+"""Settings that apply to every tier."""
 
 from __future__ import annotations
 
+import gc
 import os
+from collections.abc import Generator
+from pathlib import Path
 
-# Without credentials, AWS libraries ask an address of the cloud's machines for some: no test may.
+import pytest
+from tests.harness import search
+
+# Without credentials, the AWS libraries query the instance metadata service. No test may do that.
 os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
+
+search.configure_hypothesis()
+
+DEEP_TIER = Path(__file__).with_name("deep")
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_configure(config: pytest.Config) -> None:
+    if search.DEPTH is not search.Depth.FAST:
+        config.option.hypothesis_seed = str(search.SEED)
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    if DEEP_TIER in item.path.parents:
+        item.add_marker("deep")
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    if search.DEPTH is not search.Depth.FAST:
+        size = "" if search.FULL else " SLICE=1"
+        terminalreporter.write_line(f"To repeat this search: make test-deep SEED={search.SEED}{size}")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Hide the imported modules and collected tests from the garbage collector.
+
+    They live until the process exits. Every scenario on virtual time ends with a full garbage collection, and scanning
+    them each time would cost more than the scenario.
+    """
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()

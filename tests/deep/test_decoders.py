@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import HealthCheck, given
 from hypothesis import strategies as st
 from tests.fuzz.target import Target
 from tests.fuzz.targets import TARGETS
+from tests.harness.search import examples
 
 BY_NAME = pytest.mark.parametrize("target", TARGETS, ids=lambda target: target.name)
 
@@ -49,7 +50,7 @@ def _damaged(seed: bytes) -> st.SearchStrategy[bytes]:
 def test_damaged_and_random_input_is_refused_as_documented(target: Target) -> None:
     inputs = st.one_of(st.binary(max_size=200), st.sampled_from(target.seeds).flatmap(_damaged))
 
-    @settings(max_examples=150, deadline=None, derandomize=True, suppress_health_check=list(HealthCheck))
+    @examples(150, suppress_health_check=list(HealthCheck))
     @given(inputs)
     def attempt(data: bytes) -> None:
         target.run(data)

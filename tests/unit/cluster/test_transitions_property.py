@@ -12,9 +12,10 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 from tests.harness.cluster.support import broker, partition_set
+from tests.harness.search import examples
 
 from strandline_broker.cluster.model import NO_LEADER, BrokerIdentity, PartitionState
 from strandline_broker.cluster.placement import Load, assign, assign_replicas, with_factor
@@ -227,7 +228,7 @@ ACTIONS = (
 )  # fmt: skip
 
 
-@settings(max_examples=300, deadline=None)
+@examples(300)
 @given(st.data(), st.integers(1, 4), st.integers(1, 4), st.booleans(), st.booleans())
 def test_invariants_hold_at_every_step(
     data: st.DataObject, replicas: int, min_isr: int, unclean: bool, flush_replicated: bool
@@ -237,7 +238,7 @@ def test_invariants_hold_at_every_step(
         take_step(world, data.draw)
 
 
-@settings(max_examples=200, deadline=None)
+@examples(200)
 @given(st.data(), st.integers(1, 4), st.integers(1, 4))
 def test_transitions_are_idempotent(data: st.DataObject, replicas: int, min_isr: int) -> None:
     world = World(replicas, min_isr, unclean=False, flush_replicated=False)
@@ -274,7 +275,7 @@ def check_domains(replicas: Sequence[int], brokers: list[BrokerIdentity]) -> Non
         assert len({domain[b] for b in replicas}) == min(len(replicas), len(set(domain.values())))
 
 
-@settings(max_examples=200, deadline=None)
+@examples(200)
 @given(clusters(), st.integers(1, 40))
 def test_assignment_spreads_over_racks_brokers_and_leaders(
     cluster: tuple[list[BrokerIdentity], int], partitions: int
@@ -296,7 +297,7 @@ def test_assignment_spreads_over_racks_brokers_and_leaders(
     assert assign_replicas(partitions, factor, shuffled) == placed, "the order of the input does not matter"
 
 
-@settings(max_examples=100, deadline=None)
+@examples(100)
 @given(st.integers(2, 8), st.integers(1, 3), st.lists(st.integers(1, 6), min_size=1, max_size=12))
 def test_many_small_topics_spread_as_one_large_one_would(count: int, factor: int, topics: list[int]) -> None:
     brokers = [broker(broker_id) for broker_id in range(count)]
@@ -329,7 +330,7 @@ def test_what_a_dead_broker_led_goes_evenly_to_all_others(count: int, factor: in
         assert all(abs(taken[broker_id] - fair) <= 0.3 * fair for broker_id in live), taken
 
 
-@settings(max_examples=200, deadline=None)
+@examples(200)
 @given(clusters(), st.integers(1, 20), st.integers(1, 5), st.sets(st.integers(0, 11)))
 def test_another_factor_keeps_racks_and_brokers_even(
     cluster: tuple[list[BrokerIdentity], int], partitions: int, wanted: int, in_sync: set[int]

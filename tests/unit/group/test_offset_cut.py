@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from strandline_broker.group.offsets import Cut, OffsetTable
@@ -33,7 +33,6 @@ def taken(cut: Cut) -> dict[OffsetKey, int]:
     return found
 
 
-@settings(deadline=None)
 @given(
     st.dictionaries(KEYS, st.integers(0, 9)),
     st.lists(st.tuples(KEYS, st.none() | st.integers(10, 19))),

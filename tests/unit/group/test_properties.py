@@ -12,9 +12,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from hypothesis import HealthCheck, given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 from tests.harness.group.support import Driver, subscription
+from tests.harness.search import examples
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.group.classic_group import ClassicGroup, GroupState
@@ -262,7 +263,7 @@ _STEPS = st.lists(
 )
 
 
-@settings(max_examples=250, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+@examples(250)
 @given(_STEPS, st.sampled_from((2, 3, 1000)), st.integers(0, 3), st.booleans())
 def test_random_operations(
     steps: list[tuple[str, str, int, int]], max_size: int, seed: int, failures: bool

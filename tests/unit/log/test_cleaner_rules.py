@@ -6,7 +6,7 @@ import random
 from dataclasses import replace
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 from tests.harness.doubles.sim_disk import SimDisk
 from tests.harness.log.cleaner_support import (
@@ -30,6 +30,7 @@ from tests.harness.log.support import (
     max_timestamp,
     offset_for_timestamp,
 )
+from tests.harness.search import examples
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.cleaner import candidate, dirtiest
@@ -421,7 +422,7 @@ def test_a_corrupt_batch_is_never_given_a_good_checksum(open_log: OpenLog, disk:
     assert not [name for name in disk.listdir("topic-0") if name.endswith(".cleaned")]
 
 
-@settings(deadline=None, max_examples=60)
+@examples(60)
 @given(
     st.integers(0, 1 << 32),
     st.integers(1, 12),

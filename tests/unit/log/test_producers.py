@@ -5,9 +5,10 @@ from collections import deque
 from dataclasses import dataclass, field
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 from tests.harness.log.support import NOW_MS, FailingDisk, OpenLog, append, make_batch
+from tests.harness.search import examples
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log import producers
@@ -46,7 +47,7 @@ class Model:
         self.next_sequence = (last + 1) % (1 << 31)
 
 
-@settings(max_examples=300, deadline=None)
+@examples(300)
 @given(st.integers(0, 2**32), st.sampled_from([0, 5, LAST - 6]), st.integers(1, 40))
 def test_judgement_is_kafkas(seed: int, start: int, steps: int) -> None:
     rng = random.Random(seed)

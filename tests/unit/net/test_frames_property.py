@@ -6,10 +6,11 @@ import itertools
 import struct
 from typing import Any, cast
 
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 from tests.harness.net.manual_stream import LIMITS, MAX_FRAME, ManualLoop, PieceStream
 from tests.harness.net.support import ScriptedHandler, frame
+from tests.harness.search import examples
 
 from strandline_broker.net.buffers import SMALL_FRAME_BYTES
 from strandline_broker.net.connection import Connection, Hub, Listener
@@ -39,7 +40,7 @@ SIZES = st.one_of(
 )
 
 
-@settings(max_examples=150, deadline=None)
+@examples(150)
 @given(
     sizes=st.lists(SIZES, max_size=12),
     cuts=st.lists(st.integers(0, 1 << 30), max_size=30),
@@ -85,7 +86,7 @@ NOISE = st.lists(
 ).map(b"".join)
 
 
-@settings(max_examples=300, deadline=None)
+@examples(300)
 @given(data=NOISE, cuts=st.lists(st.integers(0, 1 << 30), max_size=40))
 def test_random_bytes_give_the_same_frames_however_they_are_cut(data: bytes, cuts: list[int]) -> None:
     bodies, bad = _expected(data)

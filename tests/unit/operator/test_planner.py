@@ -9,8 +9,9 @@ from dataclasses import replace
 from uuid import UUID
 
 import pytest
-from hypothesis import example, given, settings
+from hypothesis import example, given
 from hypothesis import strategies as st
+from tests.harness.search import examples
 
 from strandline_broker.cluster.model import (
     BrokerIdentity,
@@ -207,7 +208,7 @@ def together(replicas: Sequence[int], known: Mapping[int, BrokerIdentity]) -> tu
     )
 
 
-@settings(max_examples=200, deadline=None)
+@examples(200)
 @given(worlds())
 def test_rules_of_every_plan(world: tuple[list[PartitionSet], Sizes, Wish]) -> None:
     sets, sizes, wish = world
@@ -241,7 +242,7 @@ def test_rules_of_every_plan(world: tuple[list[PartitionSet], Sizes, Wish]) -> N
     assert again.moves == (), "a plan that was carried out leaves nothing to do"
 
 
-@settings(max_examples=60, deadline=None)
+@examples(60)
 @given(worlds(), st.integers(1, 5))
 def test_plans_that_follow_one_another_come_to_an_end(
     world: tuple[list[PartitionSet], Sizes, Wish], most: int
@@ -259,7 +260,7 @@ def test_plans_that_follow_one_another_come_to_an_end(
     assert found.later == 0
 
 
-@settings(max_examples=60, deadline=None)
+@examples(60)
 @example(2, 2, 2, [1, 1, 13, 40])
 @given(
     st.integers(1, 6),

@@ -8,8 +8,9 @@ from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
+from tests.harness.search import examples
 
 from strandline_broker.net.peers import PeerError, SocketPeerConnection
 from strandline_broker.seams.disk import Buffer, File
@@ -134,7 +135,7 @@ async def refused(task: asyncio.Task[memoryview], why: str, connection: SocketPe
         await connection.request(FETCH, VERSION, b"")
 
 
-@settings(deadline=None, max_examples=60)
+@examples(60)
 @given(
     bodies=st.lists(st.integers(0, 300) | st.integers(60_000, 140_000), min_size=1, max_size=4),
     cuts=st.lists(st.integers(1, 70_000) | st.integers(1, 9), max_size=12),

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
+from tests.harness.search import examples
 
 from strandline_broker.security.acl import (
     AclRule,
@@ -164,7 +165,7 @@ def model(
     return any(rule.permission != DENY and rule.operation in implied_by | {Operation.ALL} for rule in mine)
 
 
-@settings(max_examples=400)
+@examples(400)
 @given(
     rules_of,
     st.booleans(),

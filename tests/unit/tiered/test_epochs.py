@@ -1,8 +1,9 @@
 from __future__ import annotations
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
+from tests.harness.search import examples
 
 from strandline_tiered.epochs import (
     History,
@@ -30,7 +31,7 @@ def test_a_history_ascends(pairs: list[tuple[int, int]]) -> None:
         history_of(pairs)
 
 
-@settings(max_examples=60, deadline=None)
+@examples(60)
 @given(RECORDS)
 def test_each_record_has_its_epoch(epochs: list[int]) -> None:
     history = of_records(epochs)
@@ -38,21 +39,21 @@ def test_each_record_has_its_epoch(epochs: list[int]) -> None:
     assert epoch_at(without_before(history, 0), -1) == -1
 
 
-@settings(max_examples=60, deadline=None)
+@examples(60)
 @given(RECORDS, st.integers(0, 12))
 def test_a_history_without_its_beginning_still_knows_the_rest(epochs: list[int], start: int) -> None:
     kept = without_before(of_records(epochs), start)
     assert [epoch_at(kept, offset) for offset in range(start, len(epochs))] == epochs[start:]
 
 
-@settings(max_examples=60, deadline=None)
+@examples(60)
 @given(RECORDS, st.integers(0, 12), st.integers(0, 12))
 def test_a_history_is_extended_up_to_an_end(epochs: list[int], first: int, second: int) -> None:
     first, second = sorted((min(first, len(epochs)), min(second, len(epochs))))
     assert extended(of_records(epochs[:first]), of_records(epochs), second) == of_records(epochs[:second])
 
 
-@settings(max_examples=60, deadline=None)
+@examples(60)
 @given(RECORDS, st.data())
 def test_logs_agree_where_their_epochs_do(common: list[int], data: st.DataObject) -> None:
     """Two logs that share a beginning and then were written by leaders of different epochs."""

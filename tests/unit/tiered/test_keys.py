@@ -3,8 +3,9 @@ from __future__ import annotations
 from uuid import UUID
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
+from tests.harness.search import examples
 from tests.harness.tiered.manifest_support import CLUSTER, KEYS, TOPIC_ID
 
 from strandline_tiered.keys import (
@@ -63,7 +64,7 @@ def test_keys_look_as_the_design_says() -> None:
     assert topic.partition(3) == KEYS
 
 
-@settings(max_examples=60, deadline=None)
+@examples(60)
 @given(PARTITIONS, NAMES)
 def test_what_is_built_is_parsed_again(keys: PartitionKeys, name: Name) -> None:
     key = keys.key(name)
@@ -74,7 +75,7 @@ def test_what_is_built_is_parsed_again(keys: PartitionKeys, name: Name) -> None:
     assert type(keys.parse(key)) is type(name)
 
 
-@settings(max_examples=60, deadline=None)
+@examples(60)
 @given(PARTITIONS, EPOCHS, SEQUENCES)
 def test_a_topic_manifest_is_parsed_again(keys: PartitionKeys, epoch: int, sequence: int) -> None:
     topic, name = TopicKeys(*keys[:3]), TopicManifestName(epoch, sequence)
@@ -83,21 +84,21 @@ def test_a_topic_manifest_is_parsed_again(keys: PartitionKeys, epoch: int, seque
     assert keys.parse(topic.key(name)) is None
 
 
-@settings(max_examples=60, deadline=None)
+@examples(60)
 @given(st.lists(MANIFEST_NAMES, unique=True, max_size=20))
 def test_a_listing_has_manifests_in_the_order_of_truth(names: list[ManifestName]) -> None:
     listed = sorted((KEYS.key(name) for name in names), key=str.encode)
     assert [KEYS.parse(key) for key in listed] == sorted(names)
 
 
-@settings(max_examples=60, deadline=None)
+@examples(60)
 @given(st.lists(st.builds(SegmentName, OFFSETS, EPOCHS, st.uuids()), unique=True, max_size=20))
 def test_a_listing_has_segments_in_the_order_of_offsets(names: list[SegmentName]) -> None:
     listed = sorted((KEYS.key(name) for name in names), key=str.encode)
     assert [KEYS.parse(key) for key in listed] == sorted(names, key=lambda name: (*name[:2], str(name[2])))
 
 
-@settings(max_examples=60, deadline=None)
+@examples(60)
 @given(EPOCHS, EPOCHS, SEQUENCES)
 def test_behind_an_epoch_a_listing_shows_exactly_what_higher_epochs_wrote(
     own: int, other: int, sequence: int
@@ -108,7 +109,7 @@ def test_behind_an_epoch_a_listing_shows_exactly_what_higher_epochs_wrote(
         assert (key > KEYS.after_epoch(own)) == (other > own)
 
 
-@settings(max_examples=60, deadline=None)
+@examples(60)
 @given(NAMES, st.data())
 def test_a_damaged_name_is_another_one_or_none(name: Name, data: st.DataObject) -> None:
     text = list(str(name))
@@ -119,7 +120,7 @@ def test_a_damaged_name_is_another_one_or_none(name: Name, data: st.DataObject) 
     assert parsed is None or str(parsed) == damaged
 
 
-@settings(max_examples=60, deadline=None)
+@examples(60)
 @given(st.text(max_size=60))
 def test_no_text_upsets_the_parsers(text: str) -> None:
     for parsed in (parse_name(text), parse_topic_manifest_name(text)):

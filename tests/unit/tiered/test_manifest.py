@@ -4,8 +4,9 @@ from dataclasses import replace
 from uuid import UUID
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
+from tests.harness.search import examples
 from tests.harness.tiered.manifest_support import FOREIGN, KEYS, NOW_MS, Drawn, entry, histories, manifest_of
 
 from strandline_tiered.epochs import EpochStart, epoch_at
@@ -168,7 +169,7 @@ def test_epochs_are_those_of_what_is_uploaded() -> None:
     assert manifest.epochs == leader[1:2]
 
 
-@settings(max_examples=40, deadline=None)
+@examples(40)
 @given(histories())
 def test_every_manifest_is_consistent_and_finds_what_it_stands_for(drawn: Drawn) -> None:
     manifest = drawn.manifest
@@ -192,7 +193,7 @@ def test_every_manifest_is_consistent_and_finds_what_it_stands_for(drawn: Drawn)
     assert manifest.entry_count == len(flat)
 
 
-@settings(max_examples=40, deadline=None)
+@examples(40)
 @given(histories(), st.integers(-2, 1 << 45), st.integers(0, 200))
 def test_lookup_by_timestamp_misses_nothing(drawn: Drawn, timestamp: int, floor: int) -> None:
     manifest = drawn.manifest

@@ -6,8 +6,9 @@ from uuid import UUID
 
 import pytest
 from crc32c import crc32c
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
+from tests.harness.search import examples
 from tests.harness.tiered.manifest_support import FOREIGN, Drawn, entry, histories, manifest_of
 from tests.harness.tiered.samples import golden
 
@@ -47,7 +48,7 @@ def test_the_bytes_of_a_page_never_change() -> None:
     assert encode_page(ENTRIES[:2]) == data == PAGE_BYTES
 
 
-@settings(max_examples=40, deadline=None)
+@examples(40)
 @given(histories())
 def test_what_is_encoded_is_decoded_again(drawn: Drawn) -> None:
     data = encode_manifest(drawn.manifest)
@@ -58,7 +59,7 @@ def test_what_is_encoded_is_decoded_again(drawn: Drawn) -> None:
         assert [e.start_offset for e in entries] == sorted(e.start_offset for e in entries)
 
 
-@settings(max_examples=60, deadline=None)
+@examples(60)
 @given(st.data())
 def test_any_changed_byte_is_noticed(data: st.DataObject) -> None:
     sound = encode_manifest(GOLDEN_MANIFEST)
@@ -69,7 +70,7 @@ def test_any_changed_byte_is_noticed(data: st.DataObject) -> None:
         decode_manifest(bytes(damaged))
 
 
-@settings(max_examples=60, deadline=None)
+@examples(60)
 @given(st.integers(0, 1000))
 def test_any_cut_is_noticed(length: int) -> None:
     sound = encode_manifest(GOLDEN_MANIFEST)
@@ -79,7 +80,7 @@ def test_any_cut_is_noticed(length: int) -> None:
         decode_manifest(sound + b"\0" * (1 + length))
 
 
-@settings(max_examples=60, deadline=None)
+@examples(60)
 @given(st.data())
 def test_meaningless_content_with_a_right_checksum_is_refused_or_canonical(data: st.DataObject) -> None:
     body = bytearray(encode_manifest(GOLDEN_MANIFEST)[16:])

@@ -4,8 +4,9 @@ from typing import Any
 
 import orjson
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
+from tests.harness.search import examples
 from tests.harness.tiered.manifest_support import NOW_MS
 from tests.harness.tiered.samples import SNAPSHOT, golden
 
@@ -42,7 +43,7 @@ def test_the_bytes_never_change() -> None:
     assert decode_offsets(golden("offsets-v1.hex")) == SNAPSHOT
 
 
-@settings(max_examples=60, deadline=None)
+@examples(60)
 @given(GROUPS)
 def test_what_is_encoded_is_decoded_again(groups: dict[str, dict[TopicPartition, CommittedOffset]]) -> None:
     snapshot = OffsetsSnapshot(3, OffsetsName(1, 1), 5, groups)
@@ -67,7 +68,7 @@ def test_a_large_snapshot_comes_in_parts() -> None:
     assert b"".join(parts) == encode_offsets(snapshot)
 
 
-@settings(max_examples=60, deadline=None)
+@examples(60)
 @given(st.data())
 def test_any_changed_byte_is_noticed(data: st.DataObject) -> None:
     damaged = bytearray(encode_offsets(SNAPSHOT))

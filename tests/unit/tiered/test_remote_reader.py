@@ -12,10 +12,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from hypothesis import Phase, given, settings
+from hypothesis import Phase, given
 from hypothesis import strategies as st
 from tests.harness.doubles.faulty_store import Fault, FaultyStore, Kind, RandomFaults, ScriptedFaults
 from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.search import examples
 from tests.harness.tiered.segment_objects import companions_of, info_of
 from tests.harness.tiered.store_contract import MIB, pattern
 from tests.harness.tiered.virtual_time import virtually
@@ -468,7 +469,7 @@ async def act(reader: RemoteReader, bucket: Bucket, step: tuple[str, int, int, i
 
 
 # Shrinking takes minutes: a failing schedule is short enough to read as it is.
-@settings(max_examples=25, deadline=None, phases=[Phase.explicit, Phase.reuse, Phase.generate])
+@examples(25, phases=[Phase.explicit, Phase.reuse, Phase.generate])
 @given(
     st.lists(st.lists(STEP, min_size=1, max_size=5), min_size=1, max_size=8),
     st.integers(0, 2**32),

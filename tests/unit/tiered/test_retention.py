@@ -3,8 +3,9 @@ from __future__ import annotations
 from uuid import UUID
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
+from tests.harness.search import examples
 from tests.harness.tiered.manifest_support import Drawn, entry, histories, manifest_of
 
 from strandline_tiered.manifest import (
@@ -78,7 +79,7 @@ def test_a_page_goes_whole_or_is_needed() -> None:
     assert remote_retention(manifest, 0, 0, Policy(retention_bytes=100)) == RemotePlan(20)
 
 
-@settings(max_examples=60, deadline=None)
+@examples(60)
 @given(
     histories(), st.integers(0, 1 << 46), st.integers(-1, 1 << 46), st.integers(-1, 1000), st.integers(0, 300)
 )

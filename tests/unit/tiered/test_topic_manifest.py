@@ -6,8 +6,9 @@ from uuid import UUID
 
 import orjson
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
+from tests.harness.search import examples
 from tests.harness.tiered.manifest_support import TOPIC_ID
 from tests.harness.tiered.samples import MANIFEST, TOMBSTONE, TOPIC, golden
 
@@ -50,7 +51,7 @@ def test_the_bytes_never_change() -> None:
     assert decode_topic_manifest(golden("topic-manifest-v1.hex")) == TOMBSTONE
 
 
-@settings(max_examples=60, deadline=None)
+@examples(60)
 @given(MANIFESTS)
 def test_what_is_encoded_is_decoded_again(manifest: TopicManifest) -> None:
     data = encode_topic_manifest(manifest)
@@ -58,7 +59,7 @@ def test_what_is_encoded_is_decoded_again(manifest: TopicManifest) -> None:
     assert encode_topic_manifest(decode_topic_manifest(data)) == data
 
 
-@settings(max_examples=60, deadline=None)
+@examples(60)
 @given(st.data())
 def test_any_changed_byte_is_noticed(data: st.DataObject) -> None:
     damaged = bytearray(encode_topic_manifest(MANIFEST))

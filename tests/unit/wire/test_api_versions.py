@@ -5,8 +5,9 @@ import struct
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
+from tests.harness.search import examples
 from tests.harness.wire import oracle
 
 from strandline_broker.errors import DecodeError, ErrorCode
@@ -59,7 +60,7 @@ def kio_response(version: int, error: int, ranges: Any, features: Features, thro
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-@settings(max_examples=40, deadline=None)
+@examples(40)
 @given(
     keys=st.sets(st.sampled_from(list(ApiKey))), features=FEATURES, error=st.integers(-1, 133), throttle=INT16
 )
@@ -72,7 +73,7 @@ def test_responses_of_every_version_equal_kio_byte_for_byte(
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-@settings(max_examples=20, deadline=None)
+@examples(20)
 @given(data=st.data())
 def test_requests_are_read_as_kio_wrote_them(version: int, data: st.DataObject) -> None:
     entity = data.draw(oracle.entities(oracle.request_schema(18, version)))

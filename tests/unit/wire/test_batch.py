@@ -9,7 +9,7 @@ from aiokafka.record.default_records import (  # type: ignore[import-untyped]
     DefaultRecordBatch,
     DefaultRecordBatchBuilder,
 )
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from strandline_broker.errors import DecodeError
@@ -39,7 +39,6 @@ def by_aiokafka(batch: bytes) -> list[Record]:
     return [Record(r.offset, r.timestamp, r.key, r.value, tuple(r.headers)) for r in records]
 
 
-@settings(deadline=None)
 @given(RECORDS, st.integers(0, 2**50), CODECS)
 def test_what_we_build_we_and_aiokafka_read(
     records: list[Record], base_offset: int, codec: Compression
@@ -50,7 +49,6 @@ def test_what_we_build_we_and_aiokafka_read(
     assert by_aiokafka(batch) == numbered(records, base_offset)
 
 
-@settings(deadline=None)
 @given(
     RECORDS,
     CODECS,

@@ -8,9 +8,10 @@ import uuid
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 from kio.schema.index import api_key_map, schema_name_map
+from tests.harness.search import examples
 from tests.harness.wire import oracle
 
 from strandline_broker.errors import DecodeError, EncodeError, ErrorCode, UnsupportedVersion
@@ -26,7 +27,7 @@ def same(ours: Any, theirs: Any) -> bool:
 
 
 @pytest.mark.parametrize(("key", "version"), MESSAGES, ids=lambda value: getattr(value, "name", str(value)))
-@settings(max_examples=3, deadline=None)
+@examples(3)
 @given(data=st.data())
 def test_every_version_of_every_api_agrees_with_kio(key: ApiKey, version: int, data: st.DataObject) -> None:
     request = data.draw(oracle.entities(oracle.request_schema(key, version)))

@@ -5,8 +5,9 @@ import uuid
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
+from tests.harness.search import examples
 from tests.harness.wire import oracle
 
 from strandline_broker.errors import DecodeError, EncodeError
@@ -89,7 +90,7 @@ def kio_request(version: int, fields: dict[str, Any]) -> bytes:
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-@settings(max_examples=25, deadline=None)
+@examples(25)
 @given(fields=REQUESTS)
 def test_requests_equal_kio_byte_for_byte_and_our_leader_reads_them(
     version: int, fields: dict[str, Any]
@@ -156,7 +157,7 @@ def pair_or_none(epoch: int, other: int) -> tuple[int, int] | None:
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-@settings(max_examples=25, deadline=None)
+@examples(25)
 @given(data=st.data())
 def test_responses_of_every_version_are_read_as_kio_wrote_them(version: int, data: st.DataObject) -> None:
     entity = data.draw(oracle.entities(oracle.response_schema(1, version)))
@@ -207,7 +208,7 @@ def body_of(parts: list[Any]) -> memoryview:
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-@settings(max_examples=25, deadline=None)
+@examples(25)
 @given(
     topics=st.lists(st.tuples(IDS, st.lists(DETAILED, max_size=3)), max_size=3),
     error=st.integers(-1, 133),

@@ -6,8 +6,9 @@ import tracemalloc
 from collections.abc import Callable
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
+from tests.harness.search import examples
 from tests.harness.wire import oracle
 
 from strandline_broker.errors import DecodeError
@@ -69,7 +70,7 @@ def survives(decode: Decoder, data: bytes) -> None:
 
 
 @pytest.mark.parametrize("entry", KAFKA_RANGES, ids=lambda entry: entry.key.name)
-@settings(max_examples=25, deadline=None)
+@examples(25)
 @given(data=st.data())
 def test_requests(entry: ApiRange, data: st.DataObject) -> None:
     key = entry.key
@@ -86,7 +87,7 @@ def test_requests(entry: ApiRange, data: st.DataObject) -> None:
 
 
 @pytest.mark.parametrize("entry", KAFKA_RANGES, ids=lambda entry: entry.key.name)
-@settings(max_examples=10, deadline=None)
+@examples(10)
 @given(data=st.data())
 def test_responses(entry: ApiRange, data: st.DataObject) -> None:
     key = entry.key
@@ -97,7 +98,7 @@ def test_responses(entry: ApiRange, data: st.DataObject) -> None:
 
 
 @pytest.mark.parametrize("key", list(HAND_WRITTEN), ids=lambda key: key.name)
-@settings(max_examples=15, deadline=None)
+@examples(15)
 @given(data=st.data())
 def test_no_cut_of_a_request_goes_unnoticed(key: ApiKey, data: st.DataObject) -> None:
     entry = next(entry for entry in KAFKA_RANGES if entry.key == key)
@@ -111,7 +112,7 @@ def test_no_cut_of_a_request_goes_unnoticed(key: ApiKey, data: st.DataObject) ->
             cold.decode_request(key, version, frame[:end], 0)
 
 
-@settings(max_examples=300, deadline=None)
+@examples(300)
 @given(st.binary(max_size=40))
 def test_headers(data: bytes) -> None:
     survives(decode_request_header, data)
@@ -139,7 +140,7 @@ def read_batch(view: memoryview) -> None:
 
 
 @pytest.mark.parametrize("codec", list(Compression))
-@settings(max_examples=80, deadline=None)
+@examples(80)
 @given(data=st.data())
 def test_batches(codec: Compression, data: st.DataObject) -> None:
     batch = bytearray(data.draw(mutations(BATCHES[codec])))
@@ -149,7 +150,7 @@ def test_batches(codec: Compression, data: st.DataObject) -> None:
 
 
 @pytest.mark.parametrize("codec", list(Compression))
-@settings(max_examples=80, deadline=None)
+@examples(80)
 @given(data=st.data())
 def test_compressed_data(codec: Compression, data: st.DataObject) -> None:
     valid = compress(codec, data.draw(st.binary(max_size=300)) * data.draw(st.integers(1, 50)))

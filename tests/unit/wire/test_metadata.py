@@ -5,8 +5,9 @@ import uuid
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
+from tests.harness.search import examples
 from tests.harness.wire import oracle
 
 from strandline_broker.errors import DecodeError, EncodeError
@@ -27,7 +28,7 @@ INT32 = st.integers(-(2**31), 2**31 - 1)
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-@settings(max_examples=25, deadline=None)
+@examples(25)
 @given(data=st.data())
 def test_requests_of_every_version_are_read_as_kio_wrote_them(version: int, data: st.DataObject) -> None:
     entity = data.draw(oracle.entities(oracle.request_schema(3, version)))
@@ -128,7 +129,7 @@ def kio_response(
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-@settings(max_examples=25, deadline=None)
+@examples(25)
 @given(
     brokers=st.lists(BROKERS, max_size=3),
     cluster_id=st.none() | oracle.TEXT,

@@ -5,8 +5,9 @@ import uuid
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
+from tests.harness.search import examples
 from tests.harness.wire import oracle
 
 from strandline_broker.errors import DecodeError, EncodeError
@@ -37,7 +38,7 @@ def expected_request(entity: Any) -> tuple[Any, ...]:
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-@settings(max_examples=25, deadline=None)
+@examples(25)
 @given(data=st.data())
 def test_requests_of_every_version_are_read_as_kio_wrote_them(version: int, data: st.DataObject) -> None:
     entity = data.draw(oracle.entities(oracle.request_schema(0, version)))
@@ -159,7 +160,7 @@ def kio_response(version: int, topics: Any, throttle: int, endpoints: Any) -> by
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-@settings(max_examples=25, deadline=None)
+@examples(25)
 @given(data=st.data(), throttle=INT32, endpoints=ENDPOINTS)
 def test_responses_of_every_version_equal_kio_byte_for_byte(
     version: int, data: st.DataObject, throttle: int, endpoints: Any

@@ -3,7 +3,7 @@ from __future__ import annotations
 import contextlib
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from strandline_broker.errors import DecodeError
@@ -20,7 +20,6 @@ TEXT = st.text(st.characters(exclude_categories=["Cs"]), max_size=20)
 
 
 @pytest.mark.parametrize("version", [0, 1])
-@settings(deadline=None)  # the first call loads the generic codec
 @given(mechanism=TEXT, mechanisms=st.lists(TEXT, max_size=4), error=st.sampled_from([0, 33, 34]))
 def test_handshakes_are_as_the_generic_codec_makes_them(
     version: int, mechanism: str, mechanisms: list[str], error: int
@@ -35,7 +34,6 @@ def test_handshakes_are_as_the_generic_codec_makes_them(
 
 
 @pytest.mark.parametrize("version", [0, 1, 2])
-@settings(deadline=None)
 @given(
     token=st.binary(max_size=300),
     message=st.none() | TEXT,

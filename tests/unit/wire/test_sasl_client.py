@@ -4,7 +4,7 @@ import contextlib
 from datetime import timedelta
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 from tests.harness.wire import oracle
 
@@ -24,7 +24,6 @@ TEXT = oracle.TEXT
 ERRORS = st.sampled_from([0, 33, 34, 58])
 
 
-@settings(deadline=None)
 @given(mechanism=TEXT, mechanisms=st.lists(TEXT, max_size=4), error=ERRORS)
 def test_handshakes(mechanism: str, mechanisms: list[str], error: int) -> None:
     body = encode_sasl_handshake_request(mechanism)
@@ -37,7 +36,6 @@ def test_handshakes(mechanism: str, mechanisms: list[str], error: int) -> None:
     assert decode_sasl_handshake_response(oracle.body_frame(entity)) == (error, mechanisms)
 
 
-@settings(deadline=None)
 @given(token=st.binary(max_size=300), message=st.none() | TEXT, error=ERRORS)
 def test_tokens(token: bytes, message: str | None, error: int) -> None:
     body = encode_sasl_authenticate_request(token)
