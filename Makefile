@@ -50,7 +50,7 @@ run: $(if $(wildcard $(STAMP)),$(STAMP),$(PRODUCT)) ## start three brokers on lo
 WORKERS ?= auto
 .PHONY: test
 test: $(STAMP) ## unit tests, replays, clusters on virtual time and a smoke test; WORKERS=0 runs them one by one
-	PYTHONHASHSEED=0 $(BIN)/python -m pytest tests/unit tests/replay tests/cluster --numprocesses $(WORKERS) --maxprocesses 8 --dist worksteal
+	PYTHONHASHSEED=0 $(BIN)/python -m pytest tests/unit tests/replay tests/cluster tests/smoke --numprocesses $(WORKERS) --maxprocesses 8 --dist worksteal
 
 .PHONY: test-system
 test-system: $(STAMP) ## real processes, sockets, TLS, clients and commands
@@ -160,6 +160,10 @@ neighbours: $(STAMP) ## an ordinary producer and consumer, 30 s alone and 30 s b
 nemesis: $(STAMP) ## 10 minutes of random faults against three brokers [root: full disks, cut networks]
 	$(BIN)/python -m tests.crash.nemesis --minutes 7
 	$(BIN)/python -m tests.crash.netns_cluster --minutes 3
+
+.PHONY: scaling
+scaling: $(STAMP) ## 3, 5, 3, 2 and 3 brokers under load, while a leader, the bucket and the controller fail
+	$(BIN)/python -m tests.crash.scaling_run
 
 .PHONY: model
 model: $(STAMP) ## every schedule of small worlds: all rules on, then each one off [25 minutes]

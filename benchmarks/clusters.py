@@ -15,8 +15,10 @@ from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from tests.harness.ports import reserve_ports
+
 from benchmarks import processes
-from benchmarks.systems import HOST, BrokerFailedError, Kafka, Strandline, free_port, new_cluster_id
+from benchmarks.systems import HOST, BrokerFailedError, Kafka, Strandline, new_cluster_id
 
 BROKERS = 3
 _CONTROLLER_ID = 100
@@ -161,7 +163,7 @@ class _KafkaNode(Kafka):
 
     def __init__(self, directory: Path, label: str, config: Mapping[str, str], node_id: int) -> None:
         super().__init__(directory, f"{label} node {node_id}", config)
-        self.port = free_port()
+        self.port = reserve_ports()
         self._node_id = node_id
 
     def prepare_as(self, role: str, controller_port: int, cluster_id: str) -> None:

@@ -17,9 +17,10 @@ from confluent_kafka.admin import (
     ResourcePatternType,
     ResourceType,
 )
+from tests.harness.ports import reserve_ports
 
 from benchmarks.login import MECHANISM, Login
-from benchmarks.systems import HOST, Broker, Kafka, Strandline, free_port
+from benchmarks.systems import HOST, Broker, Kafka, Strandline
 from strandline_broker.server.peer_tls import make_key
 
 RULES = 100
@@ -61,7 +62,7 @@ class SecuredStrandline(Strandline):
 
     def __init__(self, directory: Path, label: str) -> None:
         self.login = Login("load", secrets.token_hex(16))
-        self.client_port = free_port()
+        self.client_port = reserve_ports()
         key, users = _key_file(directory), directory / "users.yaml"
         users.write_text(f"users: {{{self.login.user}: {{password: {self.login.password}}}}}\n")
         config = {
@@ -87,7 +88,7 @@ class SecuredKafka(Kafka):
 
     def __init__(self, directory: Path, label: str) -> None:
         self.login = Login("load", secrets.token_hex(16))
-        self.client_port = free_port()
+        self.client_port = reserve_ports()
         config = {
             "listener.security.protocol.map": "CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT,SASL_SSL:SASL_SSL",
             "ssl.keystore.type": "PEM",

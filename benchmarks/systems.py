@@ -18,8 +18,10 @@ import uuid
 from abc import ABC, abstractmethod
 from base64 import urlsafe_b64encode
 from collections.abc import Mapping, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from pathlib import Path
+
+from tests.harness.ports import reserve_ports
 
 from benchmarks import processes
 from benchmarks.kafka_jars import ensure_jars, java_command
@@ -71,24 +73,6 @@ _KAFKA_PROPERTIES = {
 
 class BrokerFailedError(Exception):
     """A broker did not start, did not stop, or went away; the message ends with its last output."""
-
-
-def free_port(*, also_above: int = 0, count: int = 1) -> int:
-    """Return the first of `count` TCP ports nobody listens on; with `also_above` those so much higher are free too."""
-    while True:
-        with ExitStack() as held:
-            first = held.enter_context(socket.socket())
-            first.bind((HOST, 0))
-            port: int = first.getsockname()[1]
-            wanted = [*range(port + 1, port + count)]
-            if also_above:
-                wanted += range(port + also_above, port + also_above + count)
-            try:
-                for other in wanted:
-                    held.enter_context(socket.socket()).bind((HOST, other))
-            except (OSError, OverflowError):
-                continue
-            return port
 
 
 class Broker(ABC):
@@ -271,7 +255,7 @@ class Strandline(Broker):
 
     def prepare(self) -> None:
         """Choose the ports (HTTP is 1,000 above Kafka's), also those of brokers that `scale` may add."""
-        self.port = free_port(also_above=1000, count=max(self.brokers, _SCALED_MAX))
+        self.port = reserve_ports(max(self.brokers, _SCALED_MAX), http=True)
 
     def scale(self, brokers: int) -> None:
         """Go to so many brokers; wait until partitions have moved and processes ended. Raises BrokerFailedError."""
@@ -341,8 +325,8 @@ class Kafka(Broker):
 
     def prepare(self) -> None:
         """Write the properties and format the storage, as Kafka wants it before the first start."""
-        self.port = free_port()
-        controller = free_port()
+        self.port = reserve_ports()
+        controller = reserve_ports()
         self.format(
             {
                 "listeners": f"PLAINTEXT://{HOST}:{self.port},CONTROLLER://{HOST}:{controller}",

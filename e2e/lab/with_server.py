@@ -24,7 +24,6 @@ import secrets
 import shlex
 import shutil
 import signal
-import socket
 import ssl
 import subprocess
 import sys
@@ -34,6 +33,8 @@ import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
+
+from tests.harness.ports import reserve_ports
 
 PROGRAMS = Path(__file__).resolve().parents[2] / ".cache" / "programs"
 UNAVAILABLE = 69  # EX_UNAVAILABLE of sysexits.h
@@ -100,7 +101,7 @@ def kubernetes() -> Iterator[dict[str, str]]:
 @contextlib.contextmanager
 def _api_server(folder: Path, program: str, openssl: str, etcd: str) -> Iterator[None]:
     """Run it with a certificate that it makes itself, and write `kubeconfig` for its administrator."""
-    accounts, token, port = folder / "accounts.key", secrets.token_urlsafe(32), free_port()
+    accounts, token, port = folder / "accounts.key", secrets.token_urlsafe(32), reserve_ports()
     subprocess.run(
         [openssl, "ecparam", "-name", "prime256v1", "-genkey", "-noout", "-out", str(accounts)], check=True
     )
@@ -154,7 +155,7 @@ def s3() -> Iterator[dict[str, str]]:
         return
     (minio,) = programs("minio=minio-server")
     user, secret = "strandline", secrets.token_urlsafe(24)
-    address = f"http://127.0.0.1:{free_port()}"
+    address = f"http://127.0.0.1:{reserve_ports()}"
     with tempfile.TemporaryDirectory(prefix="strandline-s3-") as folder, _process(
         Path(folder), minio, "server", "--quiet", "--address", address.removeprefix("http://"), "data",
         variables={"MINIO_ROOT_USER": user, "MINIO_ROOT_PASSWORD": secret, "MINIO_BROWSER": "off"},
@@ -244,13 +245,6 @@ def _answers(request: urllib.request.Request, tls: ssl.SSLContext | None = None)
             return True
     except OSError:
         return False
-
-
-def free_port() -> int:
-    """Return a port of loopback that is free at the moment."""
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
 
 
 if __name__ == "__main__":

@@ -38,7 +38,9 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DevCluster]:
     from confluent_kafka.admin import AdminClient, NewTopic
     from tests.harness.dev_cluster import DevCluster
 
-    with DevCluster(tmp_path_factory.mktemp("browser") / "data", brokers=3) as running:
+    with DevCluster(
+        tmp_path_factory.mktemp("browser") / "data", brokers=3, internal_partitions=None
+    ) as running:
         client = {"bootstrap.servers": running.bootstrap, "client.id": GROUP}
         admin = AdminClient(client)
         wanted = [NewTopic(name, count) for name, count in TOPICS.items()]

@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from tests.conformance.plugins.strandline_dev import Broker, free_port, make_certificates
+from tests.conformance.plugins.strandline_dev import Broker, make_certificates, reserve_port
 from tests.conformance.reports import PASSED, Outcome, read_junit
 from tests.conformance.sources import SourceMissingError, node_environment
 from tests.conformance.suites import Suite
@@ -82,7 +82,7 @@ def _cluster(directory: Path) -> Iterator[dict[str, str]]:
     certificates = directory / "certificates"
     certificates.mkdir()
     make_certificates(str(certificates))
-    ports = {name: free_port() for name in ("SSL", "SASL_PLAINTEXT", "SASL_SSL")}
+    ports = {name: reserve_port() for name in ("SSL", "SASL_PLAINTEXT", "SASL_SSL")}
     os.environ.setdefault("CONFORMANCE_PROGRAM", str(Path(sys.executable).with_name("strandline")))
     broker = Broker(
         directory=directory,

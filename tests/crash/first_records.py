@@ -189,7 +189,7 @@ def main() -> int:
         _say(f"{brokers} broker{'s' if brokers > 1 else ''}:")
         with (
             tempfile.TemporaryDirectory(prefix="first-records-") as directory,
-            DevCluster(Path(directory), brokers=brokers) as cluster,
+            DevCluster(Path(directory), brokers=brokers, internal_partitions=None) as cluster,
         ):
             whole = first_records(cluster.bootstrap, arguments.topics, brokers) and whole
             whole = pipelined(cluster.bootstrap, arguments.topics, brokers) and whole

@@ -7,20 +7,16 @@ from __future__ import annotations
 
 import contextlib
 import os
-import random
 import signal
-import socket
 import time
-from collections.abc import Iterator
 from pathlib import Path
 from types import TracebackType
 
 from tests.crash.cluster_state import Snapshot, read_state, wait_until_well
 from tests.crash.volumes import Volume, wipe
 from tests.harness.dev_cluster import DevCluster
+from tests.harness.ports import reserve_ports
 
-HTTP_PORT_OFFSET = 1000
-_FIRST_PORT, _LAST_PORT = 15_000, 30_000
 _DEATH_TIMEOUT_S = 10.0
 
 
@@ -36,7 +32,9 @@ class NemesisCluster(DevCluster):
         volume_bytes: int = 0,
         port: int = 0,
     ) -> None:
-        super().__init__(data_dir, brokers=brokers, port=port or free_port(brokers), options=options)
+        super().__init__(
+            data_dir, brokers=brokers, port=port or reserve_ports(brokers, http=True), options=options
+        )
         self.brokers = brokers
         self.start_timeout_s = 180.0
         self.volumes: dict[int, Volume] = {}
@@ -146,24 +144,3 @@ def _wait_for_death(pid: int) -> bool:
             return True
         time.sleep(0.01)
     return False
-
-
-def free_port(brokers: int) -> int:
-    """Return the first of free ports for all brokers, outside of what the kernel gives to clients."""
-    for port in _candidates():
-        wanted = [port + i + more for i in range(brokers) for more in (0, HTTP_PORT_OFFSET)]
-        with contextlib.ExitStack() as stack:
-            try:
-                for number in wanted:
-                    probe = stack.enter_context(socket.socket())
-                    probe.bind(("127.0.0.1", number))
-            except OSError:
-                continue
-            return port
-    raise AssertionError("no free ports")
-
-
-def _candidates() -> Iterator[int]:
-    rng = random.SystemRandom()
-    for _ in range(100):
-        yield rng.randrange(_FIRST_PORT, _LAST_PORT)

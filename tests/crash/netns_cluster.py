@@ -17,11 +17,12 @@ from pathlib import Path
 from tests.crash import netns
 from tests.crash.faults import Site
 from tests.crash.nemesis import add_arguments, options_of, read_plan, run, run_program, say
-from tests.crash.nemesis_cluster import NemesisCluster, free_port
+from tests.crash.nemesis_cluster import NemesisCluster
 from tests.crash.nemesis_load import TOPIC
 from tests.crash.nemesis_report import NemesisOutcome
 from tests.crash.netns import Netns
 from tests.crash.netns_dev import NetnsDev
+from tests.harness.ports import reserve_ports
 
 DEFAULT_KINDS = ("partition", "partition", "partition", "kill", "pause", "restart", "leaders")
 
@@ -30,7 +31,7 @@ class NetnsCluster(NemesisCluster):
     """A nemesis' cluster in the namespaces of `network`, which must be there for as long as it runs."""
 
     def __init__(self, data_dir: Path, network: Netns, *, assignments: tuple[str, ...] = ()) -> None:
-        port = free_port(network.brokers)
+        port = reserve_ports(network.brokers, http=True)
         super().__init__(data_dir, brokers=network.brokers, port=port)
         numbers = range(network.brokers)
         self._spec = NetnsDev(

@@ -430,7 +430,7 @@ class Storm:
 
 def run(plan: StormPlan, folder: Path) -> StormOutcome:
     """Run one plan in an empty folder."""
-    with DevCluster(folder / "cluster") as cluster:
+    with DevCluster(folder / "cluster", internal_partitions=None) as cluster:
         storm = Storm(plan, cluster, folder)
         storm.run()
         return storm.outcome

@@ -24,10 +24,11 @@ from pathlib import Path
 from tests.crash.cluster_state import wait_until_well
 from tests.crash.faults import Site, kill_leader
 from tests.crash.nemesis import WELL_S, run_program, say
-from tests.crash.nemesis_cluster import NemesisCluster, free_port
+from tests.crash.nemesis_cluster import NemesisCluster
 from tests.crash.nemesis_load import TOPIC, LoadPlan, NemesisLoad
 from tests.crash.nemesis_report import NemesisOutcome
 from tests.crash.replica_logs import compare_all
+from tests.harness.ports import reserve_ports
 
 STEP_S = 240.0
 """Longest time that a step may take, on a machine that is busy with other things."""
@@ -100,7 +101,7 @@ def run(
     cluster = NemesisCluster(
         folder / "cluster",
         brokers=plan.first,
-        port=free_port(plan.most),
+        port=reserve_ports(plan.most, http=True),
         options=(
             *("--config", f"offsets.topic.num.partitions={plan.load.partitions}"),
             *("--bucket", str(bucket.link)),

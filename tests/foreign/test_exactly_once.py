@@ -18,12 +18,13 @@ from pathlib import Path
 
 import pytest
 from benchmarks.clusters import Cluster as ThreeBrokers
-from benchmarks.systems import HOST, free_port
+from benchmarks.systems import HOST
 from confluent_kafka import Producer
 from tests.crash.kill_load import end_offsets
 from tests.crash.transactions import committed_reader, read_all
 from tests.foreign.cluster import Cluster
 from tests.foreign.java_programs import JavaProgram
+from tests.harness.ports import reserve_ports
 
 pytestmark = pytest.mark.foreign
 PATIENCE_S = 300.0
@@ -128,7 +129,7 @@ def test_kafka_connect_brings_each_line_once(
     """Connect with `exactly.once.source.support` reads a file that grows, and is killed three times."""
     cluster = Cluster(three_brokers.bootstrap, None, 3)
     topic = cluster.new_topic()
-    port, name = free_port(), f"connect-{uuid.uuid4().hex[:8]}"
+    port, name = reserve_ports(), f"connect-{uuid.uuid4().hex[:8]}"
     settings = {
         "bootstrap.servers": cluster.bootstrap,
         "group.id": name,

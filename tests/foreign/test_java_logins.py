@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 from benchmarks.kafka_jars import KafkaUnavailableError, java_command
-from benchmarks.systems import free_port
 from tests.foreign.cluster import run
 from tests.harness.net.certificates import Authority
+from tests.harness.ports import reserve_ports
 from tests.harness.security.tokens import AUDIENCE, ISSUER, KEY_SET, NAME, token
 
 pytestmark = pytest.mark.foreign
@@ -34,7 +34,7 @@ class Guarded:
 
     def __init__(self, directory: Path, **more: str) -> None:
         self.directory = directory
-        self.ports = {protocol: free_port() for protocol in PROTOCOLS}
+        self.ports = {protocol: reserve_ports() for protocol in PROTOCOLS}
         self._authority = Authority(directory)
         server = self._authority.issue("server", "localhost")
         users = directory / "users.yaml"

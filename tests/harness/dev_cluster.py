@@ -16,8 +16,9 @@ from collections import deque
 from pathlib import Path
 from types import TracebackType
 
-START_TIMEOUT_S = 60.0
-STOP_TIMEOUT_S = 60.0
+START_TIMEOUT_S = 120.0
+STOP_TIMEOUT_S = 120.0
+_INTERNAL_TOPIC_SETTINGS = ("offsets.topic.num.partitions", "transaction.state.log.num.partitions")
 _READY = re.compile(r"^ready bootstrap=(\S+)", re.MULTILINE)
 
 
@@ -26,10 +27,22 @@ class DevClusterError(Exception):
 
 
 class DevCluster:
-    """A `strandline dev` below `data_dir`; a context manager that starts and stops it."""
+    """A `strandline dev` below `data_dir`; a context manager that starts and stops it.
+
+    With port 0, a broker keeps its ports until the supervisor exits. To keep them longer, pass `ports.reserve_ports`.
+
+    `internal_partitions` is the partition count of the internal topics of a new cluster, unless `options` set it.
+    None keeps the product's default of 50, with which three brokers need about 50 % more CPU time to start and stop.
+    """
 
     def __init__(
-        self, data_dir: Path, *, brokers: int = 1, port: int = 0, options: tuple[str, ...] = ()
+        self,
+        data_dir: Path,
+        *,
+        brokers: int = 1,
+        port: int = 0,
+        options: tuple[str, ...] = (),
+        internal_partitions: int | None = 3,
     ) -> None:
         self.data_dir = data_dir
         self.bootstrap = ""
@@ -39,7 +52,10 @@ class DevCluster:
             *("dev", "--port", str(port), "--plain", "--data-dir", str(data_dir)),
             *options,
         ]
-        self._first_brokers = brokers
+        self._first_start_options = ["--brokers", str(brokers)]
+        for setting in _INTERNAL_TOPIC_SETTINGS if internal_partitions else ():
+            if not any(setting in option.replace("_", ".") for option in options):
+                self._first_start_options += ["--config", f"{setting}={internal_partitions}"]
         self._output: deque[str] = deque(maxlen=200)
         self._ready = threading.Event()
         self._process: subprocess.Popen[str] | None = None
@@ -67,9 +83,9 @@ class DevCluster:
             raise DevClusterError(f"no ready line within {self.start_timeout_s:.0f} s\n{self.tail()}")
 
     def command(self) -> list[str]:
-        """Return the command line. Only a new cluster is told a number of brokers: later somebody may have scaled it."""
+        """Return the command line. Only a new cluster gets a size, because a test may have scaled an existing one."""
         is_new = not (self.data_dir / "cluster.db").exists()
-        return [*self._command, *(("--brokers", str(self._first_brokers)) if is_new else ())]
+        return [*self._command, *(self._first_start_options if is_new else ())]
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -146,7 +162,7 @@ class DevCluster:
         return pid
 
     def wait_for_broker(
-        self, broker: int = 0, *, other_than: int | None = None, timeout_s: float = 30
+        self, broker: int = 0, *, other_than: int | None = None, timeout_s: float = START_TIMEOUT_S
     ) -> int:
         """Return the process id of a broker once it runs (as another process than `other_than`)."""
         deadline = time.monotonic() + timeout_s

@@ -14,10 +14,10 @@ from typing import Any
 
 import pytest
 import yaml
-from benchmarks.systems import free_port
 from confluent_kafka import KafkaException
 from confluent_kafka.admin import AdminClient
 from tests.harness.operator.kubernetes.builders import cluster_of
+from tests.harness.ports import reserve_ports
 from tests.kubernetes.api import create_namespace, delete_namespace, open_api, post
 from tests.kubernetes.test_brokers import Processes, controlled
 
@@ -257,7 +257,7 @@ def test_who_is_declared_logs_in_and_who_is_deleted_does_not(
                 await asyncio.sleep(0.1)
 
     async def scenario() -> None:
-        admin, port = open_api(kubeconfig), free_port()
+        admin, port = open_api(kubeconfig), reserve_ports()
         store = KubernetesStore(admin, namespace)
         await store.create(CLUSTER, new_object(CLUSTER, "dev", {"replicas": 1}))
         processes = Processes(tmp_path, namespace, kubeconfig)

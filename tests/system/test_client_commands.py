@@ -17,8 +17,8 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
-from tests.crash.nemesis_cluster import free_port
 from tests.harness.dev_cluster import DevCluster
+from tests.harness.ports import reserve_ports
 
 from strandline_operator.cli import main
 
@@ -79,7 +79,7 @@ def shell(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
         capture_output=True,
         check=True,
     )
-    login = f"127.0.0.1:{free_port(1)}"
+    login = f"127.0.0.1:{reserve_ports()}"
     options = (*OPTIONS, "--listener", f"SASL_PLAINTEXT://{login}", "--config", f"sasl_users_file={users}")
     with DevCluster(folder / ".strandline", options=options) as cluster:
         yield Shell(folder, cluster.bootstrap, login)

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any
 
 import yaml
-from benchmarks.systems import free_port
 from tests.harness.dev_cluster import DevCluster
+from tests.harness.ports import reserve_ports
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "security.md"
 PROGRAM = str(Path(sys.executable).with_name("strandline"))
@@ -62,7 +62,7 @@ class Site:
 
 
 def test_a_cluster_is_closed_step_by_step(tmp_path: Path) -> None:
-    listener = f"SASL_PLAINTEXT://127.0.0.1:{free_port()}"
+    listener = f"SASL_PLAINTEXT://127.0.0.1:{reserve_ports()}"
     with DevCluster(tmp_path / "data", options=("--listener", listener)) as cluster:
         site = Site(tmp_path, cluster)
         login = {"clusterRef": {"name": "any"}, "authentication": {"type": "scram-sha-512"}}

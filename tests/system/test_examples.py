@@ -14,8 +14,8 @@ from pathlib import Path
 from types import ModuleType
 
 import pytest
-from tests.crash.nemesis_cluster import free_port
 from tests.harness.dev_cluster import DevCluster
+from tests.harness.ports import reserve_ports
 
 ROOT = Path(__file__).resolve().parents[2]
 # These need a model, or Java and PostgreSQL: tests/foreign runs them as their pages say.
@@ -31,7 +31,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     options = ("--manifests", str(ROOT / "examples"), "--config", "offsets.topic.num.partitions=1")
     folder = tmp_path_factory.mktemp("examples")
     # Like `make run`, with HTTP ports 1000 above the others.
-    with DevCluster(folder, brokers=3, port=free_port(3), options=options) as cluster:
+    with DevCluster(folder, brokers=3, port=reserve_ports(3, http=True), options=options) as cluster:
         yield cluster.bootstrap
 
 

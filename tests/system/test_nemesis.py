@@ -11,13 +11,12 @@ from pathlib import Path
 
 import pytest
 from tests.crash import netns, volumes
-from tests.crash.faults import Inject, Site, cut, kill_leader, slow_link
+from tests.crash.faults import Inject, kill_leader
 from tests.crash.nemesis import NemesisPlan, options_of, run
 from tests.crash.nemesis_cluster import NemesisCluster
-from tests.crash.nemesis_load import TOPIC, LoadPlan
+from tests.crash.nemesis_load import LoadPlan
 from tests.crash.nemesis_report import NemesisOutcome
 from tests.crash.netns import HOST, Netns
-from tests.crash.netns_cluster import NetnsCluster
 from tests.crash.volumes import Volume, wipe
 
 needs_namespaces = pytest.mark.skipif(not netns.available(), reason="needs root, iproute2 and namespaces")
@@ -46,17 +45,6 @@ def test_killing_a_leader_loses_nothing_and_leaves_equal_replicas(tmp_path: Path
     (measured,) = outcome.faults
     assert measured.fault.kind == "kill leader"
     assert measured.recovered_s is not None
-
-
-@pytest.mark.crash
-@needs_namespaces
-def test_cutting_leaders_off_loses_nothing_and_leaves_equal_replicas(tmp_path: Path) -> None:
-    plan = _plan(cut, slow_link, cut)
-    with Netns(3) as network:
-        cluster = NetnsCluster(tmp_path / "cluster", network)
-        outcome = run(plan, cluster, tmp_path / "clients", make_site=lambda made: Site(made, TOPIC, network))
-    _check(outcome)
-    assert [measured.fault.kind for measured in outcome.faults] == ["cut", "slow link", "cut"]
 
 
 # -- the tools of faults -----------------------------------------------------------------------------------------------

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from typing import Any
 
 import confluent_kafka.admin
-from strandline_dev import FACTOR, WITH_RULES, Broker, free_port
+from strandline_dev import FACTOR, WITH_RULES, Broker, reserve_port
 
 _COORDINATOR_WAIT_S = 10.0
 
@@ -27,7 +27,7 @@ class KafkaCluster:
         self._users = dict(pair.split("=", 1) for pair in conf.get("sasl_users", "").split(",") if pair)
         self._port = 0
         if self._mechanism:
-            self._port = free_port()
+            self._port = reserve_port()
             self._settings["sasl_enabled_mechanisms"] = self._mechanism
         listeners = {"SASL_PLAINTEXT": self._port} if self._mechanism else {}
         self._broker = Broker(

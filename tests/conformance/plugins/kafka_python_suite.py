@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 import py
-from strandline_dev import FACTOR, WITH_RULES, Broker, free_port, make_certificates
+from strandline_dev import FACTOR, WITH_RULES, Broker, make_certificates, reserve_port
 
 _PLAINTEXT = "PLAINTEXT"
 
@@ -58,8 +58,7 @@ def _start(self: Any) -> bool:
     users = {self.broker_user: self.broker_password} if self.sasl_enabled else None
     if self.sasl_enabled:
         settings["sasl_enabled_mechanisms"] = self.sasl_mechanism
-    if FACTOR > 1:
-        self.port = free_port()  # the suite looked for one, not for one after the other
+    self.port = reserve_port()  # the suite only probed its port, and only for one broker
     listeners = {} if self.transport == _PLAINTEXT else {self.transport: self.port}
     broker = Broker(listeners=listeners, settings=settings, users=users)
     if self.transport == _PLAINTEXT:

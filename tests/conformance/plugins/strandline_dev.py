@@ -10,11 +10,9 @@ import importlib.util
 import itertools
 import json
 import os
-import socket
 import subprocess
 import sys
 from collections.abc import Mapping
-from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -42,7 +40,9 @@ def _load(path: Path) -> Any:
     return module
 
 
-_dev_cluster = _load(Path(__file__).resolve().parents[2] / "harness" / "dev_cluster.py")
+_HARNESS = Path(__file__).resolve().parents[2] / "harness"
+_dev_cluster = _load(_HARNESS / "dev_cluster.py")
+_ports = _load(_HARNESS / "ports.py")
 
 
 class Broker:
@@ -120,21 +120,6 @@ def make_certificates(directory: str) -> None:
         subprocess.run(["openssl", *command.split()], cwd=directory, check=True, capture_output=True)
 
 
-def free_port() -> int:
-    """Return a port that nobody listens on, and as many after it as there are further brokers."""
-    while True:
-        with ExitStack() as stack:
-            first = _bind(stack, 0)
-            try:
-                for further in range(1, FACTOR):
-                    _bind(stack, first + further)
-            except (OSError, OverflowError):  # taken, or beyond the last one
-                continue
-            return first
-
-
-def _bind(stack: ExitStack, port: int) -> int:
-    probe = stack.enter_context(socket.socket())
-    probe.bind(("127.0.0.1", port))
-    bound: int = probe.getsockname()[1]
-    return bound
+def reserve_port() -> int:
+    """Reserve a port for a listener of the first broker, and the following ports for the other brokers."""
+    return _ports.reserve_ports(FACTOR)

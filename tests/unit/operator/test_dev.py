@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.crash.nemesis_cluster import free_port
+from tests.harness.ports import reserve_ports
 
 from strandline_broker.cluster.model import (
     CLUSTER,
@@ -237,7 +237,7 @@ def test_brokers_are_added_while_it_runs_and_stay_for_the_next_start(tmp_path: P
 
 
 def test_a_new_broker_waits_for_its_port(tmp_path: Path) -> None:
-    port = free_port(2)
+    port = reserve_ports(2, http=True)
     with (
         socket.create_server(("127.0.0.1", port + 1)),
         running(tmp_path, "--brokers", "1", "--port", str(port)) as dev,

@@ -1,11 +1,10 @@
-"""Consumer groups in a storm, and the rules by which a storm is judged. As a program it goes on for longer."""
+"""Each rule of the rebalance storm's checker detects its violation. `make storm` runs the storm itself."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
 import pytest
-from tests.crash.rebalance_storm import StormPlan, run
 from tests.crash.storm_check import (
     NO_OFFSET,
     Commit,
@@ -22,16 +21,6 @@ from tests.crash.storm_journal import IN_FLIGHT_S, Journal, JournalReader, Storm
 
 PLACE = Place("t", 0)
 REGISTER = Register("g", PLACE)
-
-
-@pytest.mark.crash
-@pytest.mark.filterwarnings("ignore:(read|open)_text is deprecated:DeprecationWarning")
-def test_storm_leaves_no_group_stuck_and_loses_no_commit(tmp_path: Path) -> None:
-    outcome = run(StormPlan(minutes=0.7, consumers=24, groups=4, kills=1, seed=7), tmp_path)
-    assert outcome.ok, str(outcome)
-    assert outcome.kills == 2
-    assert outcome.verdict.delivered >= 4 * outcome.produced
-    assert outcome.counts.joins >= 24
 
 
 def acked(offset: int, start: float, end: float, *, assigned_at: float = 0.0) -> Commit:

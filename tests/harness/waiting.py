@@ -1,0 +1,20 @@
+"""Waits on the real clock for a condition in another process or thread."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import TypeVar
+
+T = TypeVar("T")
+# This limit only detects a hang. No test may rely on it to show that something is fast.
+HANG_TIMEOUT_S = 120.0
+
+
+def wait_for(condition: Callable[[], T], describe: Callable[[], object] = str, interval_s: float = 0.05) -> T:
+    """Poll `condition` and return its first true result. `describe` supplies the details for a failure."""
+    deadline = time.monotonic() + HANG_TIMEOUT_S
+    while not (result := condition()):
+        assert time.monotonic() < deadline, f"still waiting after {HANG_TIMEOUT_S:.0f} s\n{describe()}"
+        time.sleep(interval_s)
+    return result
