@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 import sys
+from contextlib import ExitStack
 from pathlib import Path
 
 import click
@@ -135,6 +136,7 @@ def dev(
     plain_address, others = _take_plaintext(listeners)
     layout = DataDir(data_dir)
     processes: list[BrokerProcess] = []
+    reserved_ports: dict[int, ExitStack] = {}
     try:
         layout.acquire()
         stop_orphans(layout, _note)
@@ -151,7 +153,8 @@ def dev(
             racks=racks_of(racks),
             assignments=config,
             plain=plain or not sys.stdout.isatty(),
-            ports=choose_ports(host, port, stored.brokers, plain_address),
+            ports=choose_ports(host, port, stored.brokers, plain_address, reserved=reserved_ports),
+            reserved_ports=reserved_ports,
             bucket=bucket_of(bucket, layout),
             endpoint_url=endpoint_url,
             cluster=stored.cluster,
@@ -171,6 +174,8 @@ def dev(
     finally:
         for process in processes:
             process.signal(9)  # none runs any more after an orderly end
+        for sockets in reserved_ports.values():
+            sockets.close()
         layout.release()
     sys.exit(code)
 

@@ -189,20 +189,36 @@ class DataDir:
 
 
 def choose_ports(
-    host: str, port: int, brokers: int, kafka: tuple[str, int] | None = None, *, first: int = 0
+    host: str,
+    port: int,
+    brokers: int,
+    kafka: tuple[str, int] | None = None,
+    *,
+    first: int = 0,
+    reserved: dict[int, contextlib.ExitStack] | None = None,
 ) -> list[tuple[int, int]]:
     """Return (Kafka port, HTTP port) for brokers from `first` on; `port` 0 picks free ones. Raises LayoutError.
 
     `kafka` is the address of the Kafka port of broker 0, where that is not `host` and `port`.
+
+    `reserved` receives, by broker id, the sockets that keep the ports bound; the caller closes them. Without them, Linux
+    may assign a port to another process before the broker listens on it, or while the broker restarts. The broker can
+    listen on a reserved port because both sockets have SO_REUSEADDR and the reserving socket never listens.
     """
     kafka_host, kafka_port = kafka or (host, port)
-    wanted = [
-        (kafka_port + i if kafka_port else 0, port + HTTP_PORT_OFFSET + i if port else 0)
-        for i in range(first, first + brokers)
-    ]
+    ports = []
     with contextlib.ExitStack() as stack:
         # All are held until all are known, so that no number comes twice.
-        return [(_bind(stack, kafka_host, own), _bind(stack, host, http)) for own, http in wanted]
+        sockets = {i: stack.enter_context(contextlib.ExitStack()) for i in range(first, first + brokers)}
+        for i, own in sockets.items():
+            kafka_bound = _bind(own, kafka_host, kafka_port + i if kafka_port else 0)
+            ports.append((kafka_bound, _bind(own, host, port + HTTP_PORT_OFFSET + i if port else 0)))
+        if reserved is not None:
+            for i, own in sockets.items():
+                if i in reserved:
+                    reserved[i].close()
+                reserved[i] = own.pop_all()
+    return ports
 
 
 def _bind(stack: contextlib.ExitStack, host: str, port: int) -> int:

@@ -15,7 +15,7 @@ import signal
 import sys
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
@@ -103,6 +103,8 @@ class DevOptions:
     """Where the PLAINTEXT listener is, unless on `host`."""
     port: int = 0
     kafka_port: int | None = None
+    reserved_ports: dict[int, contextlib.ExitStack] = field(default_factory=dict)
+    """The sockets that keep each broker's ports bound: see `choose_ports`."""
 
     @property
     def tiering(self) -> dict[str, str]:
@@ -123,7 +125,14 @@ def make_next_process(options: DevOptions, broker_id: int) -> BrokerProcess:
     """Return one more broker, not started. Raises LayoutError when its ports are taken."""
     kafka_host = options.host if options.kafka_host is None else options.kafka_host
     kafka_port = options.port if options.kafka_port is None else options.kafka_port
-    (ports,) = choose_ports(options.host, options.port, 1, (kafka_host, kafka_port), first=broker_id)
+    (ports,) = choose_ports(
+        options.host,
+        options.port,
+        1,
+        (kafka_host, kafka_port),
+        first=broker_id,
+        reserved=options.reserved_ports,
+    )
     return make_process(options, broker_id, ports)
 
 
