@@ -48,13 +48,15 @@ run: $(if $(wildcard $(STAMP)),$(STAMP),$(PRODUCT)) ## start three brokers on lo
 
 # Tests at a time.
 WORKERS ?= auto
+# Tests with real processes wait for about half of their time, so two of them share a core.
+WAITING_WORKERS = $(if $(filter auto,$(WORKERS)),$$((2 * $$(nproc))),$(WORKERS))
 .PHONY: test
 test: $(STAMP) ## unit tests, replays, clusters on virtual time and a smoke test; WORKERS=0 runs them one by one
 	PYTHONHASHSEED=0 $(BIN)/python -m pytest tests/unit tests/replay tests/cluster tests/smoke --numprocesses $(WORKERS) --maxprocesses 8 --dist worksteal
 
 .PHONY: test-system
 test-system: $(STAMP) ## real processes, sockets, TLS, clients and commands
-	$(BIN)/python -m pytest tests/system --numprocesses $(WORKERS) --maxprocesses 8 --dist loadfile
+	$(BIN)/python -m pytest tests/system --numprocesses $(WAITING_WORKERS) --maxprocesses 8 --dist loadfile --no-loadscope-reorder
 
 # The slice is for CI, so its seed is fixed. Otherwise each run searches from a new seed.
 SEED ?= $(if $(SLICE),1,$(shell $(PYTHON) -c 'import random; print(random.randrange(2, 1_000_000))'))

@@ -71,6 +71,8 @@ class TransactionPlan:
     mean_gap_s: float = 3.0
     """Between two faults of clients; brokers have one at a time, and as long to recover."""
     tiered: bool = False
+    min_commits: int = 0
+    """The run continues after `minutes` until the writers have committed this many transactions."""
 
 
 @dataclass(slots=True)
@@ -161,6 +163,10 @@ class Clients:
         """Say whether the process of a transactional id has begun its first transaction."""
         journal = self._folder / f"{name}.{self._lives[name]}.jsonl"
         return journal.exists() and b"begin" in journal.read_bytes()
+
+    def count_commits(self) -> int:
+        """Return the number of transactions that the writers have committed."""
+        return sum(path.read_bytes().count(b'["committed"') for path in self._folder.glob("writer-*.jsonl"))
 
     def replace(self, name: str) -> subprocess.Popen[bytes]:
         """Start a successor beside a paused process, and return the latter."""
@@ -477,7 +483,9 @@ def run(plan: TransactionPlan, cluster: Cluster, folder: Path) -> TransactionOut
     faults = Faults(cluster, clients, plan, outcome.faults)
     until = time.monotonic() + 60 * plan.minutes
     try:
-        while time.monotonic() < until:
+        while (now := time.monotonic()) < until or (
+            clients.count_commits() < plan.min_commits and now < until + 2 * STUCK_S
+        ):
             faults.work()
             clients.tend(everybody)
             time.sleep(0.05)

@@ -7,20 +7,26 @@ import shutil
 import sys
 import urllib.error
 import urllib.request
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from tests.foreign.cluster import run
-from tests.system.test_examples import ROOT, console_of, server  # noqa: F401
+from tests.harness.examples import EXAMPLES, ROOT, console_of, example_cluster
 
 pytestmark = pytest.mark.foreign
-EXAMPLES = ROOT / "examples"
 # The first time, each of them downloads 80 MB or less.
 DOWNLOAD_S = 600
 
 
+@pytest.fixture(scope="module")
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with example_cluster(tmp_path_factory.mktemp("examples")) as cluster:
+        yield cluster.bootstrap
+
+
 def test_documents_with_the_real_model(
-    server: str,  # noqa: F811
+    server: str,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -42,7 +48,7 @@ def test_documents_with_the_real_model(
     assert run([sys.executable, *start[1:]], timeout_s=DOWNLOAD_S).decode() == shown
 
 
-def test_changes_of_a_database(server: str, monkeypatch: pytest.MonkeyPatch) -> None:  # noqa: F811
+def test_changes_of_a_database(server: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(
         "PATH", os.pathsep.join([os.environ["PATH"], *map(str, Path("/usr/lib/postgresql").glob("*/bin"))])
     )

@@ -6,6 +6,7 @@ A test starts `PROGRAM` only if it needs a real process: for a terminal, a signa
 from __future__ import annotations
 
 import contextlib
+import io
 import os
 import sys
 from pathlib import Path
@@ -20,11 +21,12 @@ PROGRAM = Path(sys.executable).with_name("strandline")
 def invoke(*words: object, stdin: str | bytes = b"", folder: Path | None = None, **variables: str) -> Result:
     """Run a command in `folder` with these environment variables. The developer's own STRANDLINE_* are hidden."""
     hidden = {name: None for name in os.environ if name.startswith("STRANDLINE_")}
+    data = stdin.encode() if isinstance(stdin, str) else stdin
     with contextlib.chdir(folder or Path.cwd()):
         return CliRunner().invoke(
             main,
             [str(word) for word in words],
-            input=stdin,
+            input=io.BufferedReader(io.BytesIO(data)),  # like the standard input of a process, it has `peek`
             env={**hidden, **variables},
             catch_exceptions=False,
             prog_name="strandline",

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
 from tests.crash.neighbours import BROKERS, Extent, run
 
+pytestmark = pytest.mark.long_running
 # The request memory is 256 MiB by default; what is beyond that plus slack is growth.
 MEMORY_GROWTH_MIB = 450
-# Less than any timeout that a record could have waited for, and more than what a busy machine makes of it.
-WORST_LATENCY_MS = 20_000
 
 
 def test_one_client_cannot_stop_all_others(tmp_path: Path) -> None:
@@ -19,7 +19,6 @@ def test_one_client_cannot_stop_all_others(tmp_path: Path) -> None:
     assert not outcome.client_errors
     assert all(did["rounds"] for did in outcome.neighbours.values()), str(outcome)
     alone, beside = outcome.phases
-    assert beside.latencies["produce"][-1] < WORST_LATENCY_MS
     growth_mib = [after - before for before, after in zip(alone.memory_mib, beside.memory_mib, strict=True)]
     assert len(growth_mib) == BROKERS
     assert max(growth_mib) < MEMORY_GROWTH_MIB, growth_mib

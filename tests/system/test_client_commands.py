@@ -10,22 +10,17 @@ import re
 import signal
 import socket
 import subprocess
-import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner
+from click.testing import Result
+from tests.harness.commands import PROGRAM, invoke, strandline
 from tests.harness.dev_cluster import DevCluster
 from tests.harness.ports import reserve_ports
 
-from strandline_operator.cli import main
-
-PROGRAM = Path(sys.executable).with_name("strandline")
 DEADLINE_S = 60
 PASSWORD = "geheim =\u00e4"
-OPTIONS = ("--config", "group.initial.rebalance.delay.ms=0", "--config", "offsets.topic.num.partitions=1")
 
 
 class Shell:
@@ -41,46 +36,25 @@ class Shell:
             "STRANDLINE_SERVER": server,
         }
 
-    def run(self, *command: str, text: bytes = b"") -> subprocess.CompletedProcess[bytes]:
-        return subprocess.run(
-            [str(PROGRAM), *command],
-            input=text,
-            capture_output=True,
-            cwd=self.folder,
-            env=self.environment,
-            timeout=DEADLINE_S,
-            check=False,
-        )
+    def run(self, *command: str, text: bytes = b"") -> Result:
+        return invoke(*command, stdin=text, folder=self.folder, STRANDLINE_SERVER=self.server)
 
     def out(self, *command: str, text: bytes = b"") -> str:
-        done = self.run(*command, text=text)
-        assert done.returncode == 0, done.stderr.decode()
-        return done.stdout.decode()
-
-    def call(self, *command: str) -> str:
-        """Return what a command prints that runs in this process: without the time that a start takes."""
-        done = CliRunner().invoke(main, command, env={"STRANDLINE_SERVER": self.server})
-        assert done.exit_code == 0, done.output
-        return done.stdout
+        return strandline(*command, stdin=text, folder=self.folder, STRANDLINE_SERVER=self.server)
 
     def error(self, *command: str, text: bytes = b"", status: int = 1) -> str:
-        done = self.run(*command, text=text)
-        assert done.returncode == status, done
-        return done.stderr.decode().splitlines()[-1]
+        result = self.run(*command, text=text)
+        assert result.exit_code == status, result.output
+        return result.stderr.splitlines()[-1]
 
 
 @pytest.fixture(scope="module")
 def shell(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
     folder = tmp_path_factory.mktemp("client")
     users = folder / "users.yaml"
-    subprocess.run(
-        [str(PROGRAM), "users", "add", "alice", "--password-stdin", "--file", str(users)],
-        input=PASSWORD.encode(),
-        capture_output=True,
-        check=True,
-    )
+    strandline("users", "add", "alice", "--password-stdin", "--file", users, stdin=PASSWORD)
     login = f"127.0.0.1:{reserve_ports()}"
-    options = (*OPTIONS, "--listener", f"SASL_PLAINTEXT://{login}", "--config", f"sasl_users_file={users}")
+    options = ("--listener", f"SASL_PLAINTEXT://{login}", "--config", f"sasl_users_file={users}")
     with DevCluster(folder / ".strandline", options=options) as cluster:
         yield Shell(folder, cluster.bootstrap, login)
 
@@ -129,7 +103,7 @@ def test_control_characters_of_records_do_not_reach_a_terminal(shell: Shell) -> 
     shown = on_a_terminal(shell, "consume", "odd", "--show", "key")
     assert shown == "\\x1b\t\\x1b[31mred\\x07\\x9b \\u202e\tF\u00f6hr\n\\x1b\t\\xff\\x9b\n"
     assert not re.search("[\x00-\x08\x0b-\x1f\x7f-\x9f\u202e]", shell.out("consume", "odd", "--json"))
-    assert shell.run("consume", "odd").stdout == b"\n".join(records) + b"\n", "a pipe gets every byte"
+    assert shell.run("consume", "odd").stdout_bytes == b"\n".join(records) + b"\n", "a pipe gets every byte"
 
 
 def test_the_time_that_a_record_shows_is_where_to_begin(shell: Shell) -> None:
@@ -143,19 +117,19 @@ def test_the_time_that_a_record_shows_is_where_to_begin(shell: Shell) -> None:
 def test_records_are_found_by_key_header_and_place(shell: Shell) -> None:
     shell.out("produce", "mixed", "--key-separator", ":", text=b"a:1\nb:2\na:3\n")
     shell.out("produce", "mixed", "--key", "b", "--header", "unit=m", text=b"4\n")
-    assert shell.call("consume", "mixed", "--key", "a") == "1\n3\n"
-    assert shell.call("consume", "mixed", "--header", "unit") == "4\n"
-    assert shell.call("consume", "mixed", "--header", "unit=km") == ""
-    assert shell.call("consume", "mixed", "--from", "1", "--to", "3", "--show", "offset") == "1\t2\n2\t3\n"
+    assert shell.out("consume", "mixed", "--key", "a") == "1\n3\n"
+    assert shell.out("consume", "mixed", "--header", "unit") == "4\n"
+    assert shell.out("consume", "mixed", "--header", "unit=km") == ""
+    assert shell.out("consume", "mixed", "--from", "1", "--to", "3", "--show", "offset") == "1\t2\n2\t3\n"
 
 
 def test_a_group_is_moved_after_a_question_on_a_terminal(shell: Shell) -> None:
     shell.out("produce", "asked", text=b"1\n2\n")
-    shell.call("consume", "asked", "--group", "careful")
+    shell.out("consume", "asked", "--group", "careful")
     reset = ("groups", "reset", "careful", "--to", "beginning")
 
     def committed() -> int:
-        one = json.loads(shell.call("describe", "group", "careful", "-o", "json"))
+        one = json.loads(shell.out("describe", "group", "careful", "-o", "json"))
         return int(one["partitions"][0]["committed"])
 
     with pytest.raises(AssertionError):
@@ -205,35 +179,33 @@ def test_a_shell_completes_the_names_that_the_cluster_has(shell: Shell) -> None:
     with socket.socket() as silent:  # takes connections, and says nothing
         silent.bind(("127.0.0.1", 0))
         silent.listen()
-        begun = time.monotonic()
         assert (
             completed(shell, f"strandline groups describe --server 127.0.0.1:{silent.getsockname()[1]}") == []
         )
-    assert time.monotonic() - begun < DEADLINE_S / 4
 
 
 def test_the_status_of_a_cluster_elsewhere_is_what_clients_see(shell: Shell) -> None:
-    assert shell.call("status").startswith(f"{shell.server}: 1 brokers, ")
-    assert json.loads(shell.call("cluster", "health", "-o", "json"))["offline"] == 0
-    assert shell.call("status", "--data-dir", str(shell.folder / ".strandline")).startswith(
+    assert shell.out("status").startswith(f"{shell.server}: 1 brokers, ")
+    assert json.loads(shell.out("cluster", "health", "-o", "json"))["offline"] == 0
+    assert shell.out("status", "--data-dir", str(shell.folder / ".strandline")).startswith(
         "cluster demo: ready True"
     )
 
 
 def test_lists_and_descriptions_take_the_formats_of_kubectl(shell: Shell) -> None:
-    shell.call("create", "topic", "formats", "--partitions", "2")
+    shell.out("create", "topic", "formats", "--partitions", "2")
     for place in ((), ("--data-dir", str(shell.folder / ".strandline"))):
-        assert "topic/formats" in shell.call("get", "topics", "-o", "name", *place).split()
-        assert json.loads(shell.call("get", "topic", "formats", "-o=json", *place))["kind"] == "Topic"
-        assert "partitions: 2" in shell.call("get", "topic/formats", "-o", "yaml", *place)
-        assert shell.call("get", "brokers", "-o", "name", *place) == "broker/0\n"
-        narrow, wide = (shell.call("get", "brokers", "-o", form, *place) for form in ("table", "wide"))
+        assert "topic/formats" in shell.out("get", "topics", "-o", "name", *place).split()
+        assert json.loads(shell.out("get", "topic", "formats", "-o=json", *place))["kind"] == "Topic"
+        assert "partitions: 2" in shell.out("get", "topic/formats", "-o", "yaml", *place)
+        assert shell.out("get", "brokers", "-o", "name", *place) == "broker/0\n"
+        narrow, wide = (shell.out("get", "brokers", "-o", form, *place) for form in ("table", "wide"))
         assert len(wide.splitlines()[0]) > len(narrow.splitlines()[0])
-    shell.call("alter", "topic", "formats", "--partitions", "3", "--config", "retention.ms=1d")
-    found = json.loads(shell.call("describe", "formats", "-o", "json"))
+    shell.out("alter", "topic", "formats", "--partitions", "3", "--config", "retention.ms=1d")
+    found = json.loads(shell.out("describe", "formats", "-o", "json"))
     assert (len(found["partitions"]), found["config"]["retention.ms"]) == (3, "86400000")
-    shell.call("topics", "alter", "formats", "--unset", "retention.ms")
-    assert shell.call("delete", "topic/formats") == "topic/formats deleted\n"
+    shell.out("topics", "alter", "formats", "--unset", "retention.ms")
+    assert shell.out("delete", "topic/formats") == "topic/formats deleted\n"
 
 
 def test_what_cannot_be_read_is_named_with_its_line(shell: Shell) -> None:

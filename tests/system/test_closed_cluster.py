@@ -3,20 +3,16 @@
 from __future__ import annotations
 
 import re
-import subprocess
-import sys
-import time
 from pathlib import Path
 from typing import Any
 
 import yaml
+from tests.harness.commands import invoke, strandline
 from tests.harness.dev_cluster import DevCluster
 from tests.harness.ports import reserve_ports
+from tests.harness.waiting import wait_for
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "security.md"
-PROGRAM = str(Path(sys.executable).with_name("strandline"))
-# Time for a change to reach every broker; a busy machine takes longer.
-SOON_S = 30.0
 REFUSED = "Topic authorization failed"
 
 
@@ -37,28 +33,26 @@ class Site:
         self.cluster = cluster
 
     def apply(self, *manifests: dict[str, Any]) -> None:
-        command = [PROGRAM, "apply", "-f", "-", "--data-dir", str(self.cluster.data_dir)]
-        subprocess.run(command, input=yaml.safe_dump_all(manifests), text=True, check=True, timeout=60)
+        strandline(
+            "apply", "-f", "-", "--data-dir", self.cluster.data_dir, stdin=yaml.safe_dump_all(manifests)
+        )
 
     def write(self, user: str, topic: str) -> str:
         """Write a record; return the complaint."""
         who = ["--server", self.cluster.bootstrap]
         if user:
             who = ["--properties", str(self.cluster.data_dir / "users" / f"{user}.properties")]
-        done = subprocess.run(
-            [PROGRAM, "produce", topic, *who],
-            input="x\n",
-            text=True,
-            capture_output=True,
-            timeout=60,
-            check=False,
-        )
-        return "" if done.returncode == 0 else done.stderr
+        result = invoke("produce", topic, *who, stdin="x\n")
+        return "" if result.exit_code == 0 else result.stderr
 
     def until(self, user: str, topic: str, *, refused: bool) -> None:
-        deadline = time.monotonic() + SOON_S
-        while (REFUSED in (said := self.write(user, topic))) != refused or (said and not refused):
-            assert time.monotonic() < deadline, (user, topic, said)
+        """Wait until the last change has reached the broker."""
+
+        def has_expected_result() -> bool:
+            error = self.write(user, topic)
+            return REFUSED in error if refused else not error
+
+        wait_for(has_expected_result, lambda: (user, topic, self.write(user, topic)))
 
 
 def test_a_cluster_is_closed_step_by_step(tmp_path: Path) -> None:

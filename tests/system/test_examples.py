@@ -14,10 +14,9 @@ from pathlib import Path
 from types import ModuleType
 
 import pytest
-from tests.harness.dev_cluster import DevCluster
-from tests.harness.ports import reserve_ports
+from tests.harness.examples import ROOT, console_of, example_cluster
 
-ROOT = Path(__file__).resolve().parents[2]
+pytestmark = pytest.mark.long_running
 # These need a model, or Java and PostgreSQL: tests/foreign runs them as their pages say.
 NEEDS_MORE = {"documents", "change-data-capture"}
 PAGES = sorted(page for page in (ROOT / "examples").glob("*/README.md") if page.parent.name not in NEEDS_MORE)
@@ -28,18 +27,8 @@ VARIES = {"event-sourcing": r"[\d,]+ events"}
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    options = ("--manifests", str(ROOT / "examples"), "--config", "offsets.topic.num.partitions=1")
-    folder = tmp_path_factory.mktemp("examples")
-    # Like `make run`, with HTTP ports 1000 above the others.
-    with DevCluster(folder, brokers=3, port=reserve_ports(3, http=True), options=options) as cluster:
+    with example_cluster(tmp_path_factory.mktemp("examples")) as cluster:
         yield cluster.bootstrap
-
-
-def console_of(page: Path) -> tuple[str, str]:
-    """Return the command that a page shows, and what it prints there."""
-    (block,) = re.findall(r"```console\n\$ (.*?)```", page.read_text(encoding="utf-8"), re.DOTALL)
-    command, _, shown = block.partition("\n")
-    return command, shown
 
 
 def comparable(text: str, varies: str) -> list[str]:

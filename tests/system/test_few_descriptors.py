@@ -4,18 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import json
-import re
-import resource
-import signal
-import subprocess
-import sys
-import time
 import urllib.request
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
+from tests.harness.commands import strandline
+from tests.harness.dev_cluster import DevCluster
+from tests.harness.waiting import HANG_TIMEOUT_S, wait_for
 
 LIMIT = 256
 PARTITIONS = 400
@@ -27,57 +22,25 @@ spec: {{clusterRef: {{name: dev}}, partitions: {PARTITIONS}, replicas: 1}}
 """
 
 
-def change_limits() -> None:
-    """Allow few files, and core dumps as far as this machine does."""
-    resource.setrlimit(resource.RLIMIT_NOFILE, (LIMIT // 2, LIMIT))
-    _, most = resource.getrlimit(resource.RLIMIT_CORE)
-    resource.setrlimit(resource.RLIMIT_CORE, (most, most))
+class LimitedCluster(DevCluster):
+    """May open few files, and may dump core if this machine allows it."""
+
+    def command(self) -> list[str]:
+        limits = f'ulimit -Sn {LIMIT // 2} && ulimit -Hn {LIMIT} && ulimit -Sc "$(ulimit -Hc)"'
+        return ["bash", "-c", f'{limits} && exec "$@"', "bash", *super().command()]
 
 
-@contextmanager
-def cluster(directory: Path) -> Iterator[str]:
-    """Run one broker; yields its address when it serves."""
-    manifests = directory / "manifests"
-    manifests.mkdir()
-    (manifests / "topic.yaml").write_text(MANIFEST)
-    command = ["dev", "--brokers", "1", "--port", "0", "--plain", "--data-dir", str(directory / "data")]
-    process = subprocess.Popen(
-        [sys.executable, "-m", "strandline_operator.cli", *command, "--manifests", str(manifests)],
-        stdout=subprocess.PIPE,
-        text=True,
-        preexec_fn=change_limits,  # noqa: PLW1509 - no threads here
-    )
-    try:
-        assert process.stdout is not None
-        for line in process.stdout:
-            if (ready := re.fullmatch(r"ready bootstrap=(\S+)\n", line)) is not None:
-                yield ready[1]
-                break
-    finally:
-        process.send_signal(signal.SIGTERM)
-        process.communicate(timeout=60)
+def leads_all_partitions(cluster: DevCluster) -> bool:
+    status = json.loads(strandline("status", "-o", "json", "--data-dir", cluster.data_dir))
+    with urllib.request.urlopen(
+        f"http://{status['brokers'][0]['http']}/v1/partitions?topic=many"
+    ) as response:
+        rows = json.load(response)["partitions"]
+    return [row["role"] for row in rows] == ["leader"] * PARTITIONS
 
 
-def wait_until_open(directory: Path) -> dict[str, str]:
-    """Wait until every partition is open and led; return the limits of the broker's process."""
-    broker = directory / "data" / "broker-0"
-    deadline = time.monotonic() + 120
-    while True:
-        command = ["status", "-o", "json", "--data-dir", str(directory / "data")]
-        status = subprocess.run(
-            [sys.executable, "-m", "strandline_operator.cli", *command], check=True, capture_output=True
-        )
-        shown = json.loads(status.stdout)
-        http = shown["brokers"][0]["http"]
-        partitions = shown["cluster"].get("status", {}).get("partitions")
-        if http and partitions == PARTITIONS:
-            with urllib.request.urlopen(f"http://{http}/v1/partitions?topic=many") as answer:
-                rows = json.load(answer)["partitions"]
-            if [row["role"] for row in rows] == ["leader"] * PARTITIONS:
-                break
-        assert time.monotonic() < deadline, f"not all of {partitions} partitions are open and led"
-        time.sleep(0.5)
-    limits = Path(f"/proc/{(broker / 'pid').read_text().strip()}/limits").read_text()
+def limits_of(pid: int) -> dict[str, str]:
+    limits = Path(f"/proc/{pid}/limits").read_text()
     return {line[:26].strip(): line[26:47].strip() for line in limits.splitlines()}
 
 
@@ -93,17 +56,21 @@ def test_every_partition_is_served(tmp_path: Path) -> None:
         await consumer.start()
         consumer.assign([TopicPartition("many", number) for number in range(PARTITIONS)])
         found: set[tuple[int, bytes]] = set()
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(HANG_TIMEOUT_S):
             while len(found) < 2 * PARTITIONS:
                 for partition, records in (await consumer.getmany(timeout_ms=1000)).items():
                     found |= {(partition.partition, record.value) for record in records}
         await consumer.stop()
 
-    with cluster(tmp_path) as bootstrap:
-        limits = wait_until_open(tmp_path)
+    manifests = tmp_path / "manifests"
+    manifests.mkdir()
+    (manifests / "topic.yaml").write_text(MANIFEST)
+    with LimitedCluster(tmp_path / "data", options=("--manifests", str(manifests))) as cluster:
+        wait_for(lambda: leads_all_partitions(cluster), cluster.tail, interval_s=0.2)
+        limits = limits_of(cluster.wait_for_broker())
         assert limits["Max open files"] == str(LIMIT), "the soft limit is raised to the hard one"
         assert limits["Max core file size"] == "0"
-        asyncio.run(test(bootstrap))
+        asyncio.run(test(cluster.bootstrap))
     log = (tmp_path / "data" / "broker-0" / "broker.log").read_text()
     assert f"may open only {LIMIT} files" in log
     assert "Too many open files" not in log

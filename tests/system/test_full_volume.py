@@ -4,9 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import subprocess
-import sys
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -14,10 +11,15 @@ import pytest
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 from tests.crash import volumes
+from tests.harness.commands import strandline
 from tests.harness.dev_cluster import DevCluster
+from tests.harness.waiting import HANG_TIMEOUT_S, wait_for
 
 MIB = 1 << 20
-pytestmark = pytest.mark.skipif(not volumes.available(), reason="needs root and loop devices")
+pytestmark = [
+    pytest.mark.long_running,
+    pytest.mark.skipif(not volumes.available(), reason="needs root and loop devices"),
+]
 
 
 @pytest.fixture
@@ -39,18 +41,18 @@ def produce(bootstrap: str, topic: str, count: int, timeout_s: float) -> int:
     return len(acked)
 
 
-def strandline(data: Path, *arguments: str) -> str:
-    program = str(Path(sys.executable).with_name("strandline"))
-    done = subprocess.run(
-        [program, *arguments, "--data-dir", str(data)], capture_output=True, text=True, check=False
-    )
-    assert done.returncode == 0, done.stderr
-    return done.stdout
+def wait_for_reserves(cluster: DevCluster) -> None:
+    """Wait until the supervisor has reserved space. It creates this file after the store's own reserve."""
+    wait_for((cluster.data_dir / "space-reserve").exists, cluster.tail)
+
+
+def wait_until_writable(cluster: DevCluster) -> None:
+    wait_for(lambda: produce(cluster.bootstrap, "live", 10, 2) == 10, cluster.tail)
 
 
 def delete(cluster: DevCluster, _: Path) -> None:
     admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
-    admin.delete_topics(["old"])["old"].result(30)
+    admin.delete_topics(["old"])["old"].result(HANG_TIMEOUT_S)
 
 
 def lower_retention(cluster: DevCluster, scratch: Path) -> None:
@@ -59,7 +61,7 @@ def lower_retention(cluster: DevCluster, scratch: Path) -> None:
         "apiVersion: strandline.io/v1alpha1\nkind: Topic\nmetadata: {name: old}\n"
         "spec: {clusterRef: {name: demo}, config: {segment.bytes: '1048576', retention.bytes: '1048576'}}\n"
     )
-    assert "old" in strandline(cluster.data_dir, "apply", "-f", str(manifest))
+    assert "old" in strandline("apply", "-f", manifest, "--data-dir", cluster.data_dir)
 
 
 @pytest.mark.parametrize("relieve", [delete, lower_retention])
@@ -71,17 +73,15 @@ def test_a_full_disk_has_room_again_soon_after(
         admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
         config = {"segment.bytes": str(MIB)}
         for name in ("old", "live"):
-            admin.create_topics([NewTopic(name, 1, 1, config=config)])[name].result(30)
-        assert produce(cluster.bootstrap, "old", 500, 60) == 500
-        assert produce(cluster.bootstrap, "live", 1, 30) == 1
-        time.sleep(1)  # the store's reserve
+            admin.create_topics([NewTopic(name, 1, 1, config=config)])[name].result(HANG_TIMEOUT_S)
+        assert produce(cluster.bootstrap, "old", 500, HANG_TIMEOUT_S) == 500
+        assert produce(cluster.bootstrap, "live", 1, HANG_TIMEOUT_S) == 1
+        wait_for_reserves(cluster)
         volume.fill(0)
         assert produce(cluster.bootstrap, "live", 40, 3) < 40
-        began = time.monotonic()
         relieve(cluster, tmp_path)
-        while produce(cluster.bootstrap, "live", 10, 2) < 10:
-            assert time.monotonic() < began + 40, cluster.tail()
-        assert "live" in strandline(data, "topics")
+        wait_until_writable(cluster)
+        assert "live" in strandline("topics", "--data-dir", data)
 
 
 def test_a_cluster_starts_on_a_full_disk_and_can_be_told_to_delete(
@@ -89,15 +89,9 @@ def test_a_cluster_starts_on_a_full_disk_and_can_be_told_to_delete(
 ) -> None:
     data = volume.path / "cluster"
     with DevCluster(data) as cluster:
-        assert produce(cluster.bootstrap, "old", 300, 60) == 300
-        reserve = data / "space-reserve"
-        until = time.monotonic() + 20
-        while not reserve.exists():
-            assert time.monotonic() < until
-            time.sleep(0.05)
+        assert produce(cluster.bootstrap, "old", 300, HANG_TIMEOUT_S) == 300
+        wait_for_reserves(cluster)
     volume.fill(0)
     with DevCluster(data) as cluster:
         delete(cluster, tmp_path)
-        until = time.monotonic() + 40
-        while produce(cluster.bootstrap, "live", 10, 2) < 10:
-            assert time.monotonic() < until, cluster.tail()
+        wait_until_writable(cluster)

@@ -10,7 +10,6 @@ import time
 import uuid
 import warnings
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from typing import Any
 
 import confluent_kafka
@@ -18,6 +17,7 @@ import pytest
 from confluent_kafka import TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic  # type: ignore[attr-defined]
 from tests.harness.dev_cluster import DevCluster
+from tests.harness.waiting import HANG_TIMEOUT_S
 
 with warnings.catch_warnings():  # kafka-python's own, on import
     warnings.simplefilter("ignore", DeprecationWarning)
@@ -25,7 +25,6 @@ with warnings.catch_warnings():  # kafka-python's own, on import
 
 import aiokafka  # type: ignore[import-untyped]
 
-DEADLINE_S = 40.0
 PARTITIONS = 4
 OPTIONS = ("--config", "group.initial.rebalance.delay.ms=200", "--config", "offsets.topic.num.partitions=5")
 
@@ -46,11 +45,11 @@ def new_topic(bootstrap: str, partitions: int = PARTITIONS) -> str:
     name = f"t-{uuid.uuid4().hex[:8]}"
     admin = AdminClient({"bootstrap.servers": bootstrap, "logger": SILENT})
     for future in admin.create_topics([NewTopic(name, partitions, 1)]).values():
-        future.result(DEADLINE_S)
+        future.result(HANG_TIMEOUT_S)
     producer = confluent_kafka.Producer({"bootstrap.servers": bootstrap, "logger": SILENT})
     for number, partition in itertools.product(range(25), range(partitions)):
         producer.produce(name, b"%d" % number, partition=partition)
-    assert producer.flush(DEADLINE_S) == 0
+    assert producer.flush(HANG_TIMEOUT_S) == 0
     return name
 
 
@@ -66,9 +65,9 @@ SILENT: Any = _Silent()
 
 def until(condition: Callable[[], bool], work: Callable[[], object]) -> None:
     """Do `work` again and again until `condition()` holds."""
-    end = time.monotonic() + DEADLINE_S
+    end = time.monotonic() + HANG_TIMEOUT_S
     while not condition():
-        assert time.monotonic() < end, "too late"
+        assert time.monotonic() < end, "the condition never held"
         work()
 
 
@@ -126,7 +125,7 @@ def test_confluent_members_share_and_hand_over(cluster: DevCluster, topic: str, 
     until(lambda: shared(first, second), both)
     admin = AdminClient({"bootstrap.servers": cluster.bootstrap, "logger": SILENT})
     described = admin.describe_consumer_groups([group])[group]
-    found = described.result(DEADLINE_S)
+    found = described.result(HANG_TIMEOUT_S)
     assert found.state.name == "STABLE"
     assert len(found.members) == 2
     first.consumer.close()
@@ -199,7 +198,7 @@ def test_kafka_python_members_share(cluster: DevCluster, topic: str) -> None:
     finally:
         stop.set()
         for thread in threads:
-            thread.join(DEADLINE_S)
+            thread.join(HANG_TIMEOUT_S)
     admin = kafka.KafkaAdminClient(bootstrap_servers=cluster.bootstrap)
     try:
         offsets = admin.list_group_offsets(group)
@@ -228,7 +227,7 @@ def test_aiokafka_members_share_and_commit(cluster: DevCluster, topic: str) -> N
             await member.start()
         try:
             read = 0
-            async with asyncio.timeout(DEADLINE_S):
+            async with asyncio.timeout(HANG_TIMEOUT_S):
                 while read < 25 * PARTITIONS or not all(member.assignment() for member in members):
                     for member in members:
                         found = await member.getmany(timeout_ms=50)
@@ -245,34 +244,33 @@ def test_aiokafka_members_share_and_commit(cluster: DevCluster, topic: str) -> N
     asyncio.run(scenario())
 
 
-def test_acknowledged_commits_survive_kill_9(tmp_path: Path) -> None:
-    with DevCluster(tmp_path, options=OPTIONS) as cluster:
-        topic = new_topic(cluster.bootstrap, 1)
-        member = Member(cluster.bootstrap, "g", topic, **{"session.timeout.ms": 30_000})
-        until(lambda: member.read == 25, member.poll)
-        acknowledged = 0
+def test_acknowledged_commits_survive_kill_9(cluster: DevCluster) -> None:
+    topic = new_topic(cluster.bootstrap, 1)
+    member = Member(cluster.bootstrap, "g", topic, **{"session.timeout.ms": 30_000})
+    until(lambda: member.read == 25, member.poll)
+    acknowledged = 0
 
-        def commit() -> None:
-            nonlocal acknowledged
-            wanted = TopicPartition(topic, 0, acknowledged + 1)
-            (done,) = member.consumer.commit(offsets=[wanted], asynchronous=False) or [wanted]
-            assert done.error is None
-            acknowledged += 1
+    def commit() -> None:
+        nonlocal acknowledged
+        wanted = TopicPartition(topic, 0, acknowledged + 1)
+        (done,) = member.consumer.commit(offsets=[wanted], asynchronous=False) or [wanted]
+        assert done.error is None
+        acknowledged += 1
 
-        for _kill in range(3):
-            for _ in range(20):
-                commit()
-            pid = cluster.signal_broker(signal.SIGKILL)
-            assert committed(member, TopicPartition(topic, 0)) == acknowledged
-            assert cluster.wait_for_broker() != pid
-        commit()
-        assert len(member.assignments) == 1, "the member stayed in its group"
-        member.consumer.close()
+    for _kill in range(3):
+        for _ in range(20):
+            commit()
+        pid = cluster.signal_broker(signal.SIGKILL)
+        assert committed(member, TopicPartition(topic, 0)) == acknowledged
+        assert cluster.wait_for_broker() != pid
+    commit()
+    assert len(member.assignments) == 1, "the member stayed in its group"
+    member.consumer.close()
 
 
 def committed(member: Member, part: TopicPartition) -> int:
     """Return the committed offset, as soon as the broker is back."""
-    end = time.monotonic() + DEADLINE_S
+    end = time.monotonic() + HANG_TIMEOUT_S
     while True:
         member.poll()
         try:

@@ -7,17 +7,19 @@ import shutil
 import time
 from pathlib import Path
 
+import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 from tests.crash.restore_run import OPTIONS, READ_S, SEGMENT_BYTES, in_bucket, restore, run
 from tests.crash.tiering_run import TOPIC, create_topic
 from tests.harness.dev_cluster import DevCluster
 
+pytestmark = pytest.mark.long_running
 LAST = b"last"
 FILLING = bytes(SEGMENT_BYTES // 8)
 
 
 def test_a_bucket_alone_brings_a_cluster_back(tmp_path: Path) -> None:
-    outcome = run(tmp_path, mb=24)
+    outcome = run(tmp_path, mb=12)
     assert not outcome.findings, str(outcome)
     assert len(outcome.ends) == 3
     assert all(end >= outcome.written[number] // 2 for number, end in outcome.ends.items())

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
 from tests.crash.nemesis_load import LoadPlan
 from tests.crash.scaling_run import ScalingPlan, Step, run
+
+pytestmark = pytest.mark.long_running
 
 
 def test_scaling_loses_and_repeats_nothing(tmp_path: Path) -> None:

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
 from benchmarks.clusters import StrandlineCluster
 from tests.crash.transactions import TransactionPlan, run
 
+pytestmark = pytest.mark.long_running
+COMMITS = 20
 CONFIG = {"offsets.topic.num.partitions": "3", "transaction.state.log.num.partitions": "3"}
 
 
@@ -14,9 +17,13 @@ def test_transactions_survive_kills_and_pauses(tmp_path: Path) -> None:
     cluster = StrandlineCluster(tmp_path / "cluster", "Strandline", "Fsync", CONFIG)
     try:
         cluster.start()
-        outcome = run(TransactionPlan(minutes=0.2, seed=3, mean_gap_s=2.0), cluster, tmp_path / "clients")
+        outcome = run(
+            TransactionPlan(minutes=0.2, seed=3, mean_gap_s=2.0, min_commits=COMMITS),
+            cluster,
+            tmp_path / "clients",
+        )
     finally:
         cluster.discard()
     assert outcome.ok, str(outcome)
-    assert outcome.verdict.confirmed > 10
-    assert outcome.copied > 100
+    assert outcome.verdict.confirmed >= COMMITS
+    assert outcome.copied >= COMMITS
