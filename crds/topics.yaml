@@ -107,7 +107,8 @@ spec:
                 - rule: >-
                     !has(self.config) || !('min.insync.replicas' in self.config)
                     || !string(self.config['min.insync.replicas']).matches('^ *[0-9]{1,5}([.]0*)? *$')
-                    || double(string(self.config['min.insync.replicas']).trim()) <= double(self.replicas)
+                    || double(string(self.config['min.insync.replicas']).trim())
+                    <= double(has(self.replicas) ? self.replicas : 1)
                   fieldPath: .config
                   reason: FieldValueInvalid
                   message: >-
@@ -167,12 +168,13 @@ spec:
                         partitions cannot be decreased, because the records of the removed ones would be lost; make a
                         new Topic with fewer partitions and copy the records
                 replicas:
-                  description: Copies of each partition, each on another broker (Kafka's replication factor).
+                  description: >-
+                    Copies of each partition, each on another broker (Kafka's replication factor). Unset means 1 for a new
+                    topic, and no change for an existing one.
                   type: integer
                   format: int32
                   minimum: 1
                   maximum: 32767
-                  default: 1
                 config:
                   description: >-
                     Topic configurations under Kafka's names. Settings in ms also take times (7d, 12h, 1h30m), those in

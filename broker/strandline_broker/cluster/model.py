@@ -419,6 +419,7 @@ class Topic(DeclaredObject):
     """A Topic object.
 
     `topic_name` is the name that Kafka clients use; `config` holds only what the user set, as the user wrote it.
+    Without `declares_replicas` an existing topic keeps its replication factor, and `replicas` is the one in the status.
     """
 
     cluster: str
@@ -429,6 +430,7 @@ class Topic(DeclaredObject):
     deletion_policy: str
     deletion_grace_period: str
     status: dict[str, Any]
+    declares_replicas: bool = True
 
     @property
     def deleting(self) -> bool:
@@ -449,11 +451,12 @@ class Topic(DeclaredObject):
             cluster=spec["clusterRef"]["name"],
             topic_name=spec.get("topicName") or meta.name,
             partitions=spec.get("partitions", 1),
-            replicas=spec.get("replicas", 1),
+            replicas=spec.get("replicas", (obj.get("status") or {}).get("replicas") or 1),
             config=texts_of(spec.get("config")),
             deletion_policy=spec.get("deletionPolicy", "Retain"),
             deletion_grace_period=spec.get("deletionGracePeriod", "24h"),
             status=obj.get("status") or {},
+            declares_replicas="replicas" in spec,
         )
 
 

@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Iterable, Iterator
+from dataclasses import replace
 from typing import Final
 from uuid import UUID
 
@@ -35,6 +36,7 @@ from strandline_broker.cluster.model import (
 )
 from strandline_broker.cluster.placement import ANNOTATION_REPLICA_ASSIGNMENT, parse_assignment
 from strandline_operator.controller.actions import Action, Delete, Notice, Patch, Priority
+from strandline_operator.controller.adoption import adoption_patch, current_replicas
 from strandline_operator.controller.conditions import Reason, Trouble
 from strandline_operator.controller.slices import Placer, patch_slice, place, replication_factor
 from strandline_operator.controller.world import (
@@ -44,6 +46,7 @@ from strandline_operator.controller.world import (
     FINALIZER,
     TopicSets,
     World,
+    is_paused,
 )
 from strandline_operator.validation.quantity import format_time, parse_duration_ms
 
@@ -87,8 +90,8 @@ def decide_topic(world: World, topic: Topic, placer: Placer) -> Outcome:
         outcome.troubles.append(
             Trouble(
                 Reason.RESOURCE_CONFLICT,
-                f"the topic {topic.topic_name} belongs to the older Topic {owner.name}; delete one of the two "
-                "(deleting this one changes nothing)",
+                f"the topic {topic.topic_name} belongs to the older Topic {owner.name}; delete this Topic, which leaves "
+                f"the records alone, and make changes in {owner.name}",
                 stalled=True,
             )
         )
@@ -97,18 +100,43 @@ def decide_topic(world: World, topic: Topic, placer: Placer) -> Outcome:
         message = f"there is no Cluster {topic.cluster} in this namespace; make it, or delete this Topic"
         outcome.troubles.append(Trouble(Reason.CLUSTER_NOT_FOUND, message, stalled=True))
         return outcome
-    if FINALIZER not in topic.meta.finalizers:
-        outcome.actions.append(add_finalizer(topic))
+    sets = world.live_sets(topic.topic_name)
+    if (preparation := _prepare(world, topic, sets)) is not None:
+        outcome.actions.append(preparation)
         outcome.troubles.append(_creating())
         return outcome
-    sets = world.live_sets(topic.topic_name)
+    if sets is not None and not topic.declares_replicas:
+        topic = replace(topic, replicas=current_replicas(sets))
     config = _effective_config(world, topic, sets, outcome.troubles)
     if sets is None:
         _make_or_bring_back(world, topic, config, outcome, placer)
     else:
         _bring_in_line(world, topic, sets, config, outcome, placer)
         outcome.troubles += undelete_refusal(world, topic, sets)
+        if not topic.declares_replicas:
+            outcome.factor = None
     return outcome
+
+
+def _prepare(world: World, topic: Topic, served: TopicSets | None) -> Patch | None:
+    """Return the write that must precede all others: the finalizer, and the values of an adopted or undeleted topic.
+
+    Both are one write, so a Topic with the finalizer has adopted its topic, and a setting that it omits later is unset.
+    """
+    is_new = FINALIZER not in topic.meta.finalizers
+    patch = add_finalizer(topic) if is_new else Patch(TOPIC, topic.name, topic.uid, (), ())
+    existing = wanted_back(world, topic) if served is None else served if is_new else None
+    if existing is not None:
+        tiering = cluster_settings.has_tiering(world)
+        if operations := adoption_patch(topic, existing, world.topic_defaults, tiering=tiering):
+            message = f"topic {topic.topic_name} keeps the settings that the Topic omits; they were added to its spec"
+            return replace(
+                patch,
+                tests=(*patch.tests, ("/metadata/resourceVersion", topic.resource_version)),
+                operations=(*patch.operations, *operations),
+                notices=(Notice(TOPIC, topic.name, "Adopted", message),),
+            )
+    return patch if is_new else None
 
 
 def _refuse_internal(topic: Topic, outcome: Outcome) -> None:
@@ -466,7 +494,8 @@ def undelete_refusal(world: World, topic: Topic, served: TopicSets | None) -> li
         return []
     message = (
         f"the name belongs to the topic {served.topic_id}, made at {served.head.creation_timestamp}; {offer}. To have one "
-        f"of them instead, delete this topic (deletionPolicy Delete), then apply it with that id in {ANNOTATION_UNDELETE}"
+        f"of them instead, delete this topic (deletionPolicy Delete), then apply it with that id in {ANNOTATION_UNDELETE}. "
+        "The records of this topic are then purged after its grace period, so copy the ones that you need first"
     )
     return [Trouble(Reason.NOT_UNDELETED, message, ready=True, note=True)]
 
@@ -517,7 +546,9 @@ def decide_purges(world: World, looked_at: Iterable[TopicSets]) -> tuple[list[Ac
     due = sorted(
         (sets.topic_name, sets.topic_id)
         for sets in world.inventory.deleted.values()
-        if sets.topic_id not in world.purged and sets.purge_at_ms <= world.now_ms
+        if sets.topic_id not in world.purged
+        and sets.purge_at_ms <= world.now_ms
+        and not _is_being_undeleted(world, sets)
     )
     early = _longest_deleted(world) if world.without_room and not due and world.state is not None else None
     reasons: tuple[Notice, ...] = ()
@@ -533,12 +564,21 @@ def decide_purges(world: World, looked_at: Iterable[TopicSets]) -> tuple[list[Ac
     return actions, early is not None
 
 
+def _is_being_undeleted(world: World, sets: TopicSets) -> bool:
+    """Say whether a Topic is about to undelete this topic. It may have been applied while no controller ran."""
+    topic = world.owner(sets.topic_name)
+    if topic is None or topic.deleting or is_paused(topic.meta) or world.cluster is None:
+        return False
+    return world.live_sets(sets.topic_name) is None and wanted_back(world, topic) is sets
+
+
 def _longest_deleted(world: World) -> TopicSets | None:
     """Return the topic that was deleted first of those that take space on a disk without room."""
     waiting = [
         sets
         for sets in world.inventory.deleted.values()
         if sets.topic_id not in world.purged
+        and not _is_being_undeleted(world, sets)
         and any(
             not world.without_room.isdisjoint(state.replicas)
             for slice_ in sets.slices

@@ -125,6 +125,9 @@ def validate(manifest: Any, old: Mapping[str, Any] | None = None) -> dict[str, A
     problems += unknown_fields(manifest, schema)
     plain = {key: value for key, value in manifest.items() if key != "status"}
     result: dict[str, Any] = apply_defaults(plain, schema)
+    if kind == "Topic" and isinstance(spec := result.get("spec"), dict) and spec.get("replicas") is None:
+        # An empty value means unset, as it does for fields with a default.
+        result["spec"] = {key: value for key, value in spec.items() if key != "replicas"}
     problems += schema_problems(kind, result)
     problems += duplicate_items(result, schema)
     if not problems:

@@ -52,7 +52,6 @@ def test_defaults_are_the_ones_that_the_api_server_would_set() -> None:
     assert spec == {
         "clusterRef": {"name": "demo"},
         "partitions": 3,
-        "replicas": 1,
         "config": {"retention.ms": "1000"},
         "deletionPolicy": "Retain",
         "deletionGracePeriod": "24h",

@@ -1,0 +1,69 @@
+"""Completes the spec of a Topic that adopts or undeletes an existing topic. Pure.
+
+A manifest that omits `cleanup.policy` or `retention.ms` must not hand existing records to the defaults, which would delete
+them. So the values that the topic has are copied into the fields that the Topic omits, once. They are written to the spec
+because Kafka's admin requests and `kubectl edit` change settings there, and `kubectl apply` leaves such fields alone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from strandline_broker.cluster import topic_config
+from strandline_broker.cluster.json_patch import pointer
+from strandline_broker.cluster.model import Topic
+from strandline_broker.cluster.store import Operation
+from strandline_broker.cluster.transitions import target_of
+from strandline_operator.controller.world import TopicSets
+
+ANNOTATION_ADOPTED_CONFIG: Final = "strandline.io/adopted-config"
+"""The comma-separated keys of `spec.config` that no manifest has declared. `strandline apply` preserves them."""
+_MIN_ISR: Final = "min.insync.replicas"
+
+
+def current_replicas(sets: TopicSets) -> int:
+    """Return the replication factor of a topic; the higher one while it changes."""
+    return max(len(target_of(state)) for slice_ in sets.slices for state, _ in slice_.groups)
+
+
+def adoption_patch(
+    topic: Topic, sets: TopicSets, defaults: Mapping[str, str], *, tiering: bool
+) -> list[Operation]:
+    """Return the operations that add the omitted values to a Topic. `defaults` are the cluster's defaults for topics."""
+    added = {} if topic.declares_replicas else {"replicas": current_replicas(sets)}
+    # One partition is the schema's default, and a topic can never shrink to it.
+    if topic.partitions == 1 < sets.partition_count:
+        added["partitions"] = sets.partition_count
+    operations: list[Operation] = [_add(("spec", field), value) for field, value in added.items()]
+    config = _adopted_config(topic, sets, defaults, added.get("replicas", topic.replicas), tiering=tiering)
+    if config:
+        operations += _add_entries(("spec", "config"), config, exists=bool(topic.config))
+        note = {ANNOTATION_ADOPTED_CONFIG: ",".join(sorted(config))}
+        operations += _add_entries(("metadata", "annotations"), note, exists=bool(topic.meta.annotations))
+    return operations
+
+
+def _adopted_config(
+    topic: Topic, sets: TopicSets, defaults: Mapping[str, str], replicas: int, *, tiering: bool
+) -> dict[str, str]:
+    """Return the topic's own settings that the Topic omits, except those that contradict what it declares."""
+    inherited = topic_config.effective(defaults)
+    omitted = {
+        name: value
+        for name, value in sorted(sets.head.config.items())
+        # A value that equals the cluster's default continues to follow that default.
+        if name not in topic.config and value != defaults.get(name)
+    }
+    if _MIN_ISR in omitted:
+        omitted[_MIN_ISR] = str(min(int(omitted[_MIN_ISR]), replicas))
+    declared = topic_config.usable(topic.config, defaults=inherited, tiering=tiering)
+    return topic_config.usable(omitted, defaults=inherited | declared, tiering=tiering)
+
+
+def _add_entries(path: tuple[str, ...], entries: dict[str, str], *, exists: bool) -> list[Operation]:
+    return [_add((*path, key), value) for key, value in entries.items()] if exists else [_add(path, entries)]
+
+
+def _add(path: tuple[str, ...], value: Any) -> Operation:
+    return {"op": "add", "path": pointer(*path), "value": value}
