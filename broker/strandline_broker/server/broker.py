@@ -469,6 +469,9 @@ class Broker:
         """Stop gracefully: answer what is open, sync and close the logs, let the Lease go."""
         self.ready = False
         self.replicas.open_no_more()
+        if self.keeper is not None:
+            # A successor that is the last broker to stop cannot load the offsets, because its ISR is too small.
+            await self.keeper.before_stop()
         await self._registration.drain()
         await self.replication.hand_over()
         if self.keeper is not None:

@@ -529,7 +529,7 @@ class BucketKeeper:
         tasks.every(KEEPER_INTERVAL_S, self.sweeper.look)
 
     async def before_stop(self) -> None:
-        """Save the offsets of partitions that nobody else leads; call it after the hand-over, while groups are served."""
+        """Save the offsets of the groups that this broker coordinates. Call it before and after the hand-over."""
         try:
             async with asyncio.timeout(LAST_SNAPSHOTS_S):
                 await self.snapshots.write_all()
