@@ -7,9 +7,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.cluster.test_produce_fetch import row
 from tests.harness.doubles.memory_store import MemoryStore
-from tests.harness.in_process import batch, cluster, leads, produce, run, running, until
+from tests.harness.in_process import cluster, leads, run, running, until
+from tests.harness.raw_client import batch, produce, row
 
 from strandline_broker.server import broker as broker_module
 from strandline_broker.server.tasks import Tasks, name_of
@@ -82,7 +82,7 @@ def test_nothing_runs_beside_what_begins_again(tmp_path: Path) -> None:
                 kept = set(broker.tasks.failures) | BESIDE_TASKS
                 parts = {"Tasks._keep", "Tasks._repeat", "ClusterView._follow", "LocalRetention.run"}
                 # Of the test itself, and the two halves of `BucketWatch` and `DiskSpace`.
-                parts |= {"run.<locals>.bounded", "BucketWatch._look_again_and_again"}
+                parts |= {"run.<locals>.main", "BucketWatch._look_again_and_again"}
                 parts |= {"DiskSpace._look_again_and_again", "Tiering.probe"}
 
                 def others() -> set[str]:

@@ -9,9 +9,10 @@ from typing import Any
 from uuid import UUID
 
 import pytest
-from tests.cluster.test_groups import ask, commit_body
-from tests.cluster.test_tiering import started, write
-from tests.harness.in_process import TIMEOUT_S, run, until
+from tests.harness.group_requests import ask, commit_body
+from tests.harness.in_process import INTERNAL_PARTITIONS, eventually, run, until
+from tests.harness.raw_client import TIMEOUT_S
+from tests.harness.tiered_trio import started, write
 from tests.harness.trio import Trio, trio
 
 from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
@@ -56,14 +57,6 @@ class Bucket:
     def below(self, keys: TopicKeys) -> set[str]:
         folder = self.directory / keys.prefix
         return {f"{keys.prefix}{path.relative_to(folder)}" for path in folder.rglob("*") if path.is_file()}
-
-
-async def eventually(look: Any, is_it: Any) -> Any:
-    """Ask again and again until the answer is right, and return it."""
-    async with asyncio.timeout(TIMEOUT_S):
-        while not is_it(found := await look()):
-            await asyncio.sleep(0.05)
-    return found
 
 
 async def patch_spec(three: Trio, **spec: Any) -> None:
@@ -122,7 +115,7 @@ def test_topics_and_offsets_are_in_the_bucket_and_follow_what_happens(tmp_path: 
             internal = await eventually(
                 lambda: bucket.topic(bucket.keys(three, CONSUMER_OFFSETS)), lambda one: one is not None
             )
-            assert internal.partitions == 50
+            assert internal.partitions == INTERNAL_PARTITIONS
 
             await patch_spec(three, config={"retention.ms": "7000"}, partitions=3)
             found = await eventually(

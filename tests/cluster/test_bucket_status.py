@@ -5,11 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from tests.cluster.test_tiering import Away, started, write
 from tests.harness.doubles.faulty_store import FaultyStore
 from tests.harness.doubles.memory_store import MemoryStore
-from tests.harness.in_process import run
-from tests.harness.trio import Trio, eventually, trio
+from tests.harness.in_process import eventually, run
+from tests.harness.tiered_trio import Away, started, write
+from tests.harness.trio import Trio, trio
 
 from strandline_broker.cluster.model import CLUSTER
 from strandline_broker.server import bucket_watch

@@ -7,19 +7,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.cluster.test_produce_fetch import row
-from tests.harness.in_process import (
-    LOOK_INTERVAL_S,
-    Cluster,
-    batch,
-    cluster,
-    fetch,
-    leads,
-    produce,
-    run,
-    running,
-    until,
-)
+from tests.harness.in_process import Cluster, cluster, leads, run, running, until
+from tests.harness.raw_client import batch, fetch, produce, row
 
 from strandline_broker.cluster.model import TOPIC, new_object
 from strandline_broker.server.broker import Broker
@@ -51,7 +40,7 @@ class Scene:
         await self.made.store.delete_if(TOPIC, "topic", uid=topic["metadata"]["uid"])
         await until(lambda: self.name not in self.broker.replicas.by_key)
         while (await self.made.store.list(TOPIC))[0]:  # its finalizer goes last
-            await asyncio.sleep(LOOK_INTERVAL_S)
+            await asyncio.sleep(0.01)
 
     async def write(self, *values: bytes) -> None:
         client = await self.made.connect(self.broker)
@@ -79,8 +68,8 @@ def test_a_topic_lives_dies_and_comes_back_whatever_the_length_of_its_name(
 ) -> None:
     name = "orders" + "s" * (length - 6)
 
-    def left() -> list[str]:
-        return sorted(path.name for path in (tmp_path / "broker-0").glob("orders*"))
+    def left(made: Cluster) -> list[str]:
+        return [entry for entry in made.disk().listdir("") if entry.startswith("orders")]
 
     async def scenario() -> None:
         async with cluster(tmp_path) as made:
@@ -97,13 +86,13 @@ def test_a_topic_lives_dies_and_comes_back_whatever_the_length_of_its_name(
                 assert b"stray" in await scene.records()
                 second = scene.topic_id
                 await scene.delete()
-                await until(lambda: len(left()) == 1)
+                await until(lambda: len(left(made)) == 1)
                 await scene.apply(undelete=first)
                 assert scene.topic_id == first != second
                 found = await scene.records()
                 assert b"precious" in found
                 assert b"records" in found
-                assert left() == [f"{name}-0"]
+                assert left(made) == [f"{name}-0"]
                 assert broker.storage.health.failures == 0
 
     run(scenario())

@@ -7,12 +7,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.cluster.test_groups import commit_body
-from tests.cluster.test_produce_fetch import PRODUCE_V, row
-from tests.cluster.test_tiering import Away, read_all, stamped, started, texts
 from tests.harness.doubles.faulty_store import FaultyStore
 from tests.harness.doubles.memory_store import MemoryStore
-from tests.harness.in_process import TIMEOUT_S, produce, run, until
+from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.group_requests import commit_body
+from tests.harness.in_process import run, until
+from tests.harness.raw_client import PRODUCE_V, TIMEOUT_S, produce, row
+from tests.harness.tiered_trio import Away, read_all, stamped, started, texts
 from tests.harness.trio import TOPIC, Trio, trio
 
 from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS, partition_for
@@ -20,7 +21,6 @@ from strandline_broker.errors import ErrorCode
 from strandline_broker.log import retention
 from strandline_broker.replica import disk_pressure
 from strandline_broker.replica.disk_pressure import Pressure
-from strandline_broker.seams.local_disk import LocalDisk
 from strandline_broker.server import disk_space
 from strandline_broker.server.broker import Broker
 from strandline_broker.wire.apis import ApiKey
@@ -28,22 +28,13 @@ from strandline_broker.wire.apis import ApiKey
 CAPACITY = 100_000
 
 
-class SmallDisk(LocalDisk):
-    """A disk that has room for so many bytes of log, by what it says."""
+class SmallDisk(SimDisk):
+    """A disk that reports room for `CAPACITY` bytes of log."""
 
-    __slots__ = ("_folder",)
-
-    def __init__(self, folder: Path) -> None:
-        super().__init__(folder)
-        self._folder = folder
+    __slots__ = ()
 
     def free_bytes(self) -> int:
-        used = 0
-        for path in self._folder.glob("*/*.log"):
-            try:
-                used += path.stat().st_size
-            except FileNotFoundError:
-                continue  # deleted meanwhile
+        used = sum(len(inode.data) for path, inode in self.files() if path.endswith(".log"))
         return max(CAPACITY - used, 0)
 
     def total_bytes(self) -> int:
@@ -65,7 +56,7 @@ async def with_small_disks(three: Trio, **config: str) -> None:
     for broker_id in range(3):
         await three.stop(broker_id)
         await three.in_sync(2)
-        await three.start(broker_id, disk=SmallDisk(three.made.directory / f"broker-{broker_id}"))
+        await three.start(broker_id, disk=SmallDisk())
         await three.in_sync(3)
 
 

@@ -3,54 +3,34 @@
 from __future__ import annotations
 
 import errno
-import os
 from pathlib import Path
 
 import pytest
+from tests.harness.doubles.sim_disk import DEFAULT_CAPACITY_BYTES, SimDisk
 from tests.harness.in_process import run, until
-from tests.harness.log.support import FailingDisk
 from tests.harness.trio import TOPIC, Trio, trio
 
 from strandline_broker.cluster.model import BrokerLease
 from strandline_broker.errors import ErrorCode
-from strandline_broker.seams.disk import DiskError
 from strandline_broker.server import log_failures, view_follower
 
 MIN_ISR_2 = {"min.insync.replicas": "2"}
 
 
-class FullDisk(FailingDisk):
-    """A disk that can be filled to the last byte."""
-
-    __slots__ = ()
-
-    def fill(self) -> None:
-        self.room = 0
-
-    def free(self) -> None:
-        self.room = None
-
-    def write_atomic(self, path: str, data: bytes) -> None:
-        if self.room == 0:
-            raise DiskError(errno.ENOSPC, os.strerror(errno.ENOSPC), path)
-        super().write_atomic(path, data)
-
-    def free_bytes(self) -> int:
-        return 0 if self.room == 0 else super().free_bytes()
+def fill(disk: SimDisk) -> None:
+    disk.capacity = 0
 
 
-async def with_full_disks(three: Trio) -> dict[int, FullDisk]:
-    """Start everybody on a disk that can be filled, and wait until all are in sync."""
+def free(disk: SimDisk) -> None:
+    disk.capacity = DEFAULT_CAPACITY_BYTES
+
+
+async def disks_in_sync(three: Trio) -> dict[int, SimDisk]:
+    """Create the topic, wait until all replicas are in sync, and return the brokers' disks."""
     await three.made.create_topic(TOPIC, config=MIN_ISR_2, replicas=3)
     await three.in_sync(3)
-    disks = {}
-    for broker_id in range(3):
-        await three.stop(broker_id)
-        await three.in_sync(2)
-        disks[broker_id] = FullDisk(three.made.directory / f"broker-{broker_id}")
-        await three.start(broker_id, disk=disks[broker_id])
-        await three.in_sync(3)
-    return disks
+    await until(lambda: len(three.log_ends()) == 3)
+    return {broker_id: three.made.disk(broker_id) for broker_id in three.brokers}
 
 
 def lease_of(three: Trio, seen_by: int, broker_id: int) -> BrokerLease:
@@ -60,10 +40,10 @@ def lease_of(three: Trio, seen_by: int, broker_id: int) -> BrokerLease:
 def test_a_leader_without_disk_space_is_succeeded_at_once_and_comes_back(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with trio(tmp_path) as three:
-            disks = await with_full_disks(three)
+            disks = await disks_in_sync(three)
             full = (await three.in_sync(3)).config.broker_id
             assert await three.write(b"a") == [0]
-            disks[full].fill()
+            fill(disks[full])
             assert await three.write(b"b") == [ErrorCode.KAFKA_STORAGE_ERROR]
             await until(
                 lambda: (
@@ -81,7 +61,7 @@ def test_a_leader_without_disk_space_is_succeeded_at_once_and_comes_back(tmp_pat
             assert not three.brokers[full].storage.health.writable
             assert not lease_of(three, (full + 1) % 3, full).writable
 
-            disks[full].free()
+            free(disks[full])
             leader = await three.in_sync(3)
             assert leader.config.broker_id != full, "leaderships return when all is calm, and not before"
             await until(lambda: set(three.log_ends().values()) == {2})
@@ -100,9 +80,9 @@ def test_a_leader_that_cannot_sync_is_succeeded_at_once_too(
 
     async def scenario() -> None:
         async with trio(tmp_path) as three:
-            disks = await with_full_disks(three)
+            disks = await disks_in_sync(three)
             ill = (await three.in_sync(3)).config.broker_id
-            disks[ill].fail_sync = True
+            disks[ill].fail_next("datasync", errno.EIO, times=1_000_000)
             assert await three.write(b"a") == [ErrorCode.KAFKA_STORAGE_ERROR]
             await until(
                 lambda: (
@@ -112,7 +92,7 @@ def test_a_leader_that_cannot_sync_is_succeeded_at_once_too(
                 )
             )
             assert await three.write(b"b") == [0]
-            disks[ill].fail_sync = False
+            disks[ill].clear_faults()
             leader = await three.in_sync(3)
             await until(lambda: len(set(three.log_ends().values())) == 1)
             assert (await three.read(leader))[-1] == b"b"
@@ -123,14 +103,14 @@ def test_a_leader_that_cannot_sync_is_succeeded_at_once_too(
 def test_nobody_waits_for_a_follower_without_disk_space(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with trio(tmp_path) as three:
-            disks = await with_full_disks(three)
+            disks = await disks_in_sync(three)
             leader = await three.in_sync(3)
             full = (leader.config.broker_id + 1) % 3
-            disks[full].fill()
+            fill(disks[full])
             assert await three.write(b"a", b"b") == [0, 0]
             assert three.leader() is leader
             assert full not in three.isr()
-            disks[full].free()
+            free(disks[full])
             await three.in_sync(3)
             await until(lambda: set(three.log_ends().values()) == {2})
 
@@ -140,16 +120,16 @@ def test_nobody_waits_for_a_follower_without_disk_space(tmp_path: Path) -> None:
 def test_a_leader_without_disk_space_leads_on_while_nobody_else_could(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with trio(tmp_path) as three:
-            disks = await with_full_disks(three)
+            disks = await disks_in_sync(three)
             leader = await three.in_sync(3)
             full = leader.config.broker_id
             for other in {0, 1, 2} - {full}:
                 await three.crash(other)
-            disks[full].fill()
+            fill(disks[full])
             assert await three.write(b"a", acks=1) == [ErrorCode.KAFKA_STORAGE_ERROR]
             await until(lambda: not leader.view.leases[full].writable)
             assert three.leader() is leader
-            disks[full].free()
+            free(disks[full])
             await until(lambda: leader.view.leases[full].writable)
             assert await three.write(b"a", acks=1) == [0]
 

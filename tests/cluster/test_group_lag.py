@@ -6,38 +6,18 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from tests.cluster.test_groups import ask, commit_body, rows
+from tests.harness.group_requests import ask, commit_body, coordinator, rows
 from tests.harness.in_process import run, until
-from tests.harness.trio import TOPIC, Trio, trio
+from tests.harness.trio import TOPIC, trio
 
 from strandline_broker.cluster.internal_topics import partition_for
 from strandline_broker.errors import ErrorCode
 from strandline_broker.server import group_lag
-from strandline_broker.server.broker import Broker
 from strandline_broker.server.group_lag import GroupLag, GroupLags, Lags
 from strandline_broker.wire.apis import ApiKey
 
 WRITTEN = (1, 2, 3)
 """Records of each partition."""
-
-
-async def coordinator(three: Trio, group: str = "g") -> Broker:
-    """Return the broker that coordinates a group, when it does."""
-    body = {"key": "", "key_type": 0, "coordinator_keys": [group]}
-    async with three.client(three.brokers[0]) as client:
-        await ask(client, ApiKey.FIND_COORDINATOR, body)
-
-    def found() -> list[Broker]:
-        return [
-            broker
-            for broker in three.brokers.values()
-            if (topic := broker.view.topic_by_name("__consumer_offsets")) is not None
-            and partition_for(group, topic.partition_count)
-            in [slot.partition.index for slot in broker.groups.active_slots()]
-        ]
-
-    await until(lambda: len(found()) == 1)
-    return found()[0]
 
 
 @pytest.mark.parametrize("replicas", [1, 3])

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import socket
-import struct
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -13,19 +11,18 @@ from typing import Any
 from uuid import UUID
 
 import pytest
-from tests.cluster.test_lifecycle import crash
-from tests.harness.in_process import (
-    TIMEOUT_S,
-    Client,
-    Cluster,
-    batch,
-    cluster,
-    leads,
-    produce,
-    run,
-    running,
-    until,
+from tests.harness.group_requests import (
+    FAST,
+    PARTITIONS,
+    ask,
+    commit_body,
+    committed,
+    configure,
+    coordinates,
+    rows,
 )
+from tests.harness.in_process import Cluster, cluster, crash, leads, run, running, until
+from tests.harness.raw_client import TIMEOUT_S, Client, batch, produce
 from tests.harness.replica.support import lead_alone
 
 from strandline_broker.api.groups import PendingGroupRequest
@@ -35,26 +32,6 @@ from strandline_broker.coordinator.groups import GroupCoordinator
 from strandline_broker.errors import ErrorCode
 from strandline_broker.server.broker import Broker
 from strandline_broker.wire.apis import ApiKey
-
-NEWEST = {
-    ApiKey.OFFSET_COMMIT: 9,
-    ApiKey.OFFSET_FETCH: 9,
-    ApiKey.FIND_COORDINATOR: 6,
-    ApiKey.JOIN_GROUP: 9,
-    ApiKey.HEARTBEAT: 4,
-    ApiKey.LEAVE_GROUP: 5,
-    ApiKey.SYNC_GROUP: 5,
-    ApiKey.DESCRIBE_GROUPS: 6,
-    ApiKey.LIST_GROUPS: 5,
-    ApiKey.DELETE_GROUPS: 2,
-    ApiKey.OFFSET_DELETE: 0,
-}
-PARTITIONS = 8
-FAST: dict[str, Any] = {"group_initial_rebalance_delay_ms": "0", "group_min_session_timeout_ms": "50"}
-
-
-async def ask(client: Client, key: ApiKey, body: Mapping[str, Any], version: int | None = None) -> Any:
-    return await client.ask(key, NEWEST[key] if version is None else version, body)
 
 
 def join_body(
@@ -93,37 +70,6 @@ def sync_body(joined: Any, assignments: Mapping[str, bytes], *, group: str = "g"
     }
 
 
-def commit_body(
-    offsets: Mapping[int, int],
-    *,
-    member_id: str = "",
-    generation: int = -1,
-    group: str = "g",
-    topic: str = "t",
-) -> dict[str, Any]:
-    return {
-        "group_id": group,
-        "generation_id_or_member_epoch": generation,
-        "member_id": member_id,
-        "group_instance_id": None,
-        "retention_time": -1,
-        "topics": [
-            {
-                "name": topic,
-                "partitions": [
-                    {
-                        "partition_index": index,
-                        "committed_offset": offset,
-                        "committed_leader_epoch": 3,
-                        "committed_metadata": "m",
-                    }
-                    for index, offset in offsets.items()
-                ],
-            }
-        ],
-    }
-
-
 def fetch_body(version: int, topic_id: UUID) -> dict[str, Any]:
     """Ask for an offset that is there and one that is not."""
     if version < 8:
@@ -135,28 +81,6 @@ def fetch_body(version: int, topic_id: UUID) -> dict[str, Any]:
     named = {"name": "t", "topic_id": topic_id, "partition_indexes": [0, 7]}
     group = {"group_id": "g", "member_id": None, "member_epoch": -1, "topics": [named]}
     return {"groups": [group], "require_stable": True}
-
-
-async def committed(client: Client, *, group: str = "g") -> dict[tuple[str, int], int]:
-    body = {
-        "groups": [{"group_id": group, "member_id": None, "member_epoch": -1, "topics": None}],
-        "require_stable": False,
-    }
-    answer = await ask(client, ApiKey.OFFSET_FETCH, body)
-    (found,) = answer.groups
-    assert found.error_code is ErrorCode.NONE
-    return {(t.name, p.partition_index): p.committed_offset for t in found.topics for p in t.partitions}
-
-
-def reset(client: Client) -> None:
-    """End a connection as a process does that dies with unread data."""
-    connected = client._writer.get_extra_info("socket")
-    connected.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-    client._writer.transport.abort()
-
-
-def rows(answer: Any) -> list[tuple[int, ErrorCode]]:
-    return [(part.partition_index, part.error_code) for topic in answer.topics for part in topic.partitions]
 
 
 @asynccontextmanager
@@ -171,23 +95,6 @@ async def served(directory: Path, **settings: str) -> AsyncIterator[tuple[Cluste
             client = await made.connect(broker)
             yield made, broker, client
             await client.close()
-
-
-async def configure(made: Cluster, replicas: int = 1) -> None:
-    obj = await made.store.get("Cluster", "test")
-    spec = {"replicas": replicas, "config": {"offsets.topic.num.partitions": str(PARTITIONS)}}
-    await made.store.patch_if(
-        "Cluster",
-        "test",
-        uid=obj["metadata"]["uid"],
-        tests=[],
-        operations=[{"op": "replace", "path": "/spec", "value": spec}],
-    )
-
-
-async def coordinates(broker: Broker, count: int = PARTITIONS) -> None:
-    await leads(broker, CONSUMER_OFFSETS, count)
-    await until(lambda: len(broker.groups._runtime.active_slots()) >= count)
 
 
 # -- every version --------------------------------------------------------------------------------------------------
@@ -446,7 +353,7 @@ def test_clients_that_hang_up_while_they_wait_leave_nothing_behind(tmp_path: Pat
                 required = await ask(other, ApiKey.JOIN_GROUP, join_body(session_ms=100))
                 other.send(ApiKey.JOIN_GROUP, 9, join_body(required.member_id, session_ms=100))
                 await until(lambda count=count: len(held()) == count)  # type: ignore[misc]
-                reset(other)
+                other.abort()
             assert len((await join(client, first.member_id)).members) == 4
             await until(lambda: not held())
             await until(lambda: len(broker.server.connections) == 1)
@@ -574,7 +481,7 @@ def test_waiting_members_are_sent_away_when_the_broker_stops(tmp_path: Path) -> 
                 await join(client)
                 required = await ask(other, ApiKey.JOIN_GROUP, join_body())
                 other.send(ApiKey.JOIN_GROUP, 9, join_body(required.member_id))
-                await ask(client, ApiKey.LIST_GROUPS, {"states_filter": [], "types_filter": []})
+                await asyncio.sleep(0.1)  # the request arrives and waits for the first member
             answer = await other.receive(ApiKey.JOIN_GROUP, 9)
             assert answer.error_code is ErrorCode.NOT_COORDINATOR
             await client.close()

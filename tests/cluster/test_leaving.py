@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import shutil
 from pathlib import Path
 from typing import Any
 
-from tests.harness.in_process import Cluster, cluster, run, running, until
+from tests.harness.in_process import Cluster, cluster, eventually, run, running, until
 
 from strandline_broker.cluster.model import (
     CLUSTER_STATE,
@@ -58,12 +57,11 @@ def test_a_retired_broker_stays_so_until_its_round_is_over(tmp_path: Path) -> No
             await made.stop_controller()
             async with running(made) as broker:
                 await leave(made, 1)
-                while (await lease(made)).retired != 1:
-                    pass
+                await eventually(lambda: lease(made), lambda found: found.retired == 1)
                 await place(made, broker, "late")
                 assert broker.replicas.find("late", 0) is None
 
-            shutil.rmtree(tmp_path / "broker-0")
+            del made.machines.disks[0]
             async with running(made) as broker:
                 assert (await lease(made)).retired == 1, "an empty volume changes nothing"
                 await place(made, broker, "later")

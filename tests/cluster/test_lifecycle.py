@@ -5,61 +5,23 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
-import threading
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.cluster.test_produce_fetch import FETCH_V, PRODUCE_V, row, values
-from tests.harness.in_process import (
-    TIMEOUT_S,
-    Cluster,
-    batch,
-    cluster,
-    fetch,
-    leads,
-    produce,
-    run,
-    running,
-    until,
-)
+from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.doubles.unavailable_store import UnavailableStore
+from tests.harness.in_process import Cluster, cluster, crash, eventually, leads, run, running, until
+from tests.harness.raw_client import FETCH_V, PRODUCE_V, TIMEOUT_S, batch, fetch, produce, row, values
 
 from strandline_broker.cluster.model import CLUSTER, CLUSTER_STATE, TOPIC, ClusterState, Object, new_object
-from strandline_broker.cluster.store import ClusterStore, Unavailable
+from strandline_broker.cluster.store import ClusterStore
 from strandline_broker.errors import ErrorCode
-from strandline_broker.log.log import Log
 from strandline_broker.seams.disk import Buffer, DiskError, File
-from strandline_broker.seams.local_disk import LocalDisk
 from strandline_broker.server.broker import Broker
 from strandline_broker.server.volume import IdentityError
 from strandline_broker.wire.apis import ApiKey
-
-
-class AwayStore:
-    """A cluster store that cannot be reached."""
-
-    def __getattr__(self, name: str) -> Any:
-        async def refuse(*arguments: object, **keywords: object) -> None:
-            raise Unavailable("the test took the store away")
-
-        return refuse
-
-    def watch(self, kind: str, version: str) -> AsyncIterator[object]:
-        return _Refusing()
-
-
-class _Refusing:
-    """A watch of a store that is away."""
-
-    def __aiter__(self) -> AsyncIterator[object]:
-        return self
-
-    async def __anext__(self) -> object:
-        raise Unavailable("the test took the store away")
-
-    async def aclose(self) -> None:
-        """Nothing is held."""
 
 
 class HeldStore:
@@ -78,19 +40,6 @@ class HeldStore:
         self.asked.set()
         await self.let_go.wait()
         return await self._store.list(kind)
-
-
-async def crash(broker: Broker) -> None:
-    """End a broker as `kill -9` does, as far as that goes inside one process: nothing is written, nothing said."""
-    await broker.tasks.cancel()
-    await broker.replication.fetchers.close()
-    if broker.tiering is not None:
-        await broker.tiering.close()
-    await broker.server.close(0)
-    await broker.flusher.drain()
-    broker.disk_threads.shutdown()  # a log may just be opened there
-    for log in broker.logs:
-        log._forget_files()
 
 
 async def write(made: Cluster, broker: Broker, *texts: bytes) -> list[int]:
@@ -144,7 +93,7 @@ def test_a_cleanly_stopped_leader_serves_on_while_the_store_is_away(tmp_path: Pa
                 await leads(broker, "t")
                 assert await write(made, broker, b"a") == [0]
                 epoch = broker.partition("t", 0).leader_epoch
-            away: Any = AwayStore()
+            away: Any = UnavailableStore()
             again = made.broker(store=away)
             starting = asyncio.create_task(again.start())
             await until(lambda: hasattr(again, "replicas") and "t" in again.replicas.by_key)
@@ -169,7 +118,7 @@ def test_a_crashed_leader_does_not_serve_while_the_store_is_away(tmp_path: Path)
             await leads(broker, "t")
             assert await write(made, broker, b"a") == [0]
             await crash(broker)
-            away: Any = AwayStore()
+            away: Any = UnavailableStore()
             again = made.broker(store=away)
             starting = asyncio.create_task(again.start())
             await until(lambda: hasattr(again, "replicas") and "t" in again.replicas.by_key)
@@ -208,7 +157,7 @@ def test_a_volume_of_another_broker_is_refused(tmp_path: Path) -> None:
         async with cluster(tmp_path) as made:
             async with running(made):
                 pass
-            other = made.broker(1, disk=LocalDisk(tmp_path / "broker-0"))
+            other = made.broker(1, disk=made.disk(0))
             with pytest.raises(IdentityError, match="belongs to broker 0"):
                 await other.start()
             other.disk_threads.shutdown()
@@ -234,7 +183,7 @@ class FullFile:
         return self._file.append(buffers)
 
 
-class FillingDisk(LocalDisk):
+class FillingDisk(SimDisk):
     """A disk that is full whenever the test says so."""
 
     full = False
@@ -246,7 +195,7 @@ class FillingDisk(LocalDisk):
 
 def test_a_full_disk_refuses_writes_and_recovers_by_itself(tmp_path: Path) -> None:
     async def scenario() -> None:
-        disk = FillingDisk(tmp_path / "broker-0")
+        disk = FillingDisk()
         async with cluster(tmp_path) as made, running(made, disk=disk) as broker:
             # Its records are of 2023: by age they would be the first to go for want of space.
             await made.create_topic("t", config={"retention.ms": "-1"})
@@ -262,63 +211,38 @@ def test_a_full_disk_refuses_writes_and_recovers_by_itself(tmp_path: Path) -> No
     run(scenario())
 
 
-def test_a_failed_sync_acknowledges_nothing_and_the_partition_comes_back(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("strandline_broker.server.log_failures.RETRY_INTERVAL_S", 0.01)
-
+def test_a_failed_sync_acknowledges_nothing_and_the_partition_comes_back(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path) as made, running(made) as broker:
             await made.create_topic("t")
             await leads(broker, "t")
             assert await write(made, broker, b"a") == [0]
-            file = broker.partition("t", 0).log.active.hold()
-            original = type(file).datasync
-
-            def fail(self: File) -> None:
-                raise DiskError(errno.EIO, "input/output error")
-
-            monkeypatch.setattr(type(file), "datasync", fail)
+            made.disk().fail_next("datasync", errno.EIO, path_part=".log")
             assert await write(made, broker, b"b") == [ErrorCode.KAFKA_STORAGE_ERROR]
-            monkeypatch.setattr(type(file), "datasync", original)
-
-            async def retried() -> None:
-                while await write(made, broker, b"c") != [0]:
-                    await asyncio.sleep(0.01)
-
-            async with asyncio.timeout(TIMEOUT_S):
-                await retried()
+            await eventually(lambda: write(made, broker, b"c"), lambda codes: codes == [0])
             assert await read(made, broker) == [b"a", b"c"], "what was not synced is gone, nothing else"
 
     run(scenario())
 
 
-def test_a_log_that_is_cut_back_takes_nothing_meanwhile(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("strandline_broker.server.log_failures.RETRY_INTERVAL_S", 0.01)
-    cutting, go_on = threading.Event(), threading.Event()
-    truncate_to = Log.truncate_to
-
-    def slowly(log: Log, offset: int) -> None:
-        cutting.set()
-        assert go_on.wait(30)
-        truncate_to(log, offset)
-
+def test_a_log_that_is_cut_back_takes_nothing_meanwhile(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with cluster(tmp_path) as made, running(made) as broker:
             await made.create_topic("t")
             await leads(broker, "t")
             assert await write(made, broker, b"a") == [0]
             log = broker.partition("t", 0).log
-            monkeypatch.setattr(Log, "truncate_to", slowly)
+            disk_thread = broker.pools["disk"]
+            disk_thread.stalled = True
             log.synced_end = 0  # as if the disk had not taken what it said it had
             log.fail("the test says so")
-            await until(cutting.is_set)
+            retrying = asyncio.create_task(broker.log_failures.retry())
+            await until(lambda: disk_thread.waiting > 0)
             await made.create_topic("u")
             await until(lambda: broker.view.topic_by_name("u") is not None)
             assert await write(made, broker, b"b") == [ErrorCode.NOT_LEADER_OR_FOLLOWER]
-            go_on.set()
+            disk_thread.resume()
+            await retrying
             await leads(broker, "u")
             await leads(broker, "t")
             assert await write(made, broker, b"c") == [0]
@@ -385,7 +309,7 @@ def test_a_second_process_under_the_same_id_ends_the_first(tmp_path: Path) -> No
         async with cluster(tmp_path) as made:
             first = made.broker(lease_renew_ms="20")
             await first.start()
-            second = made.broker(disk=LocalDisk(tmp_path / "elsewhere"))
+            second = made.broker(disk=SimDisk())
             await second.start()
             await until(lambda: bool(made.lost))
             assert "another process runs as broker 0" in made.lost[0]

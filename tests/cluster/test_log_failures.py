@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
+import errno
 from pathlib import Path
 
 import pytest
+from tests.harness.doubles.sim_disk import SimDisk
 from tests.harness.in_process import run, until
-from tests.harness.log.support import FailingDisk
 from tests.harness.trio import TOPIC, Trio, trio
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.log import Log
 from strandline_broker.replica.partition import Partition
-from strandline_broker.seams.local_disk import LocalDisk
 from strandline_broker.server.broker import Broker
 from strandline_broker.server.volume import CLEAN_STOP_FILE, load
 
@@ -23,14 +23,13 @@ LOST = (
 MIN_ISR_2 = {"min.insync.replicas": "2"}
 
 
-async def on_failing_disk(three: Trio, broker_id: int) -> tuple[Broker, Partition, FailingDisk]:
-    """Start a broker again on a disk that can be told to fail, and wait until all are in sync."""
-    disk = FailingDisk(three.made.directory / f"broker-{broker_id}")
-    broker = await three.start(broker_id, disk=disk)
+async def restarted(three: Trio, broker_id: int) -> tuple[Broker, Partition, SimDisk]:
+    """Start a broker again, and wait until all replicas are in sync."""
+    broker = await three.start(broker_id)
     await three.in_sync(3)
     partition = three.partition(broker_id)
     assert partition is not None
-    return broker, partition, disk
+    return broker, partition, three.made.disk(broker_id)
 
 
 @pytest.mark.parametrize("role", ["follower", "leader"])
@@ -42,7 +41,7 @@ def test_a_broker_whose_log_lost_what_it_vouched_for_comes_back_as_another(tmp_p
             victim = (leader + 1) % 3
             await three.stop(victim)
             await three.in_sync(2)
-            broker, partition, disk = await on_failing_disk(three, victim)
+            broker, partition, disk = await restarted(three, victim)
             if role == "leader":
                 for other in three.brokers.keys() - {victim}:
                     await three.stop(other)
@@ -54,16 +53,16 @@ def test_a_broker_whose_log_lost_what_it_vouched_for_comes_back_as_another(tmp_p
             generation = broker.own_ref.generation
             await until(lambda: partition.log.end_offset == 3)
 
-            disk.fail_sync = True
+            disk.fail_next("datasync", errno.EIO, times=1_000_000)
             partition.log.sync_soon()
             await until(lambda: bool(partition.log.failed))
             await broker.log_failures.retry()
             assert three.made.lost == [], "what cannot be recorded must not be forgotten by a new start"
-            disk.fail_sync = False
+            disk.clear_faults()
             await broker.log_failures.retry()
             await until(lambda: bool(three.made.lost))
             assert three.made.lost == [LOST]
-            recorded = load(LocalDisk(tmp_path / f"broker-{victim}"))
+            recorded = load(disk)
             assert recorded is not None
             assert recorded.generation != generation
             # Until it ends it neither serves nor copies that partition, whoever is elected.
@@ -90,15 +89,15 @@ def test_a_log_that_keeps_what_was_promised_is_taken_back(tmp_path: Path) -> Non
             victim = ((await three.in_sync(3)).config.broker_id + 1) % 3
             await three.stop(victim)
             await three.in_sync(2)
-            broker, partition, disk = await on_failing_disk(three, victim)
+            broker, partition, disk = await restarted(three, victim)
             assert await three.write(b"a") == [0]
             await until(lambda: partition.log.synced_end == 1)
             generation = broker.own_ref.generation
 
-            disk.fail_sync = True
+            disk.fail_next("datasync", errno.EIO, times=1_000_000)
             assert await three.write(b"b", acks=1) == [0]
             await until(lambda: bool(partition.log.failed))
-            disk.fail_sync = False
+            disk.clear_faults()
             await broker.log_failures.retry()
             assert not partition.log.failed
             assert three.made.lost == []
@@ -117,10 +116,10 @@ def test_who_stops_before_it_stepped_down_resumes_no_epoch(tmp_path: Path) -> No
             partition = three.partition(stopped)
             assert partition is not None
             await three.stop((stopped + 1) % 3)
-            assert (tmp_path / f"broker-{(stopped + 1) % 3}" / CLEAN_STOP_FILE).exists()
+            assert three.made.disk((stopped + 1) % 3).exists(CLEAN_STOP_FILE)
             partition.unfit_epoch = 99  # its log failed while it led, and no later epoch has been heard of
             await three.stop(stopped)
-            assert not (tmp_path / f"broker-{stopped}" / CLEAN_STOP_FILE).exists()
+            assert not three.made.disk(stopped).exists(CLEAN_STOP_FILE)
 
     run(scenario())
 
@@ -165,9 +164,8 @@ def test_a_broker_that_cannot_open_a_log_leads_only_while_nobody_else_could(tmp_
             victim = (await three.in_sync(3)).config.broker_id
             for broker_id in list(three.brokers):
                 await three.crash(broker_id, seen=False)
-            directory = tmp_path / f"broker-{victim}" / f"{TOPIC}-0"
-            directory.rename(tmp_path / "elsewhere")
-            directory.write_text("not a directory")
+            three.made.disk(victim).remove_tree(f"{TOPIC}-0")
+            three.made.disk(victim).write_atomic(f"{TOPIC}-0", b"not a directory")
             broker = await three.start(victim)
             await three.made.start_controller()
             view = broker.view

@@ -4,21 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import threading
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.cluster.test_lifecycle import crash
-from tests.cluster.test_produce_fetch import FETCH_V, PRODUCE_V, row, values
-from tests.harness.in_process import Client, batch, cluster, fetch, leads, produce, run, running, until
+from tests.harness.in_process import cluster, crash, leads, run, running, until
+from tests.harness.machines import SimulatedBroker, StallingPool
+from tests.harness.raw_client import FETCH_V, PRODUCE_V, Client, batch, fetch, produce, row, values
 from tests.harness.trio import trio
 
-from strandline_broker.api import held_requests
 from strandline_broker.api.brokers import is_live
 from strandline_broker.errors import ErrorCode
-from strandline_broker.server.broker import Broker
 from strandline_broker.wire.apis import ApiKey
 
 CREATE_V = 7
@@ -26,21 +23,14 @@ LIST_OFFSETS_V = 6
 
 
 @contextlib.contextmanager
-def slow_disk(broker: Broker, topic: str) -> Iterator[threading.Event]:
-    """Let no log of a topic be opened before the event is set."""
-    let_go = threading.Event()
-    open_or_create = broker.logs.open_or_create
-
-    def wait(name: str, *arguments: Any) -> Any:
-        if name == topic:
-            let_go.wait(30)
-        return open_or_create(name, *arguments)
-
-    broker.logs.open_or_create = wait  # type: ignore[method-assign]
+def slow_disk(broker: SimulatedBroker) -> Iterator[StallingPool]:
+    """Open no log until the pool is resumed."""
+    openings = broker.pools["log-openings"]
+    openings.stalled = True
     try:
-        yield let_go
+        yield openings
     finally:
-        let_go.set()
+        openings.resume()
 
 
 def creation(names: list[str], partitions: int, replicas: int) -> dict[str, Any]:
@@ -72,7 +62,7 @@ def test_requests_for_a_log_that_is_being_opened_wait_in_order(tmp_path: Path) -
         async with cluster(tmp_path) as made, running(made) as broker:
             await made.create_topic("other")
             await leads(broker, "other")
-            with slow_disk(broker, "t") as let_go:
+            with slow_disk(broker) as openings:
                 client, reader, asker = [await made.connect(broker) for _ in range(3)]
                 answer = await client.ask(ApiKey.CREATE_TOPICS, CREATE_V, creation(["t"], 1, 1))
                 assert answer.topics[0].error_code == ErrorCode.NONE
@@ -100,7 +90,7 @@ def test_requests_for_a_log_that_is_being_opened_wait_in_order(tmp_path: Path) -
                 other = await made.connect(broker)
                 answer = await other.ask(ApiKey.PRODUCE, PRODUCE_V, produce("other", {0: batch(b"x")}))
                 assert row(answer).error_code == ErrorCode.NONE
-                let_go.set()
+                openings.resume()
                 assert await produced(client, 20) == [(ErrorCode.NONE, number) for number in range(20)]
                 assert values(row(await reader.receive(ApiKey.FETCH, FETCH_V)))[0] == (0, b"0")
                 offset = (await asker.receive(ApiKey.LIST_OFFSETS, LIST_OFFSETS_V)).topics[0].partitions[0]
@@ -123,9 +113,6 @@ def test_a_topic_that_this_broker_has_not_heard_of_is_waited_for(tmp_path: Path)
 
 
 def test_waiting_has_an_end_and_does_not_begin_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(held_requests, "UNHEARD_S", 0.05)
-    monkeypatch.setattr(held_requests, "COMING_S", 0.05)
-
     async def scenario() -> None:
         async with cluster(tmp_path) as made, running(made) as broker:
             client = await made.connect(broker)
@@ -138,13 +125,15 @@ def test_waiting_has_an_end_and_does_not_begin_again(tmp_path: Path, monkeypatch
                     held, "hold", lambda *arguments: times.append(hold(*arguments)) or times[-1]
                 )
                 for _ in range(2):
-                    answer = await client.ask(ApiKey.PRODUCE, PRODUCE_V, produce(topic, {0: batch(b"a")}))
+                    answer = await client.ask(
+                        ApiKey.PRODUCE, PRODUCE_V, produce(topic, {0: batch(b"a")}, timeout_ms=30_000)
+                    )
                     assert row(answer).error_code == error
                 assert times == [True, False, False], "held once, then refused; the next one at once"
                 monkeypatch.setattr(held, "hold", hold)
 
             await refused("nobody's", ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
-            with slow_disk(broker, "t"):
+            with slow_disk(broker):
                 await client.ask(ApiKey.CREATE_TOPICS, CREATE_V, creation(["t"], 1, 1))
                 await refused("t", ErrorCode.NOT_LEADER_OR_FOLLOWER)
 

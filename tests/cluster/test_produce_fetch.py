@@ -2,38 +2,16 @@
 
 from __future__ import annotations
 
-import asyncio
 import struct
 from pathlib import Path
-from typing import Any
 
 import pytest
-from tests.harness.in_process import batch, cluster, fetch, leads, produce, run, running
+from tests.harness.in_process import cluster, leads, run, running, until
+from tests.harness.raw_client import FETCH_V, PRODUCE_V, batch, fetch, produce, row, values
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
-from strandline_broker.wire.batch import Record, build_batch, iter_batches, iter_records
-
-PRODUCE_V = 9
-FETCH_V = 12
-
-
-def row(response: Any) -> Any:
-    """Return the only partition of a response."""
-    topics = response.responses
-    assert len(topics) == 1
-    partitions = getattr(topics[0], "partition_responses", None) or topics[0].partitions
-    assert len(partitions) == 1
-    return partitions[0]
-
-
-def values(partition: Any) -> list[tuple[int, bytes | None]]:
-    data = memoryview(bytes(partition.records or b""))
-    return [
-        (record.offset, record.value)
-        for position, header in iter_batches(data)
-        for record in iter_records(data[position : position + header.size])
-    ]
+from strandline_broker.wire.batch import Record, build_batch
 
 
 @pytest.mark.parametrize("flush", ["Fsync", "Replicated"])
@@ -79,8 +57,7 @@ def test_a_long_poll_is_answered_when_data_arrives_and_empty_when_its_time_is_up
             await leads(broker, "t")
             reader, writer = await made.connect(broker), await made.connect(broker)
             reader.send(ApiKey.FETCH, FETCH_V, fetch("t", {0: 0}, max_wait_ms=9_000))
-            while broker.handlers.fetch.parked_count == 0:
-                await asyncio.sleep(0)
+            await until(lambda: broker.handlers.fetch.parked_count > 0)
             await writer.ask(ApiKey.PRODUCE, PRODUCE_V, produce("t", {0: batch(b"x")}))
             assert values(row(await reader.receive(ApiKey.FETCH, FETCH_V))) == [(0, b"x")]
             answer = await reader.ask(ApiKey.FETCH, FETCH_V, fetch("t", {0: 1}, max_wait_ms=20))
@@ -88,8 +65,7 @@ def test_a_long_poll_is_answered_when_data_arrives_and_empty_when_its_time_is_up
             assert row(answer).high_watermark == 1
             # min_bytes holds the answer back although there is data.
             reader.send(ApiKey.FETCH, FETCH_V, fetch("t", {0: 1}, max_wait_ms=9_000, min_bytes=150))
-            while broker.handlers.fetch.parked_count == 0:
-                await asyncio.sleep(0)
+            await until(lambda: broker.handlers.fetch.parked_count > 0)
             for _ in range(3):
                 await writer.ask(ApiKey.PRODUCE, PRODUCE_V, produce("t", {0: batch(b"y")}))
             assert len(values(row(await reader.receive(ApiKey.FETCH, FETCH_V)))) >= 2
@@ -111,8 +87,7 @@ def test_a_long_poll_of_a_lost_connection_is_forgotten(tmp_path: Path) -> None:
             await leads(broker, "t")
             client = await made.connect(broker)
             client.send(ApiKey.FETCH, FETCH_V, fetch("t", {0: 0}, max_wait_ms=9_000))
-            while broker.handlers.fetch.parked_count == 0:
-                await asyncio.sleep(0)
+            await until(lambda: broker.handlers.fetch.parked_count > 0)
             connection = next(iter(broker.server.connections))
             connection.close("the test cuts it")
             assert broker.handlers.fetch.parked_count == 0
@@ -165,8 +140,7 @@ def test_wrong_brokers_epochs_topics_and_offsets_get_their_error_codes(tmp_path:
         async with cluster(tmp_path) as made, running(made) as zero, running(made, broker_id=1) as one:
             await made.create_topic("t", 2)
             brokers = {0: zero, 1: one}
-            while zero.view.partition("t", 1) is None:
-                await asyncio.sleep(0)
+            await until(lambda: zero.view.partition("t", 1) is not None)
             state = zero.view.partition("t", 0)
             assert state is not None
             leader, other = brokers[state.leader], brokers[1 - state.leader]
@@ -268,7 +242,7 @@ def test_a_version_that_is_not_served_is_called_that(
                 (int(ApiKey.FETCH), 3, "Fetch v3; served are v4 to"),
                 (999, 0, "API 999, which is not served"),
             ):
-                reader, writer = await asyncio.open_connection(host, port)
+                reader, writer = await made.machines.connect(host, port)
                 writer.write(struct.pack(">ihhih", 10, api_key, version, 1, -1))
                 assert await reader.read() == b""
                 writer.close()

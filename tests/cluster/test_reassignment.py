@@ -7,22 +7,12 @@ from pathlib import Path
 from typing import Any
 
 from tests.harness.in_process import run, until
-from tests.harness.trio import TOPIC, Trio, trio
+from tests.harness.trio import TOPIC, Trio, ask, patch_spec, states, trio
 
-from strandline_broker.cluster.model import CLUSTER, PARTITION_SET, PartitionState
+from strandline_broker.cluster.model import CLUSTER, PARTITION_SET
 from strandline_broker.cluster.model import TOPIC as TOPIC_KIND
-from strandline_broker.cluster.store import ClusterStore
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey
-
-
-async def ask(three: Trio, key: ApiKey, version: int, body: Mapping[str, Any]) -> Any:
-    """Send one request to some broker that runs."""
-    client = await three.made.connect(next(iter(three.brokers.values())))
-    try:
-        return await client.ask(key, version, body)
-    finally:
-        await client.close()
 
 
 async def reassign(three: Trio, targets: Mapping[int, Sequence[int] | None]) -> set[int]:
@@ -35,18 +25,6 @@ async def reassign(three: Trio, targets: Mapping[int, Sequence[int] | None]) -> 
 async def listed(three: Trio) -> list[Any]:
     answer = await ask(three, ApiKey.LIST_PARTITION_REASSIGNMENTS, 0, {"topics": None, "timeout": 5000})
     return [row for topic in answer.topics if topic.name == TOPIC for row in topic.partitions]
-
-
-def states(three: Trio) -> list[PartitionState]:
-    """Return the partitions as the controller sees them."""
-    topic = three.made.controller.view.topic_by_name(TOPIC)
-    return [state for _, state in topic.partitions()] if topic is not None else []
-
-
-async def patch_spec(store: ClusterStore, kind: str, name: str, key: str, value: object) -> None:
-    obj = await store.get(kind, name)
-    operations = [{"op": "add", "path": f"/spec/{key}", "value": value}]
-    await store.patch_if(kind, name, uid=obj["metadata"]["uid"], tests=[], operations=operations)
 
 
 def test_a_partition_moves_with_its_records(tmp_path: Path) -> None:
@@ -63,7 +41,7 @@ def test_a_partition_moves_with_its_records(tmp_path: Path) -> None:
             assert await listed(three) == []
             assert await three.write(b"c") == [0]
             assert await three.read(three.brokers[new]) == [b"a", b"b", b"c"]
-            await until(lambda: not (tmp_path / f"broker-{old}" / f"{TOPIC}-0").exists())
+            await until(lambda: not three.made.disk(old).exists(f"{TOPIC}-0"))
 
     run(scenario())
 
@@ -81,9 +59,8 @@ def test_a_partition_set_from_a_backup_names_a_copy_that_is_gone(tmp_path: Path)
             backup = next(
                 one for one in (await store.list(PARTITION_SET))[0] if one["spec"]["topicName"] == TOPIC
             )
-            copy = tmp_path / f"broker-{gone}" / f"{TOPIC}-0"
             assert await reassign(three, {0: [leader, 3 - leader - gone]}) == {ErrorCode.NONE}
-            await until(lambda: not copy.exists())
+            await until(lambda: not three.made.disk(gone).exists(f"{TOPIC}-0"))
             assert states(three)[0].leader == leader
 
             sizes = []

@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 from pathlib import Path
 from typing import Any
 from uuid import UUID
 
-from tests.cluster.test_groups import ask, committed
-from tests.cluster.test_reassignment import states
-from tests.cluster.test_tiering import CONFIG, Away, read_all, texts, tier, write
 from tests.harness.doubles.bucket_objects import write_offsets
 from tests.harness.doubles.faulty_store import FaultyStore
 from tests.harness.doubles.memory_store import MemoryStore
-from tests.harness.in_process import TIMEOUT_S, Client, cluster, leads, run, running, until
-from tests.harness.log.support import FailingDisk
-from tests.harness.trio import TOPIC, Trio, trio
+from tests.harness.group_requests import ask, committed
+from tests.harness.in_process import cluster, leads, run, running, until
+from tests.harness.raw_client import TIMEOUT_S, Client
+from tests.harness.tiered_trio import CONFIG, Away, read_all, texts, tier, write
+from tests.harness.trio import TOPIC, Trio, states, trio
 
 from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_broker.cluster.model import PARTITION_SET, PartitionState, new_partition_set
@@ -129,8 +129,8 @@ def test_a_log_that_failed_and_is_led_on_goes_to_the_bucket_again(tmp_path: Path
         async with trio(tmp_path, bucket=bucket, **FAST) as three:
             victim = 0
             await three.stop(victim)
-            disk = FailingDisk(tmp_path / "broker-0")
-            broker = await three.start(victim, disk=disk)
+            disk = three.made.disk(victim)
+            broker = await three.start(victim)
             for other in (1, 2):
                 await three.stop(other)
             await three.made.create_topic(TOPIC, replicas=1, config=CONFIG)
@@ -140,11 +140,11 @@ def test_a_log_that_failed_and_is_led_on_goes_to_the_bucket_again(tmp_path: Path
             partition = three.partition(victim)
             assert partition is not None
             epoch = partition.leader_epoch
-            disk.fail_sync = True
+            disk.fail_next("datasync", errno.EIO, times=1_000_000)
             partition.log.sync_soon()
             await three.write(b"not taken")
             await until(lambda: bool(partition.log.failed))
-            disk.fail_sync = False
+            disk.clear_faults()
             await broker.log_failures.retry()
             await until(lambda: partition.leader_epoch == epoch + 1)
             start = partition.log.end_offset

@@ -4,17 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import time
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.cluster.test_groups import commit_body
-from tests.cluster.test_lifecycle import AwayStore, crash
-from tests.cluster.test_produce_fetch import PRODUCE_V, row
-from tests.harness.in_process import batch, produce, run, until
-from tests.harness.trio import TOPIC, Trio, eventually, trio
+from tests.harness.doubles.unavailable_store import UnavailableStore
+from tests.harness.group_requests import commit_body
+from tests.harness.in_process import crash, eventually, now, run, until
+from tests.harness.raw_client import PRODUCE_V, batch, produce, row
+from tests.harness.trio import TOPIC, Trio, trio
 
 from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_broker.errors import ErrorCode
@@ -70,12 +69,10 @@ def test_records_are_deleted_on_every_replica_in_sync_before_the_answer(tmp_path
         async with trio(tmp_path, replica_fetch_wait_max_ms=str(LONG_MS)) as three:
             _, (late, _) = await all_in_sync(three)
             assert await three.write(b"a", b"b", b"c") == [0, 0, 0]
-            began = time.monotonic()
+            began = now()
             assert await delete_records(three, 2) == (0, 2)
             assert log_starts(three) == {2}
-            assert time.monotonic() - began < LONG_MS / 4000, (
-                "followers hear of it although nothing is written"
-            )
+            assert now() - began < LONG_MS / 4000, "followers hear of it although nothing is written"
 
             await three.crash(late)
             await three.in_sync(2)
@@ -238,7 +235,7 @@ class SwitchedStore:
 
     def __init__(self, store: Any) -> None:
         self._store = store
-        self._away = AwayStore()
+        self._away = UnavailableStore()
         self.is_away = False
 
     def __getattr__(self, name: str) -> Any:

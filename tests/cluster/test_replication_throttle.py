@@ -3,41 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from pathlib import Path
 from typing import cast
 
 import pytest
-from tests.harness.in_process import run, until
-from tests.harness.trio import TOPIC, Trio, trio
+from tests.harness.in_process import now, run, until
+from tests.harness.trio import TOPIC, Trio, limit, trio
 
 from strandline_broker.replica.copying import CopyPace
 from strandline_broker.server.replication import Throttles
-from strandline_broker.wire.apis import ApiKey
 
 RATE = 400_000
 BATCH_BYTES = 50_000
 BATCHES = 24
-_BROKER_CONFIG = 4
-_SET = 0
-
-
-async def limit(three: Trio, direction: str, rate: int) -> None:
-    """Set the rate as `kafka-configs` does, and wait until every broker that runs knows it."""
-    name = f"{direction}.replication.throttled.rate"
-    config = {"name": name, "config_operation": _SET, "value": str(rate)}
-    resource = {"resource_type": _BROKER_CONFIG, "resource_name": "", "configs": [config]}
-    client = await three.made.connect(next(iter(three.brokers.values())))
-    answer = await client.ask(
-        ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, {"resources": [resource], "validate_only": False}
-    )
-    await client.close()
-    assert answer.responses[0].error_code == 0
-
-    def rates() -> set[float | None]:
-        return {getattr(broker.replication.throttles, direction).rate for broker in three.brokers.values()}
-
-    await until(lambda: rates() == {rate})
 
 
 def throttles(three: Trio, broker_id: int) -> Throttles:
@@ -57,7 +35,7 @@ def test_a_throttled_catch_up_takes_its_time(tmp_path: Path, direction: str) -> 
             assert await three.write(*(b"x" * BATCH_BYTES for _ in range(BATCHES))) == [0] * BATCHES
 
             await limit(three, direction, RATE)
-            began = time.monotonic()
+            began = now()
             await three.start(late)
             await until(
                 lambda: throttles(three, late).follower.rate == throttles(three, leader).follower.rate
@@ -66,10 +44,10 @@ def test_a_throttled_catch_up_takes_its_time(tmp_path: Path, direction: str) -> 
             slowest = 0.0
             while (behind := three.log_ends()[late]) < BATCHES:
                 assert len(three.isr()) == 2, f"in sync at {behind}"
-                writing = time.monotonic()
+                writing = now()
                 assert await three.write(b"y") == [0]
-                slowest = max(slowest, time.monotonic() - writing)
-            took = time.monotonic() - began
+                slowest = max(slowest, now() - writing)
+            took = now() - began
 
             # One second's worth is free, and the last read may overdraw.
             assert took > (BATCHES * BATCH_BYTES - 60_000) / RATE - 1.0
@@ -130,19 +108,19 @@ def test_without_a_throttle_the_pace_of_either_broker_holds(tmp_path: Path, role
                 again.replication.copying.pace = cast("CopyPace", Pace())
                 again.replication.copying.follower.set_rate(RATE, again.clock.monotonic())
                 await starting
-            began = time.monotonic()
+            began = now()
             three.brokers[late] = again
             limited = leader if role == "leader" else again
             await until(
                 lambda: limited.replication.copying.rate_of(three.partition(limited.config.broker_id)) == RATE
             )
             # Who is in sync does not wait.
-            writing = time.monotonic()
+            writing = now()
             assert await three.write(b"y") == [0]
-            assert time.monotonic() - writing < 1.0
+            assert now() - writing < 1.0
             assert len(three.isr()) == 2
             await three.in_sync(3)
-            assert time.monotonic() - began > BATCHES * BATCH_BYTES / RATE / 2
+            assert now() - began > BATCHES * BATCH_BYTES / RATE / 2
             assert getattr(limited.replication.copying, role).held_back > 0
 
     run(scenario())

@@ -2,102 +2,35 @@
 
 from __future__ import annotations
 
-import asyncio
 from pathlib import Path
 from typing import Any
 
-import confluent_kafka
 import pytest
-from tests.cluster.test_produce_fetch import FETCH_V, PRODUCE_V, row, values
-from tests.harness.doubles.faulty_store import Fault, FaultyStore, Kind
+from tests.harness.doubles.faulty_store import FaultyStore
 from tests.harness.doubles.memory_store import MemoryStore
-from tests.harness.in_process import TIMEOUT_S, fetch, produce, run, until
+from tests.harness.in_process import run, until
+from tests.harness.raw_client import FETCH_V, fetch, row, values
+from tests.harness.tiered_trio import (
+    CONFIG,
+    FIRST_MS,
+    Away,
+    local_starts,
+    read_all,
+    started,
+    texts,
+    tier,
+    tiered,
+    write,
+)
 from tests.harness.trio import TOPIC, Trio, trio
 
 from strandline_broker.errors import ErrorCode
-from strandline_broker.replica.tier import PartitionTier
 from strandline_broker.server.broker import Broker
 from strandline_broker.wire.apis import ApiKey
-from strandline_broker.wire.batch import Record, build_batch
 from strandline_tiered.keys import SegmentName, parse_key
 
-FIRST_MS = 1_700_000_000_000
 LIST_OFFSETS_V = 9
 DELETE_RECORDS_V = 2
-CONFIG = {"internal.segment.bytes": "4000", "local.retention.bytes": "1", "retention.ms": "-1"}
-
-
-def texts(start: int, end: int) -> list[bytes]:
-    return [b"record %06d " % number + bytes([number % 251]) * 300 for number in range(start, end)]
-
-
-def stamped(number: int) -> bytes:
-    """Return a batch of one record, whose timestamp tells its number."""
-    record = Record(-1, FIRST_MS + number, None, texts(number, number + 1)[0], ())
-    return bytes(build_batch([record]))
-
-
-async def write(three: Trio, start: int, end: int) -> None:
-    """Produce so many records, one batch each, with timestamps that rise from record to record.
-
-    Offsets are the numbers. A leader that gets a new epoch meanwhile is asked again for what it has not appended.
-    """
-    await until(lambda: three.leader() is not None)
-    broker = three.leader()
-    assert broker is not None
-    async with three.client(broker) as client:
-        number = start
-        while number < end:
-            answer = await client.ask(ApiKey.PRODUCE, PRODUCE_V, produce(TOPIC, {0: stamped(number)}))
-            if row(answer).error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER:
-                await until(lambda: three.leader() is broker)
-                number = three.log_ends()[broker.config.broker_id]
-            else:
-                assert row(answer).error_code == ErrorCode.NONE
-                number += 1
-
-
-async def read_all(three: Trio, broker: Broker, start: int = 0) -> list[bytes | None]:
-    """Read as a consumer does, until the high watermark."""
-    found: list[bytes | None] = []
-    offset = start
-    async with three.client(broker) as client, asyncio.timeout(TIMEOUT_S):
-        while True:
-            answer = row(await client.ask(ApiKey.FETCH, FETCH_V, fetch(TOPIC, {0: offset}, max_wait_ms=200)))
-            assert answer.error_code == ErrorCode.NONE
-            seen = [(at, value) for at, value in values(answer) if at >= offset]
-            found += [value for _, value in seen]
-            if seen:
-                assert seen[0][0] == offset
-                offset = seen[-1][0] + 1
-            elif offset >= answer.high_watermark:
-                return found
-
-
-def tier(three: Trio, broker_id: int) -> PartitionTier:
-    partition = three.partition(broker_id)
-    assert partition is not None
-    assert partition.tier is not None
-    return partition.tier
-
-
-def local_starts(three: Trio) -> list[int]:
-    return [
-        partition.log.start_offset for n in three.brokers if (partition := three.partition(n)) is not None
-    ]
-
-
-async def tiered(three: Trio, offset: int) -> Broker:
-    """Wait until all brokers have deleted what is below `offset`, and return the leader."""
-    await until(lambda: len(local_starts(three)) == len(three.brokers) and min(local_starts(three)) >= offset)
-    broker = three.leader()
-    assert broker is not None
-    return broker
-
-
-async def started(three: Trio, **config: str) -> None:
-    await three.made.create_topic(TOPIC, replicas=3, config={**CONFIG, **config})
-    await three.in_sync(3)
 
 
 def segments(bucket: MemoryStore) -> list[SegmentName]:
@@ -331,47 +264,6 @@ def test_offsets_of_both_tiers_are_told(tmp_path: Path) -> None:
             for wanted in (0, 1, 17, sealed - 1, sealed, 99):
                 assert await timestamps(three, leader, FIRST_MS + wanted) == (0, wanted)
             assert await timestamps(three, leader, FIRST_MS + 100) == (0, -1)
-
-    run(scenario())
-
-
-class Away:
-    """Nothing gets through."""
-
-    def draw(self, operation: str, key: str) -> Fault:
-        return Fault(Kind.UNAVAILABLE)
-
-
-def test_a_client_never_takes_the_end_of_a_log_for_its_start(tmp_path: Path) -> None:
-    def bounds(consumer: confluent_kafka.Consumer) -> tuple[int, int] | str | None:
-        try:
-            return consumer.get_watermark_offsets(confluent_kafka.TopicPartition(TOPIC, 0), timeout=10)
-        except confluent_kafka.KafkaException as error:
-            return str(error.args[0].name())
-
-    async def scenario() -> None:
-        bucket = FaultyStore(MemoryStore())
-        async with trio(tmp_path, bucket=bucket, log_retention_check_interval_ms="100") as three:
-            await started(three)
-            await write(three, 0, 100)
-            former = await tiered(three, 80)
-            bucket.plan = Away()
-            await three.crash(former.config.broker_id)
-            await until(lambda: three.leader() is not None)
-            leader = three.leader()
-            assert leader is not None
-            partition = three.partition(leader.config.broker_id)
-            await until(lambda: partition is not None and partition.high_watermark == 100)
-            host, port = leader.server.address("PLAINTEXT")
-            consumer = confluent_kafka.Consumer({"bootstrap.servers": f"{host}:{port}", "group.id": "g"})
-            try:
-                # Nobody knows the start without the manifest; librdkafka asks for both ends at once.
-                assert await asyncio.to_thread(bounds, consumer) == "LEADER_NOT_AVAILABLE"
-                bucket.plan = None
-                await until(lambda: tier(three, leader.config.broker_id).remote is not None)
-                assert await asyncio.to_thread(bounds, consumer) == (0, 100)
-            finally:
-                await asyncio.to_thread(consumer.close)
 
     run(scenario())
 

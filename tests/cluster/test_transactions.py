@@ -9,10 +9,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.cluster.test_produce_fetch import FETCH_V, row, values
-from tests.cluster.test_reassignment import patch_spec
-from tests.harness.in_process import fetch, produce, run, until
-from tests.harness.trio import TOPIC, Trio, trio
+from tests.harness.in_process import run, until
+from tests.harness.raw_client import FETCH_V, fetch, produce, row, values
+from tests.harness.trio import TOPIC, Trio, patch_spec, trio
 
 from strandline_broker.cluster.cluster_settings import AUTO_LEADER_REBALANCE, TRANSACTIONS_PARTITIONS
 from strandline_broker.cluster.internal_topics import TRANSACTION_STATE

@@ -5,9 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from tests.cluster.test_reassignment import ask, states
 from tests.harness.in_process import run, until
-from tests.harness.trio import TOPIC, Trio, trio
+from tests.harness.trio import TOPIC, Trio, ask, states, trio
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire.apis import ApiKey

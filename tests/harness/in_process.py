@@ -1,6 +1,8 @@
-"""A real broker in this process: real sockets, real files, the real controller, and a store in memory.
+"""Real brokers and the real controller in the test's process.
 
-The client is raw: it sends what a test says, byte for byte what `wire.cold` makes of it, and shows what comes back.
+`run` executes a test on virtual time, with the simulator's network, disk and store: waiting costs nothing, and every run
+is the same. `run_on_real_time` uses sockets, threads and files instead. It is for tests of the system tier, which need
+TLS, SASL, HTTP or a real client.
 """
 
 from __future__ import annotations
@@ -9,166 +11,174 @@ import asyncio
 import contextlib
 import itertools
 import random
-import struct
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
+from tests.harness.machines import RealMachines, SimulatedBroker, SimulatedMachines
+from tests.harness.raw_client import TIMEOUT_S, Client
+from tests.simulation.loop import VirtualLoop, simulate
+
+from strandline_broker.cluster.cluster_settings import OFFSETS_PARTITIONS, TRANSACTIONS_PARTITIONS
 from strandline_broker.cluster.model import CLUSTER, TOPIC, new_object
-from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_broker.cluster.store import AlreadyExists, ClusterStore
-from strandline_broker.seams.clock import SystemClock
 from strandline_broker.seams.disk import Disk
-from strandline_broker.seams.local_disk import LocalDisk
-from strandline_broker.seams.local_network import LocalNetwork
-from strandline_broker.seams.threads import SystemThreads
 from strandline_broker.server.broker import Broker
 from strandline_broker.server.config import load
-from strandline_broker.wire import cold
-from strandline_broker.wire.apis import ApiKey
-from strandline_broker.wire.batch import Record, build_batch
 from strandline_operator.controller.loop import Controller
 from strandline_tiered.object_store import ObjectStore
 
-# Upper bounds that only tell a hang from a busy machine; nothing is measured by them.
-TIMEOUT_S = 60.0
+T = TypeVar("T")
+
 TEST_TIMEOUT_S = 300.0
-LOOK_INTERVAL_S = 0.001
+"""Detects a hang of a test on real time."""
+INTERNAL_PARTITIONS = 3
+"""Partitions of each internal topic. The default of 50 would cost more than the rest of most tests."""
 
 
 def run(test: Coroutine[Any, Any, None]) -> None:
-    """Run an asynchronous test with an upper bound on its time."""
+    """Run a test on virtual time. An exception that no task or callback handles fails the test."""
+    tasks: list[asyncio.Task[Any]] = []
 
-    async def bounded() -> None:
+    def create_task(loop: Any, coroutine: Any, **options: Any) -> asyncio.Task[Any]:
+        tasks.append(asyncio.Task(coroutine, loop=loop, **options))
+        return tasks[-1]
+
+    async def main(loop: VirtualLoop) -> None:
+        loop.set_task_factory(create_task)
+        try:
+            await test
+            assert not loop.failures
+            assert not [task for task in tasks if task._log_traceback], "nothing retrieved these exceptions"
+        finally:
+            for task in tasks:
+                _abandon(task)
+
+    simulate(main, VirtualLoop())
+
+
+def _abandon(task: asyncio.Task[Any]) -> None:
+    """Close the coroutine of an unfinished task, such as one of a killed broker.
+
+    Otherwise the garbage collector would run its `finally` blocks in the middle of a later test.
+    """
+    coroutine: Any = task.get_coro()
+    while getattr(coroutine, "cr_frame", None) is not None:
+        with contextlib.suppress(BaseException):
+            coroutine.close()
+
+
+def run_on_real_time(test: Coroutine[Any, Any, None]) -> None:
+    """Run a test with real sockets, threads and files."""
+
+    async def with_timeout() -> None:
         async with asyncio.timeout(TEST_TIMEOUT_S):
             await test
 
-    asyncio.run(bounded())
+    asyncio.run(with_timeout())
+
+
+def now() -> float:
+    """Return the event loop's time in seconds, which is virtual under `run`."""
+    return asyncio.get_running_loop().time()
 
 
 async def until(condition: Callable[[], bool]) -> None:
-    """Return as soon as `condition()` holds. Brokers and their threads have the processor in between."""
+    """Return as soon as `condition()` is true."""
+    started = now()
     async with asyncio.timeout(TIMEOUT_S):
         while not condition():
-            await asyncio.sleep(LOOK_INTERVAL_S)
+            await _pause(started)
 
 
-class Client:
-    """One connection that speaks Kafka."""
+async def eventually(observe: Callable[[], Awaitable[T]], accept: Callable[[T], bool]) -> T:
+    """Return the first result of `observe` that `accept` accepts."""
+    started = now()
+    async with asyncio.timeout(TIMEOUT_S):
+        while not accept(result := await observe()):
+            await _pause(started)
+    return result
 
-    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._reader = reader
-        self._writer = writer
-        self._correlation_id = 0
 
-    async def ask(self, key: ApiKey, version: int, body: Mapping[str, Any]) -> Any:
-        """Send one request and return the decoded response."""
-        self.send(key, version, body)
-        return await self.receive(key, version)
-
-    def send(self, key: ApiKey, version: int, body: Mapping[str, Any]) -> None:
-        """Send one request."""
-        self._correlation_id += 1
-        self._writer.write(cold.encode_request(key, version, self._correlation_id, "test", body))
-
-    async def receive(self, key: ApiKey, version: int) -> Any:
-        """Return the next response. Raises IncompleteReadError when the broker closed the connection."""
-        async with asyncio.timeout(TIMEOUT_S):
-            (size,) = struct.unpack(">i", await self._reader.readexactly(4))
-            frame = await self._reader.readexactly(size)
-        _, body = cold.decode_response(key, version, frame)
-        return body
-
-    async def closed(self) -> bool:
-        """Say whether the broker closes this connection without another byte."""
-        async with asyncio.timeout(TIMEOUT_S):
-            return await self._reader.read(1) == b""
-
-    async def close(self) -> None:
-        """Hang up."""
-        self._writer.close()
-        with contextlib.suppress(OSError):
-            await self._writer.wait_closed()
+async def _pause(started: float) -> None:
+    """Sleep between two polls: briefly at first, and longer as the wait lasts."""
+    await asyncio.sleep(min(0.0005 + (now() - started) / 20, 0.02))
 
 
 class Cluster:
     """A store, the controller, and brokers that can be started, stopped and crashed."""
 
-    def __init__(self, store: ClusterStore, directory: Path) -> None:
-        self.store = store
+    def __init__(self, machines: RealMachines | SimulatedMachines, directory: Path) -> None:
+        self.machines = machines
+        self.store = machines.store
         self.directory = directory
         self.controller = Controller(
-            store,
+            self.store,
             "test",
-            monotonic=time.monotonic,
-            now_ms=lambda: time.time_ns() // 1_000_000,
+            monotonic=machines.clock.monotonic,
+            now_ms=machines.clock.now_ms,
             notify=lambda notice: None,
+            rng=random.Random(0),
             placement_patience_s=0.05,
         )
         self.lost: list[str] = []
         self.bucket: ObjectStore | None = None
         self._clients: list[Client] = []
-        # Two lives of a broker must not draw the same incarnation.
+        # Two starts of a broker must not draw the same incarnation.
         self._seeds = itertools.count(1)
         self._task: asyncio.Task[None] | None = None
 
     async def start_controller(self, brokers: int = 1, config: Mapping[str, str] | None = None) -> None:
-        """Create the Cluster object, unless it is there, and run the controller."""
-        spec: dict[str, Any] = {"replicas": brokers, "config": dict(config or {})}
+        """Create the Cluster object unless it exists, and run the controller."""
+        small = dict.fromkeys((OFFSETS_PARTITIONS, TRANSACTIONS_PARTITIONS), str(INTERNAL_PARTITIONS))
+        spec: dict[str, Any] = {"replicas": brokers, "config": {**small, **(config or {})}}
         with contextlib.suppress(AlreadyExists):
             await self.store.create(CLUSTER, new_object(CLUSTER, "test", spec))
         self._task = asyncio.create_task(self.controller.run())
 
     async def stop_controller(self) -> None:
-        """Let the control plane be away."""
+        """Make the control plane unavailable."""
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
             self._task = None
 
+    def disk(self, broker_id: int = 0) -> Any:
+        """Return a broker's volume: a `SimDisk` on virtual time, otherwise a `LocalDisk`."""
+        return self.machines.disk(broker_id)
+
     def broker(
         self, broker_id: int = 0, *, disk: Disk | None = None, store: ClusterStore | None = None, **keys: str
     ) -> Broker:
-        """Return a broker that is not started yet."""
-        data_dir = self.directory / f"broker-{broker_id}"
+        """Return a broker that is not started yet. `keys` are its settings."""
         settings = {
             "broker_id": str(broker_id),
             "cluster_name": "test",
-            "data_dir": str(data_dir),
+            "data_dir": str(self.directory / f"broker-{broker_id}"),
             "store": "sqlite::memory:",
-            "listeners": "PLAINTEXT://127.0.0.1:0",
+            "listeners": f"PLAINTEXT://{self.machines.host(broker_id)}:0",
             **keys,
         }
-        return Broker(
+        return self.machines.broker(
             load(None, [f"{key}={value}" for key, value in settings.items()], {}),
-            clock=SystemClock(),
             rng=random.Random(next(self._seeds)),
-            disk=disk if disk is not None else LocalDisk(data_dir),
-            network=LocalNetwork(),
+            disk=disk if disk is not None else self.disk(broker_id),
             store=store if store is not None else self.store,
-            threads=SystemThreads(),
             boot_id="this boot",
             on_lost=self.lost.append,
             bucket=self.bucket,
         )
 
     async def connect(self, broker: Broker, listener: str = "PLAINTEXT", source: str | None = None) -> Client:
-        """Open a connection to a broker, from the address `source`; it is closed with the cluster, if the test does not
-        come so far.
-        """
-        host, port = broker.server.address(listener)
-        client = Client(
-            *await asyncio.open_connection(host, port, local_addr=(source, 0) if source else None)
-        )
+        """Open a connection to a broker from the address `source`. It is closed with the cluster at the latest."""
+        client = Client(*await self.machines.connect(*broker.server.address(listener), source))
         self._clients.append(client)
         return client
 
     async def disconnect(self) -> None:
-        """Close what `connect` opened, or what is left of it."""
+        """Close the connections that `connect` opened."""
         for client in self._clients:
-            with contextlib.suppress(OSError):
-                await client.close()
+            await client.close()
 
     async def create_topic(
         self, name: str, partitions: int = 1, config: Mapping[str, str] | None = None, *, replicas: int = 1
@@ -188,16 +198,17 @@ class Cluster:
 async def cluster(
     directory: Path, brokers: int = 1, config: Mapping[str, str] | None = None
 ) -> AsyncIterator[Cluster]:
-    """A cluster without brokers, that is to have so many; what a test starts, it stops."""
-    store = SqliteStore(":memory:")
-    made = Cluster(store, directory)
+    """A running controller for a Cluster of `brokers` brokers. The test starts and stops the brokers."""
+    loop = asyncio.get_running_loop()
+    machines = SimulatedMachines(loop) if isinstance(loop, VirtualLoop) else RealMachines(directory)
+    made = Cluster(machines, directory)
     await made.start_controller(brokers, config)
     try:
         yield made
     finally:
         await made.disconnect()
         await made.stop_controller()
-        await store.close()
+        await made.store.close()
 
 
 @contextlib.asynccontextmanager
@@ -211,6 +222,22 @@ async def running(made: Cluster, **arguments: Any) -> AsyncIterator[Broker]:
         await broker.stop()
 
 
+async def crash(broker: Broker) -> None:
+    """End a broker as `kill -9` does: it writes and sends nothing more."""
+    if isinstance(broker, SimulatedBroker):
+        broker.process.kill()
+        return
+    await broker.tasks.cancel()
+    await broker.replication.fetchers.close()
+    if broker.tiering is not None:
+        await broker.tiering.close()
+    await broker.server.close(0)
+    await broker.flusher.drain()
+    broker.disk_threads.shutdown()  # a thread may be opening a log
+    for log in broker.logs:
+        log._forget_files()
+
+
 async def leads(broker: Broker, topic: str, count: int = 1) -> None:
     """Wait until a broker leads that many partitions of a topic."""
 
@@ -219,65 +246,3 @@ async def leads(broker: Broker, topic: str, count: int = 1) -> None:
         return sum(partition.is_leader for partition in found.partitions.values()) if found is not None else 0
 
     await until(lambda: led() >= count)
-
-
-def batch(*values: bytes, producer_id: int = -1, producer_epoch: int = -1, base_sequence: int = -1) -> bytes:
-    """Return a record batch with these values."""
-    records = [Record(-1, 1_700_000_000_000, None, value, ()) for value in values]
-    return bytes(
-        build_batch(
-            records, producer_id=producer_id, producer_epoch=producer_epoch, base_sequence=base_sequence
-        )
-    )
-
-
-def produce(
-    topic: str, records: Mapping[int, bytes], *, acks: int = -1, timeout_ms: int = 5000
-) -> dict[str, Any]:
-    """Return a Produce body for one topic."""
-    return {
-        "transactional_id": None,
-        "acks": acks,
-        "timeout": timeout_ms,
-        "topic_data": [
-            {
-                "name": topic,
-                "partition_data": [{"index": index, "records": data} for index, data in records.items()],
-            }
-        ],
-    }
-
-
-def fetch(
-    topic: str,
-    offsets: Mapping[int, int],
-    *,
-    max_wait_ms: int = 0,
-    min_bytes: int = 1,
-    session_id: int = 0,
-    session_epoch: int = -1,
-    replica_id: int = -1,
-) -> dict[str, Any]:
-    """Return a Fetch body for one topic."""
-    return {
-        "replica_id": replica_id,
-        "max_wait": max_wait_ms,
-        "min_bytes": min_bytes,
-        "max_bytes": 1 << 24,
-        "isolation_level": 0,
-        "session_id": session_id,
-        "session_epoch": session_epoch,
-        "topics": [
-            {
-                "topic": topic,
-                "partitions": [
-                    {"partition": index, "fetch_offset": offset, "partition_max_bytes": 1 << 20}
-                    for index, offset in offsets.items()
-                ],
-            }
-        ],
-        "forgotten_topics_data": [],
-    }
-
-
-Step = Callable[[], Awaitable[None]]

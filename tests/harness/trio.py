@@ -1,28 +1,18 @@
-"""Three real brokers in this process that replicate over real sockets; shared by the tests of replication."""
+"""Three in-process brokers that replicate one topic; see `in_process`."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from pathlib import Path
-from typing import TypeVar
+from typing import Any
 
-from tests.cluster.test_lifecycle import crash
-from tests.cluster.test_produce_fetch import FETCH_V, PRODUCE_V, row, values
-from tests.harness.in_process import (
-    LOOK_INTERVAL_S,
-    TIMEOUT_S,
-    Client,
-    Cluster,
-    batch,
-    cluster,
-    fetch,
-    produce,
-    until,
-)
+from tests.harness.in_process import Cluster, cluster, crash, until
+from tests.harness.raw_client import FETCH_V, PRODUCE_V, Client, batch, fetch, produce, row, values
 
 from strandline_broker.cluster.cluster_settings import AUTO_LEADER_REBALANCE
+from strandline_broker.cluster.model import PartitionState
 from strandline_broker.cluster.store import ClusterStore
 from strandline_broker.replica.partition import Partition
 from strandline_broker.seams.disk import Disk
@@ -31,8 +21,6 @@ from strandline_broker.wire.apis import ApiKey
 from strandline_tiered.object_store import ObjectStore
 
 TOPIC = "t"
-
-T = TypeVar("T")
 
 
 class Trio:
@@ -51,12 +39,13 @@ class Trio:
         self, broker_id: int, *, disk: Disk | None = None, store: ClusterStore | None = None, **keys: str
     ) -> Broker:
         """Return a broker that is not started, with the settings of all and these."""
+        host = self.made.machines.host(broker_id)
         settings = {
-            "listeners": "PLAINTEXT://127.0.0.1:0,INTERNAL://127.0.0.1:0",
+            "listeners": f"PLAINTEXT://{host}:0,INTERNAL://{host}:0",
             "listener_security_protocol_map": "INTERNAL:PLAINTEXT",
             "inter_broker_listener_name": "INTERNAL",
             "inter_broker_token_file": str(self._token_file),
-            "lease_duration_ms": "3000",
+            "lease_duration_ms": str(self.made.machines.lease_duration_ms),
             "lease_renew_ms": "500",
             **({"rack": self._racks[broker_id]} if self._racks else {}),
             **self._keys,
@@ -177,9 +166,44 @@ async def trio(
                 await three.crash(broker_id, seen=False)
 
 
-async def eventually(look: Callable[[], Awaitable[T]], is_it: Callable[[T], bool]) -> T:
-    """Look again and again until what is seen is it, and return that."""
-    async with asyncio.timeout(TIMEOUT_S):
-        while not is_it(seen := await look()):
-            await asyncio.sleep(LOOK_INTERVAL_S)
-    return seen
+async def ask(three: Trio, key: ApiKey, version: int, body: Mapping[str, Any]) -> Any:
+    """Send one request to some broker that runs."""
+    client = await three.made.connect(next(iter(three.brokers.values())))
+    try:
+        return await client.ask(key, version, body)
+    finally:
+        await client.close()
+
+
+def states(three: Trio) -> list[PartitionState]:
+    """Return the partitions as the controller sees them."""
+    topic = three.made.controller.view.topic_by_name(TOPIC)
+    return [state for _, state in topic.partitions()] if topic is not None else []
+
+
+async def patch_spec(store: ClusterStore, kind: str, name: str, key: str, value: object) -> None:
+    obj = await store.get(kind, name)
+    operations = [{"op": "add", "path": f"/spec/{key}", "value": value}]
+    await store.patch_if(kind, name, uid=obj["metadata"]["uid"], tests=[], operations=operations)
+
+
+_BROKER_CONFIG = 4
+_SET = 0
+
+
+async def limit(three: Trio, direction: str, rate: int) -> None:
+    """Set the rate as `kafka-configs` does, and wait until every broker that runs knows it."""
+    name = f"{direction}.replication.throttled.rate"
+    config = {"name": name, "config_operation": _SET, "value": str(rate)}
+    resource = {"resource_type": _BROKER_CONFIG, "resource_name": "", "configs": [config]}
+    client = await three.made.connect(next(iter(three.brokers.values())))
+    answer = await client.ask(
+        ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, {"resources": [resource], "validate_only": False}
+    )
+    await client.close()
+    assert answer.responses[0].error_code == 0
+
+    def rates() -> set[float | None]:
+        return {getattr(broker.replication.throttles, direction).rate for broker in three.brokers.values()}
+
+    await until(lambda: rates() == {rate})

@@ -21,7 +21,8 @@ from confluent_kafka.admin import (  # type: ignore[attr-defined]
     ResourcePatternType,
     ResourceType,
 )
-from tests.harness.in_process import TIMEOUT_S, cluster, run, running
+from tests.harness.in_process import cluster, run_on_real_time, running
+from tests.harness.raw_client import TIMEOUT_S
 from tests.harness.security.support import entry
 
 from strandline_broker.server.config import STANDARD_AUTHORIZER
@@ -130,4 +131,4 @@ def test_alice_does_what_she_may_and_no_more(tmp_path: Path) -> None:
             addresses = (broker.server.address(name)[1] for name in ("PLAINTEXT", "SASL_PLAINTEXT"))
             await asyncio.to_thread(use, *(f"127.0.0.1:{port}" for port in addresses))
 
-    run(scenario())
+    run_on_real_time(scenario())

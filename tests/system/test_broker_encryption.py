@@ -12,7 +12,7 @@ import sys
 from pathlib import Path
 
 from tests.harness.dev_cluster import DevCluster
-from tests.harness.in_process import run, until
+from tests.harness.in_process import run_on_real_time, until
 from tests.harness.trio import TOPIC, Trio, trio
 
 from strandline_broker.cluster.model import LEASE, BrokerLease
@@ -111,4 +111,4 @@ def test_encryption_begins_and_ends_while_the_cluster_works(tmp_path: Path) -> N
                     writer.close()
             await until(lambda: set(three.log_ends().values()) == {written})
 
-    run(scenario())
+    run_on_real_time(scenario())

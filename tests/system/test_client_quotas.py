@@ -9,8 +9,8 @@ from typing import Any
 
 import confluent_kafka
 import pytest
-from tests.cluster.test_produce_fetch import FETCH_V, PRODUCE_V, row
-from tests.harness.in_process import Client, batch, cluster, fetch, leads, produce, run, running, until
+from tests.harness.in_process import cluster, leads, run_on_real_time, running, until
+from tests.harness.raw_client import FETCH_V, PRODUCE_V, Client, batch, fetch, produce, row
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.security.quotas import Entity, Limit
@@ -76,7 +76,7 @@ def test_a_producer_over_its_quota_is_told_and_muted_and_others_are_not(tmp_path
                 assert broker.quotas.on_produce, "a restarted broker knows them from its start on"
                 assert not broker.quotas.on_fetch
 
-    run(scenario())
+    run_on_real_time(scenario())
 
 
 @pytest.mark.parametrize("parked", [False, True])
@@ -100,7 +100,7 @@ def test_a_consumer_over_its_quota_gets_its_records_and_waits(parked: bool, tmp_
             assert 0.2 < delay_s < 0.5
             await is_muted(client, delay_s)
 
-    run(scenario())
+    run_on_real_time(scenario())
 
 
 def test_requests_that_take_more_than_their_share_of_time_are_held_back(tmp_path: Path) -> None:
@@ -112,7 +112,7 @@ def test_requests_that_take_more_than_their_share_of_time_are_held_back(tmp_path
                 await client.ask(ApiKey.LIST_GROUPS, 3, {})
             assert broker.quotas.delays[Limit.REQUEST, Entity(None, "")] >= 1
 
-    run(scenario())
+    run_on_real_time(scenario())
 
 
 def test_librdkafka_writes_at_its_rate(tmp_path: Path) -> None:
@@ -141,4 +141,4 @@ def test_librdkafka_writes_at_its_rate(tmp_path: Path) -> None:
             assert throttled
             assert 0.5 < took_s < 40, f"12 MB took {took_s:.1f} s"
 
-    run(scenario())
+    run_on_real_time(scenario())

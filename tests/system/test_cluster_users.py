@@ -17,7 +17,8 @@ from confluent_kafka.admin import (
     UserScramCredentialDeletion,
     UserScramCredentialUpsertion,
 )
-from tests.harness.in_process import Client, Cluster, cluster, run, running
+from tests.harness.in_process import Cluster, cluster, run_on_real_time, running
+from tests.harness.raw_client import Client
 from tests.harness.security.users_file import Written
 
 from strandline_broker.errors import ErrorCode
@@ -93,7 +94,7 @@ def test_all_brokers_know_a_new_user_soon_and_end_a_removed_one(tmp_path: Path) 
             assert (await staying.ask(ApiKey.METADATA, 12, {"topics": None})).cluster_id
             assert await login(made, brokers[1], "alice", "three") is None
 
-    run(scenario())
+    run_on_real_time(scenario())
 
 
 def test_the_users_file_goes_on_working_beside(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -111,4 +112,4 @@ def test_the_users_file_goes_on_working_beside(tmp_path: Path, monkeypatch: pyte
             file.users(bob="from-file")
             assert await client.closed()
 
-    run(scenario())
+    run_on_real_time(scenario())

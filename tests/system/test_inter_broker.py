@@ -11,19 +11,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.harness.in_process import (
-    Client,
-    Cluster,
-    batch,
-    cluster,
-    fetch,
-    leads,
-    produce,
-    run,
-    running,
-    until,
-)
+from tests.harness.in_process import Cluster, cluster, leads, run_on_real_time, running, until
 from tests.harness.peers.support import OTHER_TOKEN, TOKEN, peers_with
+from tests.harness.raw_client import Client, batch, fetch, produce
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.net.metrics import CloseReason
@@ -86,7 +76,7 @@ def test_nothing_is_answered_without_the_token(tmp_path: Path) -> None:
             assert await client.closed()
             await client.close()
 
-    run(test())
+    run_on_real_time(test())
 
 
 def test_another_broker_fetches_with_the_token(tmp_path: Path) -> None:
@@ -119,7 +109,7 @@ def test_another_broker_fetches_with_the_token(tmp_path: Path) -> None:
                 assert b"two" in bytes(partition.records)
             connection.close()
 
-    run(test())
+    run_on_real_time(test())
 
 
 async def replica_fetch(client: Client, version: int, topic_id: Any) -> Any:
@@ -149,7 +139,7 @@ def test_clients_cannot_fetch_as_a_replica(tmp_path: Path) -> None:
             assert answer.responses[0].partitions[0].records
             await client.close()
 
-    run(test())
+    run_on_real_time(test())
 
 
 def test_clients_are_not_told_of_the_listener(tmp_path: Path) -> None:
@@ -167,7 +157,7 @@ def test_clients_are_not_told_of_the_listener(tmp_path: Path) -> None:
                 assert str(internal) not in repr(answer)
             await client.close()
 
-    run(test())
+    run_on_real_time(test())
 
 
 def test_the_token_is_in_no_log(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
@@ -180,7 +170,7 @@ def test_the_token_is_in_no_log(tmp_path: Path, caplog: pytest.LogCaptureFixture
                 assert TOKEN not in str(value)
 
     caplog.set_level(logging.DEBUG)
-    run(test())
+    run_on_real_time(test())
     assert "authentication failed" in caplog.text
     assert TOKEN not in caplog.text
     assert OTHER_TOKEN not in caplog.text
@@ -196,4 +186,4 @@ def test_limits_of_clients_do_not_keep_brokers_out(tmp_path: Path) -> None:
                 connection.close()
             await client.close()
 
-    run(test())
+    run_on_real_time(test())

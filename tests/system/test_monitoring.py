@@ -14,10 +14,10 @@ import aiohttp
 import promql_parser
 import yaml
 from prometheus_client.parser import text_string_to_metric_families
-from tests.cluster.test_groups import FAST, ask, commit_body, configure, coordinates, rows
-from tests.cluster.test_produce_fetch import FETCH_V, PRODUCE_V
 from tests.harness.doubles.memory_store import MemoryStore
-from tests.harness.in_process import batch, cluster, fetch, leads, produce, run, running
+from tests.harness.group_requests import FAST, ask, commit_body, configure, coordinates, rows
+from tests.harness.in_process import cluster, leads, run_on_real_time, running
+from tests.harness.raw_client import FETCH_V, PRODUCE_V, batch, fetch, produce
 
 from strandline_broker import limits
 from strandline_broker.errors import ErrorCode
@@ -120,7 +120,7 @@ def test_queries_name_metrics_and_labels_that_exist(tmp_path: Path, monkeypatch:
                 left = asked if " by " in rule["expr"] else labels[metric] | SCRAPED
                 assert shown <= left, rule["alert"]
 
-    run(scenario())
+    run_on_real_time(scenario())
 
 
 def test_every_alert_links_to_a_heading_of_the_manual() -> None:

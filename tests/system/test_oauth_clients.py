@@ -17,7 +17,7 @@ import aiokafka
 import confluent_kafka
 import pytest
 from aiokafka.abc import AbstractTokenProvider
-from tests.harness.in_process import cluster, leads, run, running, until
+from tests.harness.in_process import cluster, leads, run_on_real_time, running, until
 from tests.harness.security.issuer import Issuer
 from tests.harness.security.tokens import AUDIENCE, NAME, token
 
@@ -180,7 +180,7 @@ def test_a_service_account_logs_in_with_its_token(
             assert await complaint(login, broker, fresh(issuer, aud="https://kubernetes.default.svc"))
             assert f"not for this cluster, whose audience is '{AUDIENCE}'" in caplog.text
 
-    run(scenario())
+    run_on_real_time(scenario())
 
 
 @every_login
@@ -201,4 +201,4 @@ def test_a_service_account_without_rights_is_told_which_user_to_apply(
             await until(broker.view.access_rules)
             assert not await complaint(login, broker, fresh(issuer))
 
-    run(scenario())
+    run_on_real_time(scenario())

@@ -11,10 +11,9 @@ from typing import Any
 
 import aiohttp
 import orjson
-from tests.cluster.test_group_lag import coordinator
-from tests.cluster.test_groups import ask, commit_body, rows
-from tests.harness.in_process import run
-from tests.harness.trio import TOPIC, Trio, eventually, trio
+from tests.harness.group_requests import ask, commit_body, coordinator, rows
+from tests.harness.in_process import eventually, run_on_real_time
+from tests.harness.trio import TOPIC, Trio, trio
 
 from strandline_broker.cluster.model import REBALANCE, Move, new_object
 from strandline_broker.errors import ErrorCode
@@ -83,7 +82,7 @@ def test_any_broker_tells_of_the_whole_cluster(tmp_path: Path) -> None:
                 )
                 assert found["brokers"][0]["answers"]
 
-    run(scenario())
+    run_on_real_time(scenario())
 
 
 def test_a_broker_that_hangs_does_not_hold_up_the_page(tmp_path: Path) -> None:
@@ -109,7 +108,7 @@ def test_a_broker_that_hangs_does_not_hold_up_the_page(tmp_path: Path) -> None:
                     with contextlib.suppress(OSError):
                         await writer.wait_closed()
 
-    run(scenario())
+    run_on_real_time(scenario())
 
 
 def test_a_topic_has_details(tmp_path: Path) -> None:
@@ -129,7 +128,7 @@ def test_a_topic_has_details(tmp_path: Path) -> None:
                 async with session.get(f"{addresses[1]}/v1/topics/%3Cb%3E") as answer:
                     assert answer.status == 404
 
-    run(scenario())
+    run_on_real_time(scenario())
 
 
 def test_a_page_that_knows_the_newest_overview_gets_a_short_answer(tmp_path: Path) -> None:
@@ -148,7 +147,7 @@ def test_a_page_that_knows_the_newest_overview_gets_a_short_answer(tmp_path: Pat
             finally:
                 await server.stop()
 
-    run(scenario())
+    run_on_real_time(scenario())
 
 
 def test_moves_of_a_rebalance_are_counted_by_where_partitions_are(tmp_path: Path) -> None:
@@ -185,4 +184,4 @@ def test_moves_of_a_rebalance_are_counted_by_where_partitions_are(tmp_path: Path
             assert (found["name"], found["moved"], found["moves"]) == ("spread", 1, 2)
             assert found["toCopy"] == "5 MiB"
 
-    run(scenario())
+    run_on_real_time(scenario())

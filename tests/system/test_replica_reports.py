@@ -9,9 +9,8 @@ from pathlib import Path
 from typing import Any
 
 import aiohttp
-from tests.cluster.test_replication_throttle import limit
-from tests.harness.in_process import run, until
-from tests.harness.trio import TOPIC, Trio, eventually, trio
+from tests.harness.in_process import eventually, run_on_real_time, until
+from tests.harness.trio import TOPIC, Trio, limit, trio
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.server.broker import Broker
@@ -112,7 +111,7 @@ def test_replicas_that_are_dead_are_told_from_those_that_are_in_sync(tmp_path: P
             await until(lambda: set(three.isr()) == {second, third})
             assert await three.write(b"b") == [0]
 
-    run(scenario())
+    run_on_real_time(scenario())
 
 
 def test_a_follower_that_lags_is_shown_by_itself_and_by_its_leader(tmp_path: Path) -> None:
@@ -159,4 +158,4 @@ def test_a_follower_that_lags_is_shown_by_itself_and_by_its_leader(tmp_path: Pat
             assert fetchers.counters.connections == fetchers.leader_count > 0
             assert totals(slow).replicated_in == totals(leader).bytes_in
 
-    run(scenario())
+    run_on_real_time(scenario())

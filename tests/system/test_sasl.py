@@ -18,7 +18,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.harness.in_process import Client, Cluster, cluster, run, running, until
+from tests.harness.in_process import Cluster, cluster, run_on_real_time, running, until
+from tests.harness.raw_client import Client
 from tests.harness.security.support import ScramClient, entry
 
 from strandline_broker.errors import ErrorCode
@@ -108,7 +109,7 @@ def test_scram_opens_the_connection(tmp_path: Path, mechanism: ScramMechanism, v
             assert (await client.ask(METADATA, 12, EVERYTHING)).cluster_id, "and stays open"
             await client.close()
 
-    run(test())
+    run_on_real_time(test())
 
 
 def test_a_failure_is_answered_after_a_delay_that_holds_up_nobody_else(tmp_path: Path) -> None:
@@ -128,7 +129,7 @@ def test_a_failure_is_answered_after_a_delay_that_holds_up_nobody_else(tmp_path:
             assert here.closed_for(CloseReason.AUTHENTICATION_FAILED) == 1
             await right.close()
 
-    run(test())
+    run_on_real_time(test())
 
 
 def test_an_unknown_mechanism_is_answered_with_the_known_ones(tmp_path: Path) -> None:
@@ -140,7 +141,7 @@ def test_an_unknown_mechanism_is_answered_with_the_known_ones(tmp_path: Path) ->
             assert answer.mechanisms == tuple(ALL.split(","))
             assert await client.closed()
 
-    run(test())
+    run_on_real_time(test())
 
 
 def test_nothing_else_is_served_before(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
@@ -168,7 +169,7 @@ def test_nothing_else_is_served_before(tmp_path: Path, caplog: pytest.LogCapture
             assert answer.error_code == ErrorCode.ILLEGAL_SASL_STATE, "nor a token without a handshake"
             assert await client.closed()
 
-    run(test())
+    run_on_real_time(test())
     assert "a METADATA request before authentication" in caplog.text
     assert "something that is no Kafka request before authentication" in caplog.text
 
@@ -193,7 +194,7 @@ def test_versions_are_told_once_before_a_login(tmp_path: Path) -> None:
             for _ in range(3):
                 assert (await client.ask(API_VERSIONS, 3, versions)).error_code == ErrorCode.NONE
 
-    run(test())
+    run_on_real_time(test())
 
 
 def test_the_line_of_logins_by_plain_is_short(tmp_path: Path) -> None:
@@ -217,7 +218,7 @@ def test_the_line_of_logins_by_plain_is_short(tmp_path: Path) -> None:
             await until(lambda: authenticator.checks == 0)
             assert (await login(await here.connect())).error_code == ErrorCode.NONE
 
-    run(test())
+    run_on_real_time(test())
 
 
 @contextlib.contextmanager
@@ -256,7 +257,7 @@ def test_raw_tokens_after_a_handshake_of_version_0(tmp_path: Path) -> None:
             client._writer.write(struct.pack(">i", 8) + b"\0alice\0x")
             assert await client.closed(), "a failure has no answer"
 
-    run(test())
+    run_on_real_time(test())
 
 
 def test_what_is_too_large_is_refused_until_the_client_is_known(
@@ -275,7 +276,7 @@ def test_what_is_too_large_is_refused_until_the_client_is_known(
             assert len((await client.ask(METADATA, 9, body)).topics) == 200
             await client.close()
 
-    run(test())
+    run_on_real_time(test())
     assert "the limit is 1024" in caplog.text
 
 
@@ -299,7 +300,7 @@ def test_authentication_takes_no_longer_than_it_may(tmp_path: Path) -> None:
             assert (await known.ask(METADATA, 12, EVERYTHING)).cluster_id
             await known.close()
 
-    run(test())
+    run_on_real_time(test())
 
 
 def test_clients_that_vanish_leave_nothing_behind(tmp_path: Path) -> None:
@@ -312,7 +313,7 @@ def test_clients_that_vanish_leave_nothing_behind(tmp_path: Path) -> None:
                 await client.close()
             await until(lambda: not here.broker.server.connections)
 
-    run(test())
+    run_on_real_time(test())
 
 
 def test_sessions_end_unless_the_client_authenticates_again(tmp_path: Path) -> None:
@@ -339,7 +340,7 @@ def test_sessions_end_unless_the_client_authenticates_again(tmp_path: Path) -> N
             )
             assert await early.closed()
 
-    run(test())
+    run_on_real_time(test())
 
 
 def test_a_changed_users_file_counts_for_the_next_login(
@@ -363,7 +364,7 @@ def test_a_changed_users_file_counts_for_the_next_login(
             assert await client.closed(), "who is removed is out"
             assert here.closed_for(CloseReason.USER_REMOVED) == 1
 
-    run(test())
+    run_on_real_time(test())
 
 
 def test_where_nobody_has_to_authenticate(tmp_path: Path) -> None:
@@ -376,7 +377,7 @@ def test_where_nobody_has_to_authenticate(tmp_path: Path) -> None:
             assert (await token(client, b"x")).error_code == ErrorCode.ILLEGAL_SASL_STATE
             await client.close()
 
-    run(test())
+    run_on_real_time(test())
 
 
 def test_random_bytes_never_get_in(tmp_path: Path) -> None:
@@ -395,7 +396,7 @@ def test_random_bytes_never_get_in(tmp_path: Path) -> None:
                     assert b"127.0.0.1" not in await asyncio.wait_for(client._reader.read(), 10)
                 await client.close()
 
-    run(test())
+    run_on_real_time(test())
 
 
 def test_no_secret_is_in_any_log(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
@@ -436,7 +437,7 @@ def test_no_secret_is_in_any_log(tmp_path: Path, caplog: pytest.LogCaptureFixtur
             client._writer.write(struct.pack(">i", len(data)) + data)
             assert await client.closed()
 
-    run(test())
+    run_on_real_time(test())
     assert "is User:alice by PLAIN" in caplog.text
     assert "wrong password for user 'alice'" in caplog.text
     assert "no such user" in caplog.text

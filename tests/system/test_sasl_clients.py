@@ -19,7 +19,7 @@ import aiokafka  # type: ignore[import-untyped]
 import confluent_kafka
 import pytest
 from aiokafka.helpers import create_ssl_context  # type: ignore[import-untyped]
-from tests.harness.in_process import cluster, leads, run, running, until
+from tests.harness.in_process import cluster, leads, run_on_real_time, running, until
 from tests.harness.net.certificates import Authority
 from tests.harness.security.support import entry
 
@@ -218,7 +218,7 @@ def test_logins(tmp_path: Path, client: str, protocol: str, caplog: pytest.LogCa
                 assert "uthentication failed" in complaint + theirs, complaint
                 await until(partial(more_than, number))
 
-    run(test())
+    run_on_real_time(test())
     lines = [record.getMessage() for record in ours()]
     assert sum("is User:alice by" in line for line in lines) >= len(MECHANISMS)
     assert not [line for line in lines if "geheim" in line]
@@ -255,7 +255,7 @@ def test_librdkafka_authenticates_again_in_time(
             assert await asyncio.to_thread(produce, here) > 50
             assert here.closed(CloseReason.SESSION_EXPIRED) == 0
 
-    run(test())
+    run_on_real_time(test())
     again = [record for record in caplog.records if "is User:alice by" in record.getMessage()]
     connections = {record.getMessage().split(" is ")[0] for record in again}
     assert len(again) >= len(connections) + 2
@@ -268,7 +268,7 @@ def test_clients_say_what_is_wrong(tmp_path: Path, client: str) -> None:
             complaint = await login(client, here, "SASL_PLAINTEXT", "SCRAM-SHA-256", PASSWORD)
             assert "broker's supported mechanisms: SCRAM-SHA-512" in complaint
 
-    run(test())
+    run_on_real_time(test())
 
 
 @pytest.mark.parametrize(
@@ -301,7 +301,7 @@ def test_wrong_security_protocols_are_named(
             await asyncio.to_thread(ask, here)
             await until(lambda: here.closed(reason) > 0)
 
-    run(test())
+    run_on_real_time(test())
     assert text in caplog.text
 
 
@@ -347,4 +347,4 @@ def test_certificates_as_identity(tmp_path: Path) -> None:
             assert await seen("BOTH", certificate="client", sasl=True) == {"User:alice"}
             assert await seen("BOTH", sasl=True) == set()
 
-    run(test())
+    run_on_real_time(test())

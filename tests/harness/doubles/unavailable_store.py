@@ -1,0 +1,34 @@
+"""A cluster store that cannot be reached."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from typing import Any
+
+from strandline_broker.cluster.store import Unavailable
+
+
+class UnavailableStore:
+    """A cluster store that cannot be reached."""
+
+    def __getattr__(self, name: str) -> Any:
+        async def refuse(*arguments: object, **keywords: object) -> None:
+            raise Unavailable("the test took the store away")
+
+        return refuse
+
+    def watch(self, kind: str, version: str) -> AsyncIterator[object]:
+        return _FailingWatch()
+
+
+class _FailingWatch:
+    """A watch of a store that is away."""
+
+    def __aiter__(self) -> AsyncIterator[object]:
+        return self
+
+    async def __anext__(self) -> object:
+        raise Unavailable("the test took the store away")
+
+    async def aclose(self) -> None:
+        """Nothing is held."""

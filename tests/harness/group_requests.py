@@ -1,0 +1,117 @@
+"""Consumer group requests for the raw client, and ways to wait for a group coordinator."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from tests.harness.in_process import Cluster, leads, until
+from tests.harness.raw_client import Client
+from tests.harness.trio import Trio
+
+from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS, partition_for
+from strandline_broker.errors import ErrorCode
+from strandline_broker.server.broker import Broker
+from strandline_broker.wire.apis import ApiKey
+
+NEWEST = {
+    ApiKey.OFFSET_COMMIT: 9,
+    ApiKey.OFFSET_FETCH: 9,
+    ApiKey.FIND_COORDINATOR: 6,
+    ApiKey.JOIN_GROUP: 9,
+    ApiKey.HEARTBEAT: 4,
+    ApiKey.LEAVE_GROUP: 5,
+    ApiKey.SYNC_GROUP: 5,
+    ApiKey.DESCRIBE_GROUPS: 6,
+    ApiKey.LIST_GROUPS: 5,
+    ApiKey.DELETE_GROUPS: 2,
+    ApiKey.OFFSET_DELETE: 0,
+}
+PARTITIONS = 8
+FAST: dict[str, Any] = {"group_initial_rebalance_delay_ms": "0", "group_min_session_timeout_ms": "50"}
+
+
+async def ask(client: Client, key: ApiKey, body: Mapping[str, Any], version: int | None = None) -> Any:
+    return await client.ask(key, NEWEST[key] if version is None else version, body)
+
+
+def commit_body(
+    offsets: Mapping[int, int],
+    *,
+    member_id: str = "",
+    generation: int = -1,
+    group: str = "g",
+    topic: str = "t",
+) -> dict[str, Any]:
+    return {
+        "group_id": group,
+        "generation_id_or_member_epoch": generation,
+        "member_id": member_id,
+        "group_instance_id": None,
+        "retention_time": -1,
+        "topics": [
+            {
+                "name": topic,
+                "partitions": [
+                    {
+                        "partition_index": index,
+                        "committed_offset": offset,
+                        "committed_leader_epoch": 3,
+                        "committed_metadata": "m",
+                    }
+                    for index, offset in offsets.items()
+                ],
+            }
+        ],
+    }
+
+
+async def committed(client: Client, *, group: str = "g") -> dict[tuple[str, int], int]:
+    body = {
+        "groups": [{"group_id": group, "member_id": None, "member_epoch": -1, "topics": None}],
+        "require_stable": False,
+    }
+    answer = await ask(client, ApiKey.OFFSET_FETCH, body)
+    (found,) = answer.groups
+    assert found.error_code is ErrorCode.NONE
+    return {(t.name, p.partition_index): p.committed_offset for t in found.topics for p in t.partitions}
+
+
+def rows(answer: Any) -> list[tuple[int, ErrorCode]]:
+    return [(part.partition_index, part.error_code) for topic in answer.topics for part in topic.partitions]
+
+
+async def configure(made: Cluster, replicas: int = 1) -> None:
+    obj = await made.store.get("Cluster", "test")
+    spec = {"replicas": replicas, "config": {"offsets.topic.num.partitions": str(PARTITIONS)}}
+    await made.store.patch_if(
+        "Cluster",
+        "test",
+        uid=obj["metadata"]["uid"],
+        tests=[],
+        operations=[{"op": "replace", "path": "/spec", "value": spec}],
+    )
+
+
+async def coordinates(broker: Broker, count: int = PARTITIONS) -> None:
+    await leads(broker, CONSUMER_OFFSETS, count)
+    await until(lambda: len(broker.groups._runtime.active_slots()) >= count)
+
+
+async def coordinator(three: Trio, group: str = "g") -> Broker:
+    """Return the broker that coordinates a group, when it does."""
+    body = {"key": "", "key_type": 0, "coordinator_keys": [group]}
+    async with three.client(three.brokers[0]) as client:
+        await ask(client, ApiKey.FIND_COORDINATOR, body)
+
+    def found() -> list[Broker]:
+        return [
+            broker
+            for broker in three.brokers.values()
+            if (topic := broker.view.topic_by_name("__consumer_offsets")) is not None
+            and partition_for(group, topic.partition_count)
+            in [slot.partition.index for slot in broker.groups.active_slots()]
+        ]
+
+    await until(lambda: len(found()) == 1)
+    return found()[0]

@@ -1,0 +1,49 @@
+"""Three in-process brokers in three racks, for consumers that fetch from followers (KIP-392)."""
+
+from __future__ import annotations
+
+import contextlib
+from pathlib import Path
+
+from tests.harness.in_process import until
+from tests.harness.trio import Trio, trio
+
+from strandline_broker.server.broker import Broker
+from strandline_broker.server.config import RACK_AWARE_REPLICA_SELECTOR
+
+RACKS = ("a", "b", "c")
+MIN_ISR_2 = {"min.insync.replicas": "2"}
+
+
+def in_racks(directory: Path, *, wait_max_ms: int = 500) -> contextlib.AbstractAsyncContextManager[Trio]:
+    """Three brokers in racks of their own; followers' fetches wait so long."""
+    return trio(
+        directory,
+        RACKS,
+        replica_selector_class=RACK_AWARE_REPLICA_SELECTOR,
+        replica_fetch_wait_max_ms=str(wait_max_ms),
+    )
+
+
+async def leader_and_follower(three: Trio) -> tuple[Broker, Broker]:
+    """Return the leader, once all are in sync, and one of the others, once it copies."""
+    leader = await three.in_sync(3)
+    near = next(broker for broker in three.brokers.values() if broker is not leader)
+    await until(
+        lambda: (partition := three.partition(near.config.broker_id)) is not None and partition.lag == 0
+    )
+    return leader, near
+
+
+async def everywhere(three: Trio, count: int) -> None:
+    """Wait until every replica has so many records, and the leader knows it."""
+
+    def known() -> bool:
+        leader = three.leader()
+        partition = three.partition(leader.config.broker_id) if leader is not None else None
+        if partition is None or partition.leadership is None:
+            return False
+        ends = [follower.log_end for follower in partition.leadership.followers.values()]
+        return ends == [count] * (len(three.brokers) - 1)
+
+    await until(known)
