@@ -1,10 +1,7 @@
 """Manifests into the store of a `strandline dev` cluster, by `strandline apply` or from a folder that `dev` follows.
 
-`plan_change` says what a manifest would change, which `strandline diff` shows and `apply_document` does.
-
-`apply_document` says what `kubectl apply` would say. The embedded store holds one Cluster: a manifest's Cluster,
-whatever its name, configures that one, and every Topic and Rebalance belongs to it, whatever its clusterRef says. So
-manifests written for Kubernetes work unchanged.
+`apply_plan` decides what each manifest changes. `strandline diff` shows that, and `strandline apply` writes it only when
+every manifest is accepted.
 
 `FolderSync` applies a folder and follows it (`strandline dev --manifests`): GitOps without Kubernetes. It looks at
 files every second, at those of a large folder less often, and reads again only what changed in size or time. What
@@ -20,32 +17,25 @@ order to delete).
 from __future__ import annotations
 
 import asyncio
-import copy
-import json
+import itertools
 import sys
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from dataclasses import dataclass, replace
-from enum import StrEnum
+from collections.abc import AsyncIterator, Callable, Container, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 import click
 
-from strandline_broker.cluster.json_patch import apply as apply_patch
-from strandline_broker.cluster.json_patch import pointer
-from strandline_broker.cluster.model import CLUSTER, TOPIC, Object
+from strandline_broker.cluster.model import CLUSTER, TOPIC, Object, Topic
 from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_broker.cluster.store import (
-    AlreadyExists,
     Conflict,
     NotFound,
-    Operation,
     StoreError,
-    decide_again,
 )
-from strandline_operator.cli.layout import CLUSTER_NAME, DEFAULT_DATA_DIR, open_store
-from strandline_operator.cli.output import escape_json
+from strandline_operator.cli.apply_plan import ANNOTATION_SOURCE, Applied, ApplyPlanner, ObjectChange
+from strandline_operator.cli.layout import DEFAULT_DATA_DIR, open_store
+from strandline_operator.cli.output import safe
 from strandline_operator.cli.words import files
 from strandline_operator.validation.manifests import (
     MAX_FILE_BYTES,
@@ -56,21 +46,18 @@ from strandline_operator.validation.manifests import (
     load_path,
     load_text,
     manifest_files,
-    validate,
 )
-from strandline_operator.validation.schema import ManifestError, Problem, child_path
+from strandline_operator.validation.schema import ManifestError, Problem
 
-# Decided by how `strandline dev` was started, not by a manifest.
-_GIVEN_BY_COMMAND_LINE = ("flush", "tiering")
 _REPLICAS = "replicas"
 
 POLL_INTERVAL_S = 1.0
 # Between two looks, so many times as long as one takes.
 REST_FACTOR = 20
-ANNOTATION_SOURCE = "strandline.io/manifest"
 LOOKS_BEFORE_PRUNING = 2
 # Kind and name of an object.
 Key = tuple[str, str]
+Planned = tuple[Document, ObjectChange]
 # Name, time, size and inode of each file of a folder.
 Signature = tuple[tuple[str, int, int, int], ...]
 
@@ -84,6 +71,11 @@ def _manifest_options(command: Callable[..., None]) -> Callable[..., None]:
     """Add the options that say what is applied, and to which cluster."""
     for option in (
         click.argument("others", nargs=-1, metavar=""),
+        click.option(
+            "--force",
+            is_flag=True,
+            help="Let a Cluster manifest under another name remove brokers, access control or records.",
+        ),
         click.option(
             "--data-dir", type=click.Path(path_type=Path), default=DEFAULT_DATA_DIR, show_default=True
         ),
@@ -113,21 +105,21 @@ def _manifest_options(command: Callable[..., None]) -> Callable[..., None]:
     metavar="",
     help="Say what would be done, and do nothing.",
 )
-def apply(names: Sequence[str], data_dir: Path, others: Sequence[str], dry_run: str) -> None:
+def apply(names: Sequence[str], data_dir: Path, others: Sequence[str], dry_run: str, force: bool) -> None:
     """Apply manifests: create what is missing, change what differs. Nothing is applied if any manifest is invalid."""
     documents = _documents(names, others)
-    asyncio.run(_apply_all(data_dir, documents, dry_run=dry_run != "none"))
+    asyncio.run(_apply_all(data_dir, documents, dry_run=dry_run != "none", force=force))
 
 
 @click.command()
 @_manifest_options
-def diff(names: Sequence[str], data_dir: Path, others: Sequence[str]) -> None:
+def diff(names: Sequence[str], data_dir: Path, others: Sequence[str], force: bool) -> None:
     """Show what `apply` would change, field by field, and change nothing.
 
     Exit code 0: nothing would change; 1: something would; 2: it cannot be told.
     """
     try:
-        changed = asyncio.run(_show_changes(data_dir, _documents(names, others)))
+        changed = asyncio.run(_show_changes(data_dir, _documents(names, others), force=force))
     except click.ClickException as error:
         error.exit_code = 2  # type: ignore[misc]
         raise
@@ -163,63 +155,101 @@ def _load(name: str) -> FolderContent:
         raise click.ClickException(str(error)) from error
 
 
-async def _show_changes(data_dir: Path, documents: Sequence[Document]) -> bool:
+async def _show_changes(data_dir: Path, documents: Sequence[Document], *, force: bool) -> bool:
     """Print what would change; say whether anything would."""
-    refused: list[str] = []
-    changed = False
     async with open_store(data_dir) as store:
-        async for _, change in _each(store, documents, plan_change):
-            if isinstance(change, Exception):
-                refused.append(str(change))
-            elif change.outcome is not Applied.UNCHANGED:
-                changed = True
-                click.echo("\n".join(change.lines()))
-    if refused:
-        raise click.ClickException("\n".join(refused))
-    return changed
+        planner = await ApplyPlanner.read(store, documents, force=force)
+        planned, rejections = await _plan_checked(planner, documents)
+    changes = [(document, change) for document, change in planned if change.outcome is not Applied.UNCHANGED]
+    for document, change in changes:
+        click.echo("\n".join(change.lines()))
+        _print_warnings(document, change)
+    if rejections:
+        raise click.ClickException("\n".join(rejections))
+    return bool(changes)
 
 
-async def _apply_all(data_dir: Path, documents: Sequence[Document], *, dry_run: bool) -> None:
-    refused: list[str] = []
+async def _apply_all(data_dir: Path, documents: Sequence[Document], *, dry_run: bool, force: bool) -> None:
     async with open_store(data_dir) as store:
-        async for document, change in _each(store, documents, plan_change if dry_run else apply_document):
-            if isinstance(change, Exception):
-                refused.append(str(change))
+        planner = await ApplyPlanner.read(store, documents, force=force)
+        planned, rejections = await _plan_checked(planner, documents)
+        if rejections:
+            raise click.ClickException("\n".join((*rejections, "nothing was applied")))
+        for document, change in planned:
+            _print_warnings(document, change)
+        if dry_run:
+            for document, change in planned:
+                click.echo(f"{_label(document)} {change.outcome} (dry run)")
+            return
+        async for document, written in _write_each(planner, planned):
+            if isinstance(written, Exception):
+                rejections.append(str(written))
                 continue
-            (kind, name), outcome = document.key, change.outcome
-            click.echo(f"{kind.lower()}/{name} {outcome}{' (dry run)' if dry_run else ''}")
-            source = await _followed_file(store, document) if outcome is Applied.CONFIGURED else ""
-            if source:
+            click.echo(f"{_label(document)} {written.outcome}")
+            if written.outcome is Applied.CONFIGURED and (source := await _followed_file(store, document)):
                 click.echo(
-                    f"warning: {source} in the folder of --manifests declares {name}, too, and wins at the next start: "
-                    "change it there",
+                    f"warning: {source} in the folder of --manifests declares {document.key[1]}, too, and wins at the "
+                    "next start: change it there",
                     err=True,
                 )
-    if refused:
-        raise click.ClickException("\n".join(refused))
+    if rejections:
+        raise click.ClickException("\n".join(rejections))
 
 
-async def _each(
-    store: SqliteStore,
-    documents: Sequence[Document],
-    work: Callable[[SqliteStore, str, Document], Awaitable[ObjectChange]],
-) -> AsyncIterator[tuple[Document, ObjectChange | ManifestError | StoreError]]:
-    """Yield what became of each document, in their order. Several are under way at once: they share a sync of the disk.
+async def _plan_checked(
+    planner: ApplyPlanner, documents: Sequence[Document]
+) -> tuple[list[Planned], list[str]]:
+    """Return the changes and the reasons for rejections, including a scale-down that the controller would reject."""
+    planned, rejections = await _plan_each(planner, documents)
+    for document, change in planned:
+        if problem := planner.scale_down_problem(change):
+            rejections.append(str(Problem(problem, "", " ".join(document.key), document.file)))
+    return planned, rejections
 
-    Raises StoreError when the store does not even say which cluster it has.
-    """
-    cluster = await store.cluster_name(CLUSTER_NAME)
 
-    async def outcome(document: Document) -> ObjectChange | ManifestError | StoreError:
+async def _plan_each(planner: ApplyPlanner, documents: Sequence[Document]) -> tuple[list[Planned], list[str]]:
+    """Return the accepted changes and the reasons for rejections. Raises StoreError."""
+    planned: list[Planned] = []
+    rejections: list[str] = []
+    # All Cluster manifests change the same object, so each is planned from the result of the previous one.
+    cluster: Object | None = None
+    for document in documents:
+        is_cluster = document.key[0] == CLUSTER
         try:
-            return await work(store, cluster, document)
+            change = await planner.plan(document, cluster if is_cluster else None)
+        except ManifestError as error:
+            rejections.append(str(error))
+            continue
+        planned.append((document, change))
+        cluster = change.new if is_cluster else cluster
+    return planned, rejections
+
+
+async def _write_each(
+    planner: ApplyPlanner, planned: Sequence[Planned]
+) -> AsyncIterator[tuple[Document, ObjectChange | ManifestError | StoreError]]:
+    """Yield the result of each change, in order. Several are written at once, so that they share a sync of the disk."""
+
+    async def write(document: Document, change: ObjectChange) -> ObjectChange | ManifestError | StoreError:
+        try:
+            return await planner.write(document, change)
         except (ManifestError, StoreError) as error:
             return error
 
-    for first in range(0, len(documents), _AT_ONCE):
-        some = documents[first : first + _AT_ONCE]
-        for pair in zip(some, await asyncio.gather(*map(outcome, some)), strict=True):
-            yield pair
+    for first in range(0, len(planned), _AT_ONCE):
+        some = planned[first : first + _AT_ONCE]
+        results = await asyncio.gather(*itertools.starmap(write, some))
+        for (document, _), result in zip(some, results, strict=True):
+            yield document, result
+
+
+def _label(document: Document) -> str:
+    return f"{document.key[0].lower()}/{document.key[1]}"
+
+
+def _print_warnings(document: Document, change: ObjectChange) -> None:
+    for warning in change.warnings:
+        click.echo(safe(f"warning: {_label(document)}: {warning}"), err=True)
 
 
 async def _followed_file(store: SqliteStore, document: Document) -> str:
@@ -232,149 +262,28 @@ async def _followed_file(store: SqliteStore, document: Document) -> str:
     return "" if source and document.file.endswith(source) else source
 
 
-class Applied(StrEnum):
-    """What became of an object."""
-
-    CREATED = "created"
-    CONFIGURED = "configured"
-    UNCHANGED = "unchanged"
-
-
-def localize(manifest: Object, cluster: str) -> Object:
-    """Return the manifest as it is stored here: for the one Cluster that there is, by its name."""
-    local = copy.deepcopy(manifest)
-    local["metadata"].pop("namespace", None)
-    if local["kind"] == CLUSTER:
-        local["metadata"]["name"] = cluster
-    else:
-        local["spec"]["clusterRef"]["name"] = cluster
-    return local
-
-
-@dataclass(frozen=True, slots=True)
-class ObjectChange:
-    """What a manifest makes of an object. `old` is None where there is none yet."""
-
-    old: Object | None
-    new: Object
-    operations: Sequence[Operation] = ()
-
-    @property
-    def outcome(self) -> Applied:
-        """What becomes of the object."""
-        if self.old is None:
-            return Applied.CREATED
-        return Applied.CONFIGURED if self.operations else Applied.UNCHANGED
-
-    def lines(self) -> list[str]:
-        """Return each field that changes, as it was and as it will be."""
-        name = f"{self.new['kind'].lower()}/{self.new['metadata']['name']}"
-        before, after = _fields(self.old or {}), _fields(self.new)
-        lines = ["--- /dev/null" if self.old is None else f"--- {name}", f"+++ {name}"]
-        for path in sorted({*before, *after}):
-            if before.get(path) != after.get(path):
-                lines += [
-                    f"{sign}{path}: {fields[path]}"
-                    for sign, fields in (("-", before), ("+", after))
-                    if path in fields
-                ]
-        return lines
-
-
-def _fields(obj: Object) -> dict[str, str]:
-    """Return the fields that manifests have, by path, with their values as JSON."""
-    found: dict[str, str] = {}
-    metadata = obj.get("metadata") or {}
-    waiting: list[tuple[str, Any]] = [("spec", obj.get("spec"))]
-    waiting += [(f"metadata.{name}", metadata.get(name)) for name in ("labels", "annotations")]
-    while waiting:
-        path, value = waiting.pop()
-        if isinstance(value, dict) and value:
-            waiting += [(child_path(path, key), inner) for key, inner in value.items()]
-        elif value is not None:
-            found[path] = escape_json(json.dumps(value, ensure_ascii=False))
-    return found
-
-
-async def plan_change(store: SqliteStore, cluster: str, document: Document) -> ObjectChange:
-    """Return what a manifest changes; writes nothing.
-
-    Raises ManifestError when the change is refused (a partition decrease, say), and the store's errors.
-    """
-    wanted = localize(document.object, cluster)
-    kind, name = wanted["kind"], wanted["metadata"]["name"]
-    try:
-        old = await store.get(kind, name)
-    except NotFound:
-        return ObjectChange(None, wanted)
-    if old["metadata"].get("deletionTimestamp"):
-        message = "is being deleted; apply it again when it is gone"
-        raise ManifestError([Problem(message, "", f"{kind} {name}", document.file)])
-    if kind == CLUSTER:
-        kept = _GIVEN_BY_COMMAND_LINE if _REPLICAS in document.given else (*_GIVEN_BY_COMMAND_LINE, _REPLICAS)
-        wanted["spec"] |= {key: old["spec"][key] for key in kept if key in old["spec"]}
-    try:
-        operations = _difference(old, validate(wanted, old))
-    except ManifestError as error:
-        raise ManifestError([problem.at(document.file) for problem in error.problems]) from None
-    return ObjectChange(old, apply_patch(old, operations), operations)
-
-
-async def apply_document(store: SqliteStore, cluster: str, document: Document) -> ObjectChange:
-    """Create or change the object that a manifest declares. Raises as `plan_change` does."""
-
-    async def attempt() -> ObjectChange:
-        change = await plan_change(store, cluster, document)
-        kind, old = change.new["kind"], change.old
-        if old is None:
-            await store.create(kind, change.new)
-        elif change.operations:
-            uid, name = old["metadata"]["uid"], old["metadata"]["name"]
-            tests = [("/spec", old["spec"]), ("/metadata/deletionTimestamp", None)]
-            await store.patch_if(kind, name, uid=uid, tests=tests, operations=change.operations)
-        return change
-
-    changed = (AlreadyExists, Conflict, NotFound)
-    try:
-        return await decide_again(attempt, changed=changed)
-    except changed:
-        problem = Problem("changed all the time; try again", "", " ".join(document.key), document.file)
-        raise ManifestError([problem]) from None
-
-
-def _difference(old: Object, wanted: Object) -> list[Operation]:
-    """Return the patch: spec as declared; labels and annotations added, those of others left alone."""
-    operations: list[Operation] = []
-    if old["spec"] != wanted["spec"]:
-        operations.append({"op": "replace", "path": "/spec", "value": wanted["spec"]})
-    for field in ("labels", "annotations"):
-        declared: dict[str, Any] = wanted["metadata"].get(field) or {}
-        present: dict[str, Any] = old["metadata"].get(field) or {}
-        missing = {key: value for key, value in declared.items() if present.get(key) != value}
-        if missing and not present:
-            operations.append({"op": "add", "path": pointer("metadata", field), "value": missing})
-        elif missing:
-            operations += [
-                {"op": "add", "path": pointer("metadata", field, key), "value": value}
-                for key, value in missing.items()
-            ]
-    return operations
-
-
 class FolderSync:
     """Brings the store in line with one folder. `say` gets one line per event.
 
     The number of brokers that a Cluster's manifest has is applied when it changes; at the first look, too, unless
-    `keep_replicas`: then the command line has another.
+    `keep_replicas`: then the command line has another. `config` are the command line's defaults for topics, which take
+    precedence over those of a Cluster's manifest.
     """
 
     def __init__(
-        self, path: Path, store: SqliteStore, say: Callable[[str], None], *, keep_replicas: bool = False
+        self,
+        path: Path,
+        store: SqliteStore,
+        say: Callable[[str], None],
+        *,
+        keep_replicas: bool = False,
+        config: Mapping[str, str] | None = None,
     ) -> None:
         self._path = path
         self._store = store
         self._say = say
         self._keep_replicas = keep_replicas
+        self._config = dict(config or {})
         self._signature: Signature | None = None
         self._known: Known = {}
         self._look_s = 0.0
@@ -430,23 +339,44 @@ class FolderSync:
             for document in content.documents
             if (before := self._applied.get(document.key)) is None or before.object != document.object
         }
-        async for marked, change in _each(self._store, [*map(self._marked, due.values())], apply_document):
-            kind, name = key = marked.key
-            if isinstance(change, StoreError):
-                raise change
-            if isinstance(change, ManifestError):
-                self._say_once(f"refused: {change}")
-                continue
-            self._applied[key] = due.pop(key)
+        marked = [self._marked(document) for document in due.values()]
+        async for document, change in self._write(marked):
+            self._applied[document.key] = due.pop(document.key)
             if change.outcome is not Applied.UNCHANGED:
-                self._say(f"{kind.lower()}/{name} {change.outcome}")
+                self._say(f"{_label(document)} {change.outcome}")
         present = {document.key: document for document in content.documents if document.key not in due}
         self._applied |= present
         return [name for kind, name in present if kind == TOPIC]
 
+    async def _write(self, documents: Sequence[Document]) -> AsyncIterator[Planned]:
+        """Apply documents and yield those that were accepted. Raises StoreError."""
+        if not documents:
+            return
+        planner = await ApplyPlanner.read(self._store, documents)
+        planned, rejections = await _plan_each(planner, documents)
+        for rejection in rejections:
+            self._say_once(f"refused: {rejection}")
+        for document, change in planned:
+            for warning in change.warnings:
+                self._say(f"warning: {_label(document)}: {warning}")
+            # The manifest is applied all the same, as on Kubernetes, because it may also enable authorization.
+            if problem := planner.scale_down_problem(change):
+                self._say(f"warning: {_label(document)}: no broker is removed yet, because {problem}")
+        async for document, result in _write_each(planner, planned):
+            if isinstance(result, StoreError):
+                raise result
+            if isinstance(result, ManifestError):
+                self._say_once(f"refused: {result}")
+            else:
+                yield document, result
+
     def _marked(self, document: Document) -> Document:
         """Return a document as it is to be applied."""
         marked = _with_source(document)
+        if document.key[0] == CLUSTER and self._config:
+            spec = marked.object["spec"]
+            config = {**(spec.get("config") or {}), **self._config}
+            marked = replace(marked, object={**marked.object, "spec": {**spec, "config": config}})
         if document.key[0] == CLUSTER and not self._wants_other_number(
             self._applied.get(document.key), document
         ):
@@ -466,6 +396,7 @@ class FolderSync:
             for key, document in self._applied.items()
             if key not in declared and not content.bad_files and document.file not in content.unclear
         }
+        topic_names = _topic_names(content) if self._missing else set()
         for key, looks in list(self._missing.items()):
             if looks < LOOKS_BEFORE_PRUNING:
                 continue
@@ -476,7 +407,7 @@ class FolderSync:
                 self._say(
                     f"{kind.lower()}/{name} is no longer in {self._path}; the running cluster stays as it is"
                 )
-            elif await _delete(self._store, kind, name):
+            elif await _delete(self._store, kind, name, still_declared=topic_names):
                 self._say(f"{kind.lower()}/{name} deleted: its manifest is gone")
 
     async def _report_leftovers(self, declared: set[Key]) -> None:
@@ -505,12 +436,21 @@ def _with_source(document: Document) -> Document:
     return replace(document, object={**document.object, "metadata": {**metadata, "annotations": annotations}})
 
 
-async def _delete(store: SqliteStore, kind: str, name: str) -> bool:
+def _topic_names(content: FolderContent) -> set[str]:
+    return {Topic.from_object(one.object).topic_name for one in content.documents if one.key[0] == TOPIC}
+
+
+async def _delete(store: SqliteStore, kind: str, name: str, *, still_declared: Container[str]) -> bool:
+    """Delete an object. A Topic that was only renamed keeps its records: `still_declared` has the folder's topic names."""
     try:
         obj = await store.get(kind, name)
-        await store.delete_if(kind, name, uid=obj["metadata"]["uid"])
+        uid = obj["metadata"]["uid"]
+        if kind == TOPIC and Topic.from_object(obj).topic_name in still_declared:
+            retain = {"op": "add", "path": "/spec/deletionPolicy", "value": "Retain"}
+            await store.patch_if(kind, name, uid=uid, tests=[], operations=[retain])
+        await store.delete_if(kind, name, uid=uid)
     except (NotFound, Conflict):
-        return False  # somebody else deleted it, or made another one under that name, which is theirs
+        return False  # Another writer deleted the object, or replaced it with its own.
     return True
 
 

@@ -230,6 +230,7 @@ class DevSession:
                 self.store,
                 self._say,
                 keep_replicas=self._options.brokers is not None,
+                config=topic_defaults(self._options.assignments),
             )
             applied = await folder.sync()
             await view.wait_until(lambda seen: _has_topics(seen, applied))

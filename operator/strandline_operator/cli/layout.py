@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 CLUSTER_NAME = "demo"
 # The listener that only brokers use: on a free port, which others learn from the Lease.
 INTERNAL_LISTENER = "INTERNAL"
+# Marks the objects that `strandline tier restore` created, with the id of the cluster whose records they hold.
+ANNOTATION_RESTORED_FROM = "strandline.io/restored-from"
 DEFAULT_DATA_DIR = ".strandline"
 HTTP_PORT_OFFSET = 1000
 _MAX_LOG_BYTES = 16 << 20

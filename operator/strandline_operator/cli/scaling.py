@@ -38,10 +38,13 @@ from strandline_broker.cluster.model import (
 from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_broker.cluster.store import AlreadyExists, Conflict, NotFound, decide_again
 from strandline_operator.cli import summary
+from strandline_operator.cli.apply_plan import ANNOTATION_SOURCE
 from strandline_operator.cli.client import names_of
 from strandline_operator.cli.inspect import read_slices, store_options, with_store
 from strandline_operator.cli.layout import CLUSTER_NAME, INTERNAL_LISTENER, DataDir
 from strandline_operator.cli.output import FOR_PROGRAMS, print_object
+from strandline_operator.cli.scale_check import empties_more, scale_down_problem
+from strandline_operator.cli.stored_cluster import read_world
 from strandline_operator.controller.conditions import Reason
 from strandline_operator.validation.manifests import validate
 from strandline_operator.validation.quantity import size
@@ -57,7 +60,6 @@ HTTP_TIMEOUT_S = 3.0
 MOVE_COLUMNS = ("PARTITION", "FROM", "TO", "TO-COPY", "REASON")
 _BROKER = re.compile(r"(?:(?:broker|node)s?[-/ ]?)?([0-9]{1,4})", re.IGNORECASE)
 _NUMBERS = ("zero", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine", "ten")
-_ANNOTATION_SOURCE = "strandline.io/manifest"
 
 Say = Callable[[str], None]
 
@@ -109,14 +111,14 @@ def scale(words: Sequence[str], replicas: int | None, *, wait: bool, output: str
 
     async def run(store: SqliteStore) -> None:
         session = _Session(store, DataDir(data_dir), output)
-        old, new = await session.change_cluster(lambda spec: spec.update(replicas=wanted))
+        old, new = await session.change_cluster(lambda spec: spec.update(replicas=wanted), wait=wait)
         session.say(_scaled(old, new))
-        if source := (new.meta.annotations.get(_ANNOTATION_SOURCE) if old.replicas != wanted else None):
+        if source := (new.meta.annotations.get(ANNOTATION_SOURCE) if old.replicas != wanted else None):
             session.warn(
                 f"{source} in the folder of --manifests declares the cluster, too; a number of replicas there wins at the "
                 "next start: change it there"
             )
-        await session.follow(wait=wait)
+        await session.follow(old, new, wait=wait)
 
     with_store(data_dir, run)
 
@@ -202,10 +204,10 @@ def _change_brokers(
     async def run(store: SqliteStore) -> None:
         session = _Session(store, DataDir(data_dir), output)
         await session.check_brokers(ids)
-        await session.change_cluster(lambda spec: change(spec, ids))
+        old, new = await session.change_cluster(lambda spec: change(spec, ids), wait=wait)
         text = summary.brokers_text(ids)
         session.say(f"{text} {effect if len(ids) > 1 else _singular(effect)}")
-        await session.follow(wait=wait)
+        await session.follow(old, new, wait=wait)
 
     with_store(data_dir, run)
 
@@ -385,8 +387,12 @@ class _Session:
                 f"counted from 0: strandline status"
             )
 
-    async def change_cluster(self, change: Callable[[dict[str, Any]], None]) -> tuple[Cluster, Cluster]:
-        """Change the Cluster's spec; return it as it was and as it is. Raises ClickException for what it refuses."""
+    async def change_cluster(
+        self, change: Callable[[dict[str, Any]], None], *, wait: bool
+    ) -> tuple[Cluster, Cluster]:
+        """Change the Cluster's spec; return it as it was and as it is. Raises ClickException before any change."""
+        if wait and not self.running:
+            raise click.ClickException(f"{self.not_running()}, or omit --wait; nothing was changed")
         name = await self._store.cluster_name(CLUSTER_NAME)
 
         async def attempt() -> tuple[Object, Object]:
@@ -395,7 +401,9 @@ class _Session:
             change(spec)
             if spec == old["spec"]:
                 return old, old
-            validate({**old, "spec": spec}, old)
+            wanted = Cluster.from_object(validate({**old, "spec": spec}, old))
+            if problem := scale_down_problem(await read_world(self._store, name), wanted):
+                raise click.ClickException(f"{problem}; nothing was changed")
             operations = [{"op": "replace", "path": "/spec", "value": spec}]
             tests = [("/spec", old["spec"])]
             new = await self._store.patch_if(
@@ -412,11 +420,11 @@ class _Session:
         self._print(new)
         return Cluster.from_object(old), Cluster.from_object(new)
 
-    async def follow(self, *, wait: bool) -> None:
+    async def follow(self, old: Cluster, new: Cluster, *, wait: bool) -> None:
         """Show what becomes of a change: until it is done, or only until there is a plan."""
         if not self.running:
             if wait:
-                raise click.ClickException(self.not_running())
+                raise click.ClickException(f"{self.not_running()}: the change is stored, and happens then")
             self.say(f"{self.not_running()}: it happens then")
             return
         begun = time.monotonic()
@@ -428,7 +436,8 @@ class _Session:
             waited_s = time.monotonic() - begun
             refused = seen.refused
             if refused is not None and (refused != former or waited_s > REFUSED_AGAIN_S):
-                raise click.ClickException(f"{refused.status.get('message')}. To go back: {seen.way_back}")
+                await self._report_rejection(old, new, seen, wait=wait)
+                return
             planned = any(summary.is_at_work(one) and one.plan for one in seen.rebalances)
             if not wait and (planned or waited_s > PLAN_TIMEOUT_S):
                 self.say(f"{text}; see how it goes on with: strandline status")
@@ -439,6 +448,24 @@ class _Session:
             await self._pause()
             seen = await self.look()
         self.say("done")
+
+    async def _report_rejection(self, old: Cluster, new: Cluster, seen: Seen, *, wait: bool) -> None:
+        """Revert a change that the controller rejects. Raises ClickException unless an earlier change is the cause."""
+        assert seen.refused is not None
+        reason = seen.refused.status.get("message")
+        if empties_more(old, new):
+            operations = [{"op": "replace", "path": "/spec", "value": old.spec}]
+            with contextlib.suppress(Conflict, NotFound):
+                await self._store.patch_if(
+                    CLUSTER, new.name, uid=new.uid, tests=[("/spec", new.spec)], operations=operations
+                )
+                raise click.ClickException(f"{reason}; the change was reverted")
+        message = (
+            f"{reason}. The request to empty these brokers stays in force; to withdraw it: {seen.way_back}"
+        )
+        if wait or old.spec == new.spec or empties_more(old, new):
+            raise click.ClickException(message)
+        self.warn(message)
 
     async def _pause(self) -> None:
         await asyncio.sleep(LOOK_S)
@@ -457,6 +484,9 @@ class _Session:
         uid = await self._make(new_object(REBALANCE, name, spec))
         one, seen = await self._until(name, uid, lambda one: one.plan is not None or _is_refused(one))
         if _is_refused(one):
+            # The controller retries a rejected Rebalance, so it could start after this command has failed.
+            with contextlib.suppress(Conflict, NotFound):
+                await self._store.delete_if(REBALANCE, name, uid=uid)
             raise click.ClickException(one.status.get("message", ""))
         assert one.plan is not None
         copied = await asyncio.to_thread(bytes_to_copy, seen.leases.values()) if one.plan else {}
@@ -481,6 +511,10 @@ class _Session:
         one, _ = await self._until(name, uid, lambda one: one.ended, show)
         self.say(f"{one.status.get('phase', '')}: {one.status.get('message', '')}")
         self._print(await self._store.get(REBALANCE, name))
+        if one.status.get("phase") != "Done":
+            raise click.ClickException(
+                "the plan was not completed; start again with: strandline rebalance --run"
+            )
 
     async def _make(self, obj: Object) -> str:
         """Create a Rebalance in place of the last one of its name; return its UID."""

@@ -263,4 +263,4 @@ def test_moves_can_be_cancelled(running: Path) -> None:
     )
     assert call(running, "rebalance", "--cancel").stdout == "cancelled\n"
     said, _ = mover.communicate(timeout=30)
-    assert (mover.returncode, said.splitlines()[-1]) == (0, "Cancelled: cancelled")
+    assert (mover.returncode, said.splitlines()[-1]) == (1, "Cancelled: cancelled")

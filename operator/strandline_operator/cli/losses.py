@@ -1,0 +1,54 @@
+"""Describes what a change of settings gives up: records, durability, brokers or access control. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from strandline_broker.cluster import topic_config
+from strandline_broker.cluster.model import Cluster
+
+_KAFKA_ADMIN = ("None", "CreatedByKafka", "All")
+"""The values of `spec.kafkaAdmin`, the strictest first."""
+
+
+def config_losses(old: Mapping[str, str], new: Mapping[str, str]) -> Iterator[str]:
+    """Yield a sentence for each change of a topic's configuration that deletes records or lowers durability.
+
+    Values are in canonical spelling. An unset key has Kafka's default.
+    """
+    before, after = topic_config.effective(old), topic_config.effective(new)
+
+    def change(name: str, effect: str) -> str:
+        return f"{name} changes from {before[name] or 'empty'} to {after[name]}, so {effect}"
+
+    policies = set(after["cleanup.policy"].split(","))
+    added = policies.difference(before["cleanup.policy"].split(","))
+    if "delete" in added:
+        yield change("cleanup.policy", "records beyond retention.ms or retention.bytes are deleted")
+    if "compact" in added:
+        yield change("cleanup.policy", "only the latest record of each key is kept")
+    for name in ("retention.ms", "retention.bytes") if "delete" in policies else ():
+        was, limit = int(before[name]), int(after[name])
+        if limit >= 0 and (was < 0 or limit < was):
+            yield change(name, "records beyond the new limit are deleted")
+    if int(after["min.insync.replicas"]) < int(before["min.insync.replicas"]):
+        yield change("min.insync.replicas", "acks=all requires fewer copies")
+    unclean = "unclean.leader.election.enable"
+    if (before[unclean], after[unclean]) == ("false", "true"):
+        yield change(unclean, "an election may lose acknowledged records")
+
+
+def cluster_losses(old: Cluster, new: Cluster) -> Iterator[str]:
+    """Yield a sentence for each change of a Cluster that removes brokers or access control."""
+    if new.replicas < old.replicas:
+        yield f"spec.replicas falls from {old.replicas} to {new.replicas}, which removes brokers"
+    before, after = old.authorization, new.authorization
+    if before is not None and after is None:
+        yield "spec.authorization is removed, so every client may do everything"
+    elif before is not None and after is not None:
+        if after.allow_if_no_rule and not before.allow_if_no_rule:
+            yield "allowEveryoneIfNoAclFound is enabled, so resources without an ACL become public"
+        if added := sorted(after.super_users - before.super_users):
+            yield f"spec.authorization.superUsers gains {', '.join(added)}, to which no ACL applies"
+    if _KAFKA_ADMIN.index(new.kafka_admin) > _KAFKA_ADMIN.index(old.kafka_admin):
+        yield f"spec.kafkaAdmin changes from {old.kafka_admin} to {new.kafka_admin}, so clients may change more topics"

@@ -1,0 +1,51 @@
+"""Checks that brokers can be emptied before a command stores the request, because a stored request stays in force."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from strandline_broker.cluster.model import BrokerIdentity, Cluster, Topic
+from strandline_operator.controller import planner
+from strandline_operator.controller.adoption import current_replicas
+from strandline_operator.controller.world import TopicSets, World
+
+
+def empties_more(old: Cluster, new: Cluster) -> bool:
+    """Say whether a change of the Cluster removes or drains a broker that was in use."""
+    return not _remaining(old) <= _remaining(new)
+
+
+def scale_down_problem(world: World, new: Cluster, pending: Iterable[Topic] = ()) -> str:
+    """Return why the controller would reject a change of the Cluster; an empty string if the remaining brokers suffice.
+
+    `pending` are Topics that are applied with the change. Only the controller knows the free space of volumes, so it may
+    still reject a change that passes here.
+    """
+    if world.cluster is None or not empties_more(world.cluster, new):
+        return ""
+    remaining = _remaining(new)
+    if not remaining:
+        return "no broker would remain to hold partitions"
+    served = [sets for sets in world.sets if not sets.deleting]
+    declared = {one.topic_name: one.replicas for one in (*world.topics, *pending) if one.declares_replicas}
+    lowered = {
+        sets.topic_id: factor
+        for sets in served
+        if (factor := declared.get(sets.topic_name)) and factor < current_replicas(sets)
+    }
+    brokers = tuple(BrokerIdentity(broker_id, 0, "") for broker_id in sorted(remaining))
+    wish = planner.Wish(
+        brokers, brokers_with_replicas(served) - remaining, new.cordoned & remaining, spread=False
+    )
+    slices = (slice_ for sets in served for slice_ in sets.slices)
+    return "; ".join(planner.plan(slices, wish, factors=lowered).refusals)
+
+
+def brokers_with_replicas(topics: Iterable[TopicSets]) -> frozenset[int]:
+    """Return the brokers that hold a replica or are about to get one."""
+    states = (state for sets in topics for slice_ in sets.slices for state, _ in slice_.groups)
+    return frozenset(broker_id for state in states for broker_id in (*state.replicas, *state.target))
+
+
+def _remaining(cluster: Cluster) -> frozenset[int]:
+    return frozenset(range(cluster.replicas)) - cluster.drained

@@ -1,0 +1,49 @@
+"""A snapshot of a cluster's objects, from which commands tell what a change would do before they make it."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from typing import TypeVar
+
+from strandline_broker.cluster.model import (
+    CLUSTER,
+    CLUSTER_STATE,
+    MALFORMED,
+    PARTITION_SET,
+    TOPIC,
+    Cluster,
+    ClusterState,
+    Object,
+    PartitionSet,
+    Topic,
+)
+from strandline_broker.cluster.store import ClusterStore
+from strandline_operator.controller.world import World, group_sets, read_grace_period_ms
+
+T = TypeVar("T")
+
+
+async def read_world(store: ClusterStore, cluster: str) -> World:
+    """Return the Cluster, its state, its Topics and its partitions as the controller sees them. Raises StoreError."""
+
+    async def read(kind: str, parse: Callable[[Object], T]) -> list[T]:
+        found = []
+        for obj in (await store.list(kind))[0]:
+            with contextlib.suppress(*MALFORMED):  # The controller skips these too, and reports them.
+                found.append(parse(obj))
+        return found
+
+    slices = await read(PARTITION_SET, lambda obj: (PartitionSet.from_object(obj), read_grace_period_ms(obj)))
+    grace_periods_ms = {slice_.topic_id: grace_ms for slice_, grace_ms in slices}
+    return World(
+        cluster,
+        now_ms=0,
+        cluster=next((one for one in await read(CLUSTER, Cluster.from_object) if one.name == cluster), None),
+        state=next(
+            (one for one in await read(CLUSTER_STATE, ClusterState.from_object) if one.cluster == cluster),
+            None,
+        ),
+        topics=tuple(topic for topic in await read(TOPIC, Topic.from_object) if topic.cluster == cluster),
+        sets=group_sets((slice_ for slice_, _ in slices if slice_.cluster == cluster), grace_periods_ms),
+    )
