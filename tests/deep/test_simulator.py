@@ -12,8 +12,9 @@ from pathlib import Path
 
 import pytest
 from tests.simulation.batch import run_many, run_mutant
+from tests.simulation.modes import schedule_of
 from tests.simulation.mutants import MUTANTS
-from tests.simulation.scaling_schedule import MACHINES, SCALING_SEEDS, draw_scaling, schedule_of
+from tests.simulation.scaling_schedule import MACHINES, SCALING_SEEDS, draw_scaling
 from tests.simulation.schedule import (
     BROKERS,
     DURATION_S,

@@ -7,6 +7,7 @@ from typing import Any
 
 from tests.simulation.client import SimClient
 from tests.simulation.frames import ChannelClosed
+from tests.simulation.journal import TopicPartition
 
 from strandline_broker.wire import cold
 from strandline_broker.wire.apis import ApiKey
@@ -73,10 +74,14 @@ class Admin:
             for ack in client.journal.history.acks
             if ack.partition == client.journal.number_of(place)
         ]
-        offset = round(details["share"] * max(known, default=0))
+        await self.delete_below(place, round(details["share"] * max(known, default=0)))
+
+    async def delete_below(self, place: TopicPartition, offset: int) -> None:
+        """Send DeleteRecords to the leader of a partition, with a few retries."""
+        client = self.client
         client.journal.delete_requests[place] = max(offset, client.journal.delete_requests[place])
-        partition = {"partition_index": details["partition"], "offset": offset}
-        topic = {"name": details["topic"], "partitions": (partition,)}
+        partition = {"partition_index": place[1], "offset": offset}
+        topic = {"name": place[0], "partitions": (partition,)}
         body = {"topics": (topic,), "timeout": timedelta(seconds=5)}
         for _ in range(_ATTEMPTS):
             await client.refresh()

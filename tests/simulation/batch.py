@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 
 from tests.simulation.journal import OPERATIONS
+from tests.simulation.modes import schedule_of
 from tests.simulation.mutants import MUTANTS
-from tests.simulation.scaling_schedule import schedule_of
 from tests.simulation.schedule import Schedule
 from tests.simulation.simulation import Verdict, run_schedule
 from tests.simulation.tiering_schedule import ALL_FAULTS
@@ -44,6 +44,12 @@ class Result:
     def ok(self) -> bool:
         """Whether nothing contradicts the rules."""
         return not self.violations
+
+    @property
+    def command(self) -> str:
+        """The command that repeats this run with a trace."""
+        mutant = f" --mutant {self.mutant}" if self.mutant else ""
+        return f"python -m tests.simulation.run --seed {self.seed}{mutant} --trace"
 
     @property
     def operations(self) -> int:
@@ -89,6 +95,10 @@ def run_mutant(name: str) -> Result:
 
 def run_many(tasks: Iterable[tuple[int, str]], *, jobs: int) -> Iterator[Result]:
     """Run many seeds (and mutants); results come as they are ready."""
+    if jobs == 1:
+        _prepare()
+        yield from map(run_seed, tasks)
+        return
     context = multiprocessing.get_context("spawn")
     with context.Pool(jobs, _prepare, maxtasksperchild=_SCHEDULES_PER_PROCESS) as pool:
         yield from pool.imap_unordered(run_seed, tasks)

@@ -15,8 +15,8 @@ from tests.simulation.journal import Commit, Committed, Journal, Lookup
 def check_history(journal: Journal) -> None:
     """Apply the rules of `tests.crash.history` to what clients saw and what the logs hold in the end."""
     verdict = check(journal.history)
-    journal.counts["records sent"] = verdict.sent
-    journal.counts["records acked"] = verdict.acked
+    journal.counts["records sent"] += verdict.sent
+    journal.counts["records acked"] += verdict.acked
     journal.counts["records in the logs"] = verdict.read
     for example in verdict.examples:
         rule, _, text = example.partition(": ")

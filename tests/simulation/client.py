@@ -101,6 +101,9 @@ class SimClient:
         except ChannelClosed:
             return
         self._brokers.update(found.brokers)
+        # Leader epochs restart when a topic is recreated, so the newest response wins for a deletable topic.
+        for partition in [known for known in self.leaders if known[0] in self.journal.deletable]:
+            del self.leaders[partition]
         for partition, leader in found.leaders.items():
             known = self.leaders.get(partition)
             if known is None or leader.epoch >= known.epoch:

@@ -128,6 +128,11 @@ class Cluster:
         """Addresses of all brokers."""
         return [(node.host, PORT) for node in self.nodes]
 
+    @property
+    def cleaner_enabled(self) -> bool:
+        """Whether the brokers run the log cleaner."""
+        return self.broker_settings["log_cleaner_enable"] == "true"
+
     def store_for(self, host: str, process: Process) -> MemoryStore:
         """Return a new client of the store for a process on `host`."""
         path = self.paths.get(host)

@@ -95,7 +95,12 @@ class Journal:
     """The same, of requests that were answered without an error."""
     log_starts: dict[TopicPartition, int] = field(default_factory=lambda: defaultdict(int))
     """Where logs may begin by now, because records were deleted by right."""
+    deletable: set[str] = field(default_factory=set)
+    """Names of the topics that the schedule may delete and recreate."""
+    purged: set[str] = field(default_factory=set)
+    """Labels of the topics whose purge is recorded in the cluster store."""
     _numbers: dict[TopicPartition, int] = field(default_factory=dict)
+    _labels: dict[bytes, str] = field(default_factory=dict)
 
     def event(self, text: str) -> None:
         """Note something for the trace."""
@@ -126,6 +131,18 @@ class Journal:
     def digest(self) -> str:
         """Return a fingerprint of all events."""
         return hashlib.sha256("\n".join(self.events).encode()).hexdigest()[:16]
+
+    # -- labels --
+
+    def label(self, topic: str, topic_id: bytes) -> str:
+        """Return the name under which the checks know a topic: `d#2` for the second id of the deletable topic `d`."""
+        if topic not in self.deletable:
+            return topic
+        return self._labels.setdefault(topic_id, f"{topic}#{len(self._labels) + 1}")
+
+    def topic_key(self, label: str) -> str | bytes:
+        """Return the name or id by which a broker finds the topic with this label."""
+        return next((topic_id for topic_id, known in self._labels.items() if known == label), label)
 
     # -- observations --
 

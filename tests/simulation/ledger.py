@@ -45,7 +45,7 @@ class BatchSize(NamedTuple):
 
 
 class Ledger:
-    """See the module. Partitions are told by name: no topic of a schedule is deleted."""
+    """See the module. Topics are identified by `Journal.label`. No rule applies to a purged topic."""
 
     def __init__(self, journal: Journal, bucket: Bucket) -> None:
         self.journal = journal
@@ -73,10 +73,14 @@ class Ledger:
         manifests = self._manifests.get(partition)
         return manifests[max(manifests)] if manifests else None
 
+    def _partition_of(self, parsed: ParsedKey) -> TopicPartition | None:
+        label = self.journal.label(parsed.topic.topic, parsed.topic.topic_id.bytes)
+        return None if parsed.partition is None or label in self.journal.purged else (label, parsed.partition)
+
     def _stored(self, parsed: ParsedKey, data: bytes) -> None:
-        if parsed.partition is None:
+        partition = self._partition_of(parsed)
+        if partition is None:
             return
-        partition = (parsed.topic.topic, parsed.partition)
         try:
             if isinstance(parsed.name, SegmentName):
                 self._read_segment(partition, parsed.name, data)
@@ -97,9 +101,9 @@ class Ledger:
             self._violation("unreadable object", f"{parsed.name} of {partition}: {error}")
 
     def _deleted(self, parsed: ParsedKey) -> None:
-        if parsed.partition is None:
+        partition = self._partition_of(parsed)
+        if partition is None:
             return
-        partition = (parsed.topic.topic, parsed.partition)
         self.journal.count("objects deleted")
         truth = self.truth(partition)
         if isinstance(parsed.name, ManifestName):

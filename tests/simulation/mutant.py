@@ -26,18 +26,22 @@ class Mutant:
         """A short schedule with these faults alone."""
         return Schedule(0, topics(minimum_b="1"), self.steps, duration_s=self.steps[-1].at + 8)
 
-    @contextlib.contextmanager
-    def applied(self) -> Iterator[None]:
+    def applied(self) -> contextlib.AbstractContextManager[None]:
         """Break the product for a while."""
-        patches = self.patches()
-        before = [(owner, name, _get(owner, name)) for owner, name, _ in patches]
-        for owner, name, value in patches:
+        return patched(self.patches())
+
+
+@contextlib.contextmanager
+def patched(patches: list[Patch]) -> Iterator[None]:
+    """Replace attributes of the product, and restore them afterwards."""
+    before = [(owner, name, _get(owner, name)) for owner, name, _ in patches]
+    for owner, name, value in patches:
+        _set(owner, name, value)
+    try:
+        yield
+    finally:
+        for owner, name, value in before:
             _set(owner, name, value)
-        try:
-            yield
-        finally:
-            for owner, name, value in before:
-                _set(owner, name, value)
 
 
 def _get(owner: Any, name: str) -> Any:

@@ -14,7 +14,7 @@ from tests.simulation.loop import current_process
 from strandline_broker.errors import DecodeError, KafkaError
 from strandline_broker.replica.partition import Partition
 from strandline_broker.server.volume import Volume
-from strandline_broker.wire.batch import iter_batches
+from strandline_broker.wire.batch import iter_batches, read_header
 
 if TYPE_CHECKING:
     from tests.simulation.cluster import Cluster
@@ -151,7 +151,10 @@ class Probes:
                 contents.append({})
         for second in range(1, len(replicas)):
             for first in range(second):
-                problem = _difference(contents[first], contents[second])
+                compacted = replicas[first][1].log.config.compact and self.cluster.cleaner_enabled
+                problem = (_origin_difference if compacted else _difference)(
+                    contents[first], contents[second]
+                )
                 if problem:
                     one, other = replicas[first], replicas[second]
                     self.journal.violation(
@@ -188,3 +191,19 @@ def _difference(first: dict[int, bytes], second: dict[int, bytes]) -> str:
         if low <= offset <= high and first.get(offset) != second.get(offset):
             return f"offset {offset}"
     return ""
+
+
+def _origin_difference(first: dict[int, bytes], second: dict[int, bytes]) -> str:
+    """Say where two compacted logs hold batches of different origin.
+
+    Each replica compacts on its own, so their bytes differ. The combined mode compares their keys and values.
+    """
+    for offset in sorted(first.keys() & second.keys()):
+        if _origin(first[offset]) != _origin(second[offset]):
+            return f"offset {offset}"
+    return ""
+
+
+def _origin(batch: bytes) -> tuple[int, ...]:
+    header = read_header(batch)
+    return header.last_offset, header.leader_epoch, header.producer_id, header.producer_epoch

@@ -5,9 +5,7 @@
 --seed N --trace [--mutant NAME]         run one and print every event
 --shrink N [--mutant NAME]               leave out steps one by one while it still fails
 --mutants [--seeds A:B]                  search for each mutant the first seed that catches it
---tiering                                count all seeds from TIERING_SEEDS on: schedules with a bucket
---scaling                                count all seeds from SCALING_SEEDS on: brokers come and go
---transactions                           count all seeds from TRANSACTION_SEEDS on: clients with transactional ids
+--tiering, --scaling, --transactions, --combined   count all seeds from the first seed of that mode (modes.py)
 --seeds A:B --coverage                   which lines of the product ran, per package (in this process)
 """
 
@@ -23,13 +21,11 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from tests.simulation.batch import Result, run_many, shrink
+from tests.simulation.modes import MODES, schedule_of
 from tests.simulation.mutants import MUTANTS
-from tests.simulation.scaling_schedule import SCALING_SEEDS, schedule_of
 from tests.simulation.schedule import Schedule
 from tests.simulation.simulation import Verdict, run_schedule
 from tests.simulation.summary import Summary, to_line
-from tests.simulation.tiering_schedule import TIERING_SEEDS
-from tests.simulation.transaction_schedule import TRANSACTION_SEEDS
 
 EXAMPLES_SHOWN = 3
 
@@ -37,12 +33,7 @@ EXAMPLES_SHOWN = 3
 def main(arguments: Sequence[str] | None = None) -> int:
     """Do what the command line says; return the exit code."""
     options = _parser().parse_args(arguments)
-    zeros = (
-        (options.transactions, TRANSACTION_SEEDS),
-        (options.scaling, SCALING_SEEDS),
-        (options.tiering, TIERING_SEEDS),
-    )
-    first = next((zero for chosen, zero in zeros if chosen), 0)
+    first = options.first_seed
     if options.seed is not None:
         options.seed += first
     if options.shrink is not None:
@@ -69,11 +60,12 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--shrink", type=int, metavar="SEED", help="make a failing schedule small")
     parser.add_argument("--mutant", default="", choices=["", *MUTANTS], help="break the product like this")
     parser.add_argument("--mutants", action="store_true", help="search seeds that catch each mutant")
-    parser.add_argument("--tiering", action="store_true", help="seeds are those of schedules with a bucket")
-    parser.add_argument("--scaling", action="store_true", help="seeds are those in which brokers come and go")
-    parser.add_argument(
-        "--transactions", action="store_true", help="seeds are those in which clients write transactions"
-    )
+    modes = parser.add_mutually_exclusive_group()
+    for name, mode in MODES.items():
+        modes.add_argument(
+            f"--{name}", dest="first_seed", action="store_const", const=mode.first_seed, help=mode.help
+        )
+    parser.set_defaults(first_seed=0)
     parser.add_argument("--coverage", action="store_true", help="print which lines of the product ran")
     return parser
 
@@ -104,7 +96,7 @@ def _run_seeds(seeds: range, mutant: str, jobs: int, record: Path | None) -> int
 
 
 def _print_failure(result: Result) -> None:
-    print(f"seed {result.seed} fails:")
+    print(f"seed {result.seed} fails; repeat it with `{result.command}`")
     for text in result.violations[:EXAMPLES_SHOWN]:
         print(f"  {text[:300]}")
     sys.stdout.flush()

@@ -1,4 +1,4 @@
-"""Schedules in which brokers come and go, drawn from the seeds from SCALING_SEEDS on; and the schedule of any seed.
+"""Schedules in which brokers come and go, drawn from the seeds from SCALING_SEEDS on.
 
 They are those of the other seeds, every second one with a bucket, in which the Cluster also gets more and fewer brokers.
 """
@@ -10,7 +10,6 @@ from dataclasses import replace
 
 from tests.simulation.schedule import FIRST_FAULT_S, LAST_FAULT_S, Schedule, Step, draw
 from tests.simulation.tiering_schedule import TIERING_SEEDS, draw_tiering
-from tests.simulation.transaction_schedule import TRANSACTION_SEEDS, draw_transactions
 
 SCALING_SEEDS = 2_000_000
 MACHINES = 5
@@ -35,12 +34,3 @@ def draw_scaling(seed: int) -> Schedule:
     ]
     steps.sort(key=lambda step: step.at)
     return replace(schedule, seed=seed, steps=tuple(steps), machines=MACHINES)
-
-
-def schedule_of(seed: int) -> Schedule:
-    """Return the schedule of any seed."""
-    if seed >= TRANSACTION_SEEDS:
-        return draw_transactions(seed)
-    if seed >= SCALING_SEEDS:
-        return draw_scaling(seed)
-    return draw_tiering(seed) if seed >= TIERING_SEEDS else draw(seed)

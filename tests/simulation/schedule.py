@@ -44,6 +44,11 @@ class TopicPlan:
     config: dict[str, str]
 
     @property
+    def compacted(self) -> bool:
+        """Whether the log cleaner compacts it."""
+        return self.config.get("cleanup.policy") == "compact"
+
+    @property
     def may_lose(self) -> bool:
         """Whether unclean elections may lose records of it, acknowledged ones too: what is in the bucket stays."""
         return self.config.get("unclean.leader.election.enable") == "true"
@@ -84,6 +89,8 @@ class Schedule:
     machines: int = BROKERS
     """Room for brokers; the first BROKERS have one at the start (`scaling_schedule.py`)."""
     transactions: TransactionPlan | None = None
+    combined: bool = False
+    """Whether the features of `combined/mode.py` supply the clients and the checks."""
 
 
 def topics(minimum_a: str = "2", minimum_b: str = "2", segment_bytes: int = 20_000) -> tuple[TopicPlan, ...]:

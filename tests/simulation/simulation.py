@@ -22,6 +22,8 @@ from tests.simulation.checkers import check_history, check_lookups, check_offset
 from tests.simulation.client import SimClient
 from tests.simulation.cluster import Cluster
 from tests.simulation.cold_reader import ColdReader
+from tests.simulation.combined.feature import World
+from tests.simulation.combined.mode import Combined
 from tests.simulation.consumer import Consumer
 from tests.simulation.faults import Faults
 from tests.simulation.group import GroupMember
@@ -39,8 +41,9 @@ from tests.simulation.loop import (
 from tests.simulation.probes import Probes, read_batches
 from tests.simulation.producer import CarelessProducer, IdempotentProducer, Lane, UncleanWriter
 from tests.simulation.schedule import BROKERS, Schedule
+from tests.simulation.seats import STATE_PARTITIONS
 from tests.simulation.tiers import Tiers
-from tests.simulation.transactions import STATE_PARTITIONS, Transactions
+from tests.simulation.transactions import Transactions
 
 from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_broker.replica.partition import Partition
@@ -148,6 +151,7 @@ class Simulation:
         self.tiers: Tiers | None = None
         self.cold: ColdReader | None = None
         self.transactions: Transactions | None = None
+        self.combined: Combined | None = None
 
     async def run(self, loop: VirtualLoop) -> None:
         """Run everything; findings go to the journal."""
@@ -160,25 +164,23 @@ class Simulation:
             if schedule.tiering:
                 self.tiers = Tiers(self.cluster, random.Random(f"bucket {schedule.seed}"))
                 installed.enter_context(self.tiers.probes.installed())
+            if schedule.combined:
+                assert self.tiers is not None, "a combined schedule has a bucket"
+                world = World(self.cluster, schedule, self.tiers, self._client)
+                self.combined = installed.enter_context(Combined(world).installed())
             await self._start()
-            faults = Faults(
-                self.cluster, Admin(self._client("admin")), self.probes, [c.name for c in self.clients]
-            )
-            if self.transactions is not None:
-                faults.actions |= self.transactions.actions
-            steps = loop.create_task(faults.run(schedule.steps))
-            await asyncio.sleep(schedule.duration_s - loop.time())
-            await steps
-            await faults.heal()
-            for error in faults.failures():
-                self.journal.violation("broken simulator", repr(error))
+            await self._run_steps()
             await self._work_on()
             if self.transactions is not None:
-                self.transactions.stop()
+                self.transactions.seats.stop()
             for client in self.clients:
                 client.stopping = True
-            await self._become_healthy()
-            self._finish()
+            if self.combined is not None:
+                await self.combined.finish(self._become_healthy)
+                self.probes.compare_all()
+            else:
+                await self._become_healthy()
+                self._finish()
             self.cluster.end_all()
             for client in self.clients:
                 self._check_client(client)
@@ -186,6 +188,22 @@ class Simulation:
         check_history(self.journal)
         check_offsets(self.journal)
         check_lookups(self.journal)
+
+    async def _run_steps(self) -> None:
+        """Run the faults and operations of the schedule, then heal the cluster."""
+        faults = Faults(
+            self.cluster, Admin(self._client("admin")), self.probes, [c.name for c in self.clients]
+        )
+        if self.transactions is not None:
+            faults.actions |= self.transactions.seats.actions
+        if self.combined is not None:
+            faults.actions |= self.combined.actions()
+        steps = self.loop.create_task(faults.run(self.schedule.steps))
+        await asyncio.sleep(self.schedule.duration_s - self.loop.time())
+        await steps
+        await faults.heal()
+        for error in faults.failures():
+            self.journal.violation("broken simulator", repr(error))
 
     # -- the beginning -------------------------------------------------------------------------------------------------
 
@@ -202,7 +220,9 @@ class Simulation:
         cluster.controllers[0].start()
         if schedule.machines > BROKERS:
             cluster.supervise()
-        if schedule.transactions is not None:
+        if self.combined is not None:
+            self.combined.start()
+        elif schedule.transactions is not None:
             self.transactions = Transactions(cluster, schedule.transactions, self._client, self._unaware)
             self.transactions.start()
         else:
@@ -277,17 +297,20 @@ class Simulation:
                 return
             await asyncio.sleep(_LOOK_S)
 
-    async def _become_healthy(self) -> None:
+    async def _become_healthy(self) -> bool:
+        """Wait until the cluster is healthy and the clients are done; return False if that takes too long."""
         deadline = self.loop.time() + HEALTHY_WITHIN_S
         while True:
-            missing = self._missing()
+            missing = [("stuck", what) for what in self._missing()]
+            if self.combined is not None and not missing:
+                missing = self.combined.pending()
             if not missing:
                 self.journal.event("-- healthy")
-                return
+                return True
             if self.loop.time() >= deadline:
-                for what in missing[:5]:
-                    self.journal.violation("stuck", what)
-                return
+                for rule, what in missing[:5]:
+                    self.journal.violation(rule, what)
+                return False
             await asyncio.sleep(_LOOK_S)
 
     def _missing(self) -> list[str]:
@@ -297,7 +320,7 @@ class Simulation:
         if missing:
             return missing
         for slice_ in self.cluster.partition_sets():
-            for index, state in enumerate(slice_.partitions):
+            for index, state in enumerate(() if slice_.deleting else slice_.partitions):
                 name = f"{slice_.topic_name}-{index}"
                 if state.leader < 0:
                     missing.append(f"{name} has no leader")
@@ -308,7 +331,7 @@ class Simulation:
                 elif state.adding or state.removing:
                     missing.append(f"{name} is being reassigned")
         missing += [text for producer in self.producers for text in producer.stuck]
-        if missing:
+        if missing or self.combined is not None:
             return missing
         if self.transactions is not None:
             missing += self.transactions.missing(self._leader)

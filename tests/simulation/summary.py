@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 from tests.simulation.batch import COUNTED_FAULTS, Result
+from tests.simulation.combined.mode import COMBINED_COUNTS
 
 _SHOWN = (
     "records sent", "records acked", "records in the logs", "commits", "group joins", "elections",
@@ -72,7 +73,9 @@ class Summary:
         if self.counts["bucket list"]:
             shown = (f"{name} {self.counts[count]:,}" for name, count in _TIERING.items())
             yield "tiering: " + ", ".join(shown)
-        if self.counts["clients with a transactional id"]:
+        if self.counts["replicas replayed"]:
+            yield "combined: " + ", ".join(f"{name} {self.counts[name]:,}" for name in COMBINED_COUNTS)
+        elif self.counts["clients with a transactional id"]:
             yield ", ".join(f"{name} {self.counts[name]:,}" for name in _TRANSACTIONS)
         for title, wanted in (("faults", True), ("administration", False)):
             kinds = [

@@ -64,13 +64,13 @@ class TierProbes:
         def watched_start_over(partition: Partition, offset: int, *args: Any) -> None:
             start_over(partition, offset, *args)
             self.ledger.journal.count("replicas begun in the middle", offset > 0)
-            self.ledger.begins_here(_name(partition), offset, self._who())
+            self.ledger.begins_here(self._name(partition), offset, self._who())
 
         def watched_lead(partition: Partition, *args: Any, **kwargs: Any) -> None:
             before = partition.leadership
             lead(partition, *args, **kwargs)
             if partition.leadership is not before:
-                self.check(_name(partition))
+                self.check(self._name(partition))
 
         def watched_authorise(tier: PartitionTier, offset: int, segment_key: str) -> None:
             name = parse_log_directory(tier._log.directory.rpartition("/")[2])
@@ -106,8 +106,21 @@ class TierProbes:
         node = self._here()
         return node.host if node is not None else "?"
 
+    def _name(self, partition: Partition) -> TopicPartition:
+        return self.ledger.journal.label(partition.topic, partition.topic_id), partition.index
+
+    def _name_of_log(self, log: Log) -> TopicPartition | None:
+        """Return None for the log of a deletable topic that is not open as a partition, because its id is unknown."""
+        node = self._here()
+        if node is not None and node.broker is not None and node.ready:
+            partition = node.broker.replicas.partition_of(log)
+            if partition is not None:
+                return self._name(partition)
+        name = parse_log_directory(log.directory.rpartition("/")[2])
+        return None if name is None or name[0] in self.ledger.journal.deletable else name
+
     def _gives_up(self, log: Log, offset: int) -> None:
-        partition = parse_log_directory(log.directory.rpartition("/")[2])
+        partition = self._name_of_log(log)
         if partition is None or log.tier is None:
             return
         journal = self.ledger.journal
@@ -117,10 +130,10 @@ class TierProbes:
 
     def _asks(self, tier: PartitionTier, offset: int) -> None:
         log, node = tier._log, self._here()
-        partition = parse_log_directory(log.directory.rpartition("/")[2])
+        partition = self._name_of_log(log)
         if partition is None or node is None or offset <= self.ledger.journal.log_starts[partition]:
             return
-        found = node.broker.replicas.find(*partition) if node.broker is not None else None
+        found = node.broker.replicas.partition_of(log) if node.broker is not None else None
         if found is not None:
             self.note_local(found)
             uncommitted = sum(
@@ -133,12 +146,12 @@ class TierProbes:
     def note_local(self, partition: Partition) -> None:
         """Let the ledger know what a leader has here: it may be deleted, and it may count."""
         for batch in read_batches(partition, partition.high_watermark).values():
-            self.ledger.note(_name(partition), batch, f"the log of {self._who()}")
+            self.ledger.note(self._name(partition), batch, f"the log of {self._who()}")
 
     def _raises(self, partition: Partition, offset: int) -> None:
         if partition.tier is None or offset <= partition.log_start_offset:
             return
-        name = _name(partition)
+        name = self._name(partition)
         if partition.is_leader:
             self.note_local(partition)
             self.ledger.journal.count("log starts raised")
@@ -149,16 +162,14 @@ class TierProbes:
 
     def check(self, name: TopicPartition) -> None:
         """Check that what the replicas of a partition lack is in the bucket."""
+        if name[0] in self.ledger.journal.purged:
+            return
         self.ledger.entries(name)
         self._compare(name)
 
     def _compare(self, name: TopicPartition) -> None:
         for node in self.cluster.nodes:
             if node.ready and node.broker is not None:
-                partition = node.broker.replicas.find(*name)
+                partition = node.broker.replicas.find(self.ledger.journal.topic_key(name[0]), name[1])
                 if partition is not None and partition.tier is not None and not partition.log.failed:
                     self.ledger.begins_here(name, partition.log.start_offset, node.host)
-
-
-def _name(partition: Partition) -> TopicPartition:
-    return partition.topic, partition.index

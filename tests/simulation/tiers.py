@@ -64,9 +64,15 @@ class Tiers:
             missing.append(
                 f"{reader.client.name} is at {position.offset} of {leader.high_watermark} in {name}"
             )
+        return missing + self.unhealthy(leader)
+
+    def unhealthy(self, leader: Partition) -> list[str]:
+        """Describe what keeps a leader from uploading, and the sealed segments that it has not uploaded."""
+        name = (leader.topic, leader.index)
+        missing = []
         archiver = self._archiver(leader)
         if archiver is None:
-            return [*missing, f"nobody tiers {name}"] if leader.tier is not None else missing
+            return [f"{name} has no archiver"] if leader.tier is not None else []
         state = archiver.state
         if state.phase is not ArchiverPhase.READY or state.problem:
             missing.append(f"the tiering of {name} is {state.phase.value}: {state.problem}")
@@ -75,6 +81,13 @@ class Tiers:
             if leader.high_watermark >= sealed > state.published.end_offset:
                 missing.append(f"{name} is uploaded to {state.published.end_offset} of {sealed}")
         return missing
+
+    def failing(self, leader: Partition) -> bool:
+        """Whether a leader's archiver is starting, or is retrying a failed request."""
+        archiver = self._archiver(leader)
+        if archiver is None or archiver.state.phase is not ArchiverPhase.READY:
+            return True
+        return bool(archiver.state.problem or archiver.problem or archiver._backoffs)
 
     def _archiver(self, leader: Partition) -> Archiver | None:
         for node in self.cluster.nodes:
@@ -96,7 +109,7 @@ class Tiers:
 
         Looks at the same time whether the tiers fit together.
         """
-        name = (leader.topic, leader.index)
+        name = (self.journal.label(leader.topic, leader.topic_id), leader.index)
         number = self.journal.number_of(name)
         self.probes.check(name)
         if leader.topic not in self.journal.unclean:

@@ -137,7 +137,13 @@ class TransactionalProducer:
             self._began_at = self.client.loop.time()
 
     async def send(self, partition: TopicPartition, values: Sequence[bytes]) -> None:
-        """Write one batch; return when it is acknowledged. Raises TransactionFailed, ProducerFenced."""
+        """Write values without keys; see `send_records`."""
+        await self.send_records(partition, [Record(value=value) for value in values])
+
+    async def send_records(
+        self, partition: TopicPartition, records: Sequence[Record], delivery_s: float = DELIVERY_S
+    ) -> int:
+        """Write one batch and return its acknowledged base offset. Raises TransactionFailed, ProducerFenced."""
         self._begin()
         if self.version == 1 and partition not in self._added:
             await self._add(partition)
@@ -146,20 +152,20 @@ class TransactionalProducer:
         sequence = self._sequences[partition]
         now_ms = client.now_ms()
         data = build_batch(
-            [Record(timestamp=now_ms, value=value) for value in values],
+            [record._replace(timestamp=now_ms) for record in records],
             producer_id=self.producer_id,
             producer_epoch=self.epoch,
             base_sequence=sequence,
             transactional=True,
         )
-        deadline = client.loop.time() + DELIVERY_S
+        deadline = client.loop.time() + delivery_s
         while True:
-            error = await self._produce(partition, data)
+            error, base_offset = await self._produce(partition, data)
             if error in (ErrorCode.NONE, ErrorCode.DUPLICATE_SEQUENCE_NUMBER):
-                self._sequences[partition] = sequence + len(values)
+                self._sequences[partition] = sequence + len(records)
                 self.written.add(partition)
                 client.journal.count("acked batches")
-                return
+                return base_offset
             client.journal.count(f"produce error {int(error)}")
             if error not in _AGAIN or client.loop.time() >= deadline:
                 if error not in _AGAIN and error not in _REFUSED_BATCH:
@@ -184,13 +190,14 @@ class TransactionalProducer:
                 for topic in answer.results_by_topic_v3_and_below
                 for row in topic.results_by_partition
             ],
+            may_be_deleted=partition[0] in self.client.journal.deletable,
         )
 
-    async def _produce(self, partition: TopicPartition, data: bytes) -> ErrorCode:
+    async def _produce(self, partition: TopicPartition, data: bytes) -> tuple[ErrorCode, int]:
         client = self.client
         leader = client.leader(partition)
         if leader is None:
-            return ErrorCode.LEADER_NOT_AVAILABLE
+            return ErrorCode.LEADER_NOT_AVAILABLE, -1
         client.journal.count("produce requests")
         try:
             answer = await client.ask(
@@ -208,8 +215,9 @@ class TransactionalProducer:
             )
         except ChannelClosed:
             self._answer_lost = True
-            return ErrorCode.NETWORK_EXCEPTION
-        return ErrorCode(messages.read_produced_in_transaction(answer).error)
+            return ErrorCode.NETWORK_EXCEPTION, -1
+        produced = messages.read_produced_in_transaction(answer)
+        return ErrorCode(produced.error), produced.base_offset
 
     async def send_offsets(
         self, group: str, generation: int, member: str, topic: str, offsets: Mapping[int, int]
@@ -269,9 +277,19 @@ class TransactionalProducer:
     # -- coordinators --------------------------------------------------------------------------------------------------
 
     async def _ask(
-        self, key: ApiKey, version: int, body: Mapping[str, Any], errors: Errors, *, group: str = ""
+        self,
+        key: ApiKey,
+        version: int,
+        body: Mapping[str, Any],
+        errors: Errors,
+        *,
+        group: str = "",
+        may_be_deleted: bool = False,
     ) -> Any:
-        """Ask the coordinator of the transaction, or of a group, until it has answered."""
+        """Ask the coordinator of the transaction, or of a group, until it has answered.
+
+        `may_be_deleted`: the request names a topic that the schedule deletes, so an unknown partition is not retried.
+        """
         client = self.client
         place = (_GROUP, group) if group else (_TRANSACTION, self.transactional_id)
         while True:
@@ -297,6 +315,8 @@ class TransactionalProducer:
             if not error:
                 return answer
             client.journal.count(f"{key.name} error {int(error)}")
+            if error is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION and may_be_deleted:
+                raise TransactionFailed(error.name)
             self._judge(key, error)
             if error in _ELSEWHERE or error not in _AGAIN:
                 self._coordinators.pop(place, None)

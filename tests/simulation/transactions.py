@@ -1,65 +1,33 @@
-"""What a schedule with transactions has besides: writers, copiers and readers, what befalls them, what must be in the end.
-
-Every transactional id is a *seat*. A client that sits there may die, stand still for longer than its transaction may last,
-or find that somebody else has taken its seat; when it ends, another one comes. The last one of each seat begins after all
-faults: it shows that nobody is in the way any more.
-"""
+"""The workload of a schedule with transactions: writers, copiers and readers, and the checks of their results."""
 
 from __future__ import annotations
 
-import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from tests.crash.history import Read
 from tests.crash.transaction_check import Life, Scan, TransactionHistory, check, check_scan
 from tests.simulation.journal import parse_value
+from tests.simulation.seats import Seat, Seats
 from tests.simulation.transaction_clients import Copier, Diary, PlainWriter, Writer
 from tests.simulation.transaction_reader import Run, StableOffsets, TransactionFollower, TransactionReader
 from tests.simulation.transactional_producer import TransactionalProducer
 
-from strandline_broker.cluster.internal_topics import TRANSACTION_STATE, partition_for
 from strandline_broker.wire.batch import iter_records, read_end_txn_marker, read_header
 
 if TYPE_CHECKING:
     from tests.simulation.client import SimClient
     from tests.simulation.cluster import Cluster
     from tests.simulation.journal import TopicPartition
-    from tests.simulation.node import Node
     from tests.simulation.schedule import TransactionPlan
 
     from strandline_broker.replica.partition import Partition
 
 WRITTEN, COPIED = "a", "b"
 PARTITIONS = 2
-STATE_PARTITIONS = 2
 GROUP = "copiers"
-_LOOK_S = 0.005
-_LOOKS = 600
-_PATIENCE_S = 12.0
 Batches = Sequence[bytes]
-
-
-@dataclass(slots=True, eq=False)
-class Seat:
-    """One transactional id and the client that has it now."""
-
-    name: str
-    version: int
-    copies: bool
-    lives: int = 0
-    client: SimClient | None = None
-    producer: TransactionalProducer | None = None
-    task: asyncio.Task[None] | None = None
-    again_at: float = 0.0
-    """Nobody takes the seat before that time."""
-
-    @property
-    def free(self) -> bool:
-        """Whether nobody sits here."""
-        return self.client is None or not self.client.process.alive or self.task is None or self.task.done()
 
 
 class Transactions:
@@ -78,29 +46,20 @@ class Transactions:
         self.plan = plan
         self.history = TransactionHistory()
         self.readers: list[TransactionReader] = []
-        self.seats = [
+        seats = [
             Seat(f"{kind}-{number}", version, kind == "copier")
             for kind, versions in (("writer", plan.writers), ("copier", plan.copiers))
             for number, version in enumerate(versions)
         ]
-        self.actions = {
-            "client-dies": self._client_dies,
-            "client-stalls": self._client_stalls,
-            "client-replaced": self._client_replaced,
-            "coordinator": self._coordinator,
-            "late-markers": self._late_markers,
-        }
+        self.seats = Seats(
+            cluster, seats, timeout_ms=plan.timeout_ms, topic=WRITTEN, new_client=new_client, work=self._work
+        )
         self._new_client = new_client
         self._unaware = unaware
         self._written = [(WRITTEN, index) for index in range(PARTITIONS)]
         self._copied = [(COPIED, index) for index in range(PARTITIONS)]
         self._stable = StableOffsets(cluster.journal)
         self._runs: list[Run] = []
-        self._diaries: list[Diary] = []
-        self._writing: list[tuple[SimClient, asyncio.Task[None]]] = []
-        self._clients: list[SimClient] = []
-        self._last: dict[Seat, None] = {}
-        self._stopping = False
 
     def start(self) -> None:
         """Let all clients begin."""
@@ -112,166 +71,20 @@ class Transactions:
             client.process.spawn(reader.run())
         client = self._new_client("plain", 0)
         client.process.spawn(PlainWriter(client, self._written, self.history.transactions).run())
-        for seat in self.seats:
-            self._sit(seat)
-        self._keeper = self.cluster.loop.create_task(self._keep_seats(), context=self.cluster.context)
+        self.seats.start()
 
-    # -- seats ---------------------------------------------------------------------------------------------------------
-
-    async def _keep_seats(self) -> None:
-        while True:
-            now = self.cluster.loop.time()
-            for seat in self.seats:
-                if seat.free and now >= seat.again_at and seat not in self._last:
-                    self._sit(seat)
-            await asyncio.sleep(0.25)
-
-    def _sit(self, seat: Seat) -> None:
-        """Let a new client take a seat, whoever has it."""
-        seat.lives += 1
-        seat.client = client = self._new_client(seat.name, seat.lives)
-        self._clients.append(client)
-        client.stopping = self._stopping
-        if self._stopping and not seat.copies:
-            self._last[seat] = None
-        seat.producer = producer = TransactionalProducer(
-            client, seat.name, version=seat.version, timeout_ms=self.plan.timeout_ms
-        )
-        diary = Diary(seat.name, f"{seat.name}.{seat.lives}")
-        self._diaries.append(diary)
+    async def _work(self, seat: Seat, producer: TransactionalProducer, diary: Diary) -> None:
         if seat.copies:
-            follower = TransactionFollower(client, self._stable, self._runs, committed=True)
-            copier = Copier(producer, follower, GROUP, self._written, COPIED, diary, self._unaware)
-            seat.task = client.process.spawn(copier.run())
+            follower = TransactionFollower(producer.client, self._stable, self._runs, committed=True)
+            await Copier(producer, follower, GROUP, self._written, COPIED, diary, self._unaware).run()
         else:
-            writer = Writer(producer, self._written, self.history.transactions, diary)
-            seat.task = client.process.spawn(writer.run())
-            self._writing.append((client, seat.task))
-        self.journal.count("clients with a transactional id")
-
-    def stop(self) -> None:
-        """Let clients go on that stand still, and writers finish. One more takes each seat then."""
-        self._stopping = True
-        for client in self._clients:
-            client.process.resume()
-
-    # -- what befalls clients and coordinators -------------------------------------------------------------------------
-
-    def _seat(self, details: dict[str, Any]) -> Seat:
-        return self.seats[details["seat"] % len(self.seats)]
-
-    async def _in_the_middle(self, seat: Seat, *, open_: bool = True) -> None:
-        """Wait a little for the client of a seat to have a transaction open, or none."""
-        for _ in range(_LOOKS):
-            if seat.producer is not None and seat.producer.in_transaction is open_:
-                return
-            await asyncio.sleep(_LOOK_S)
-
-    async def _client_dies(self, details: dict[str, Any]) -> None:
-        seat = self._seat(details)
-        await self._in_the_middle(seat)
-        seat.again_at = self.cluster.loop.time() + details["down"]
-        if seat.client is not None:
-            seat.client.process.kill()
-
-    async def _client_stalls(self, details: dict[str, Any]) -> None:
-        seat = self._seat(details)
-        await self._in_the_middle(seat)
-        client = seat.client
-        if client is not None:
-            client.process.pause()
-            await asyncio.sleep(details["lasts"])
-            client.process.resume()
-
-    async def _client_replaced(self, details: dict[str, Any]) -> None:
-        """Somebody takes a seat whose client lives, or only stands still."""
-        seat = self._seat(details)
-        await self._in_the_middle(seat)
-        former = seat.client
-        if former is None:
-            return
-        if details["lasts"]:
-            former.process.pause()
-        self._sit(seat)
-        await asyncio.sleep(details["lasts"])
-        former.process.resume()
-
-    async def _coordinator(self, details: dict[str, Any]) -> None:
-        """End a coordinator, or let it stand still, soon after it has decided: markers may come after its successor's."""
-        seat = self._seat(details)
-        node = self.coordinator(seat.name)
-        if node is None:
-            return
-        slow = self.cluster.network.links.slow
-        others = [other.host for other in self.cluster.nodes if other is not node]
-        for host in others:
-            slow[node.host, host] = details["extra"]
-        await self._in_the_middle(seat)
-        await self._in_the_middle(seat, open_=False)
-        await asyncio.sleep(details["after"])
-        process = node.process
-        if details["how"] == "kill":
-            node.kill()
-        elif process is not None:
-            process.pause()
-        await asyncio.sleep(details["lasts"])
-        for host in others:
-            slow.pop((node.host, host), None)
-        if process is not None:
-            process.resume()
-        node.start()
-
-    async def _late_markers(self, details: dict[str, Any]) -> None:
-        """Hold back the markers of a coordinator until it has a successor, and its client another transaction."""
-        seat = self._seat(details)
-        node, target = self.coordinator(seat.name), self._leader(WRITTEN, details["partition"])
-        if node is None or target is None or node is target:
-            return
-        network, process, producer = self.cluster.network, node.process, seat.producer
-        ends = asyncio.Event()
-        if process is None or producer is None:
-            return
-        producer.on_end = ends.set
-        try:
-            async with asyncio.timeout(_PATIENCE_S):
-                await ends.wait()
-                network.cut_requests(node.host, target.host)
-                while producer.in_transaction:
-                    await asyncio.sleep(_LOOK_S)
-                process.pause()
-                while (WRITTEN, details["partition"]) not in producer.written:
-                    await asyncio.sleep(_LOOK_S)
-        except TimeoutError:
-            pass
-        finally:
-            network.heal_requests(node.host, target.host)
-        await asyncio.sleep(details["lasts"])
-        process.resume()
-
-    def coordinator(self, transactional_id: str) -> Node | None:
-        """Return who coordinates a transactional id, as the store says."""
-        return self._leader(TRANSACTION_STATE, partition_for(transactional_id, STATE_PARTITIONS))
-
-    def _leader(self, topic: str, index: int) -> Node | None:
-        for slice_ in self.cluster.partition_sets():
-            if slice_.topic_name == topic and slice_.partitions[index].leader >= 0:
-                return self.cluster.node(slice_.partitions[index].leader)
-        return None
+            await Writer(producer, self._written, self.history.transactions, diary).run()
 
     # -- the end -------------------------------------------------------------------------------------------------------
 
     def missing(self, leader_of: Callable[[TopicPartition], Partition | None]) -> list[str]:
         """Return who waits, and for what."""
-        missing = [
-            f"{seat.name} has not written its last transaction"
-            for seat in self.seats
-            if not seat.copies and not (seat in self._last and seat.free)
-        ]
-        missing += [
-            f"{client.process.name} waits for something"
-            for client, task in self._writing
-            if client.process.alive and not task.done()
-        ]
+        missing = self.seats.unfinished()
         for partition in (*self._written, *self._copied):
             leader = leader_of(partition)
             if leader is None:
@@ -293,10 +106,11 @@ class Transactions:
 
     def finish(self, batches_of: Callable[[TopicPartition], Batches], *, clocks_jump: bool) -> None:
         """Compare what clients did and saw with what is there. Where clocks jump, a transaction may end too early."""
-        for diary in () if clocks_jump else fenced_for_nothing(self._diaries, self.plan.timeout_ms / 1000):
+        diaries = self.seats.diaries
+        for diary in () if clocks_jump else fenced_for_nothing(diaries, self.plan.timeout_ms / 1000):
             self.journal.violation("fenced for nothing", f"{diary.name} after {diary.open_s:.3f} s")
         history = self.history
-        history.lives = lives_of(self._diaries)
+        history.lives = lives_of(diaries)
         settled: dict[TopicPartition, tuple[list[Read], list[Read]]] = {}
         for partition in (*self._written, *self._copied):
             batches = batches_of(partition)

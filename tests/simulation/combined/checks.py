@@ -1,0 +1,169 @@
+"""The checks of a combined schedule, as pure functions. Each yields the rule that is broken and a description.
+
+| function | what must hold |
+|---|---|
+| `check_keys` | every in-sync replica gives the same value for every key, the value that the history says |
+| `check_no_aborted_records` | no reader with `read_committed` receives an aborted record |
+| `check_transactions_whole` | a committed transaction is whole in every topic that still exists or comes back |
+| `check_transactions_finished` | no transaction is unfinished |
+| `check_upload_deadline` | every record below the last stable offset reaches the bucket within the deadline |
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
+from typing import NamedTuple
+
+from tests.simulation.combined.history import History, Outcome, Replay, Transaction
+from tests.simulation.journal import TopicPartition
+
+Finding = tuple[str, str]
+
+UPLOAD_SLACK_S = 3.0
+"""Time for the leader to notice that a segment is due, upload it and publish a manifest."""
+_FINISHED_STATES = frozenset({"Empty", "CompleteCommit", "CompleteAbort"})
+
+
+def committed_transactions(history: History) -> set[Transaction]:
+    """Return the transactions that must be whole: the confirmed ones, and unconfirmed ones that a reader has seen."""
+    visible = history.delivered.keys() | {seen.id for replay in history.replays for seen in replay.records}
+    return {
+        transaction
+        for transaction in history.transactions
+        if transaction.outcome is Outcome.COMMITTED
+        or (transaction.outcome is Outcome.UNKNOWN and any(w.id in visible for w in transaction.writes))
+    }
+
+
+def check_no_aborted_records(history: History) -> Iterator[Finding]:
+    """Check every record that a consumer or a replay returned."""
+    replayed = {
+        seen.id: f"{replay} at {seen.offset}" for replay in history.replays for seen in replay.records
+    }
+    for write_id, position in (history.delivered | replayed).items():
+        write = history.writes.get(write_id)
+        if write is None:
+            yield "never sent", f"{position}: {write_id!r}"
+        elif write.transaction.outcome is Outcome.ABORTED:
+            yield "aborted record", f"{position}: {write_id!r}"
+
+
+def check_keys(history: History) -> Iterator[Finding]:
+    """Compare the last value of each key between the replicas of a log, and with the history."""
+    committed = committed_transactions(history)
+    first_replays: dict[TopicPartition, tuple[Replay, dict[bytes, bytes]]] = {}
+    for replay in history.replays:
+        last = {seen.key or b"": seen.value for seen in replay.records}
+        values = {key: value for key, value in last.items() if value is not None}
+        allowed = _allowed_values(history, replay, committed)
+        for key in sorted(allowed.keys() | values.keys()):
+            expected = allowed.get(key, [None])
+            if values.get(key) not in expected:
+                yield "wrong value", f"{replay}: {key!r} is {values.get(key)!r}, expected one of {expected}"
+        first, first_values = first_replays.setdefault(replay.log, (replay, values))
+        for key in sorted(values.keys() | first_values.keys()):
+            if values.get(key) != first_values.get(key):
+                text = f"{key!r} is {first_values.get(key)!r} in {first}, {values.get(key)!r} in {replay}"
+                yield "replicas disagree", text
+
+
+def _allowed_values(
+    history: History, replay: Replay, committed: set[Transaction]
+) -> dict[bytes, list[bytes | None]]:
+    """Return the values that each key may have. None stands for a key that is deleted or was never written.
+
+    A key has the value of its last committed write, unless a write with an unknown outcome follows that write.
+    """
+    allowed: dict[bytes, list[bytes | None]] = {}
+    last_offsets: dict[bytes, int] = {}
+    for ack, write in history.acknowledged(replay.log):
+        if ack.offset < replay.deleted_below:
+            continue
+        if write.transaction in committed:
+            allowed[write.key], last_offsets[write.key] = [write.value], ack.offset
+        elif write.transaction.outcome is Outcome.UNKNOWN:
+            allowed.setdefault(write.key, [None]).append(write.value)
+    # Without an acknowledgement in this log the offset is unknown. A value must show that it came last. A tombstone
+    # cannot, because compaction removes it.
+    offsets = {seen.id: seen.offset for seen in replay.records}
+    for write in history.writes.values():
+        if (
+            write.partition == replay.partition
+            and (write.ack is None or write.ack.log != replay.log)
+            and write.transaction.outcome is not Outcome.ABORTED
+        ):
+            offset = offsets.get(write.id)
+            if offset is None and not (write.tombstone and replay.compacted):
+                continue
+            if offset is None or offset > last_offsets.get(write.key, -1):
+                allowed.setdefault(write.key, [None]).append(write.value)
+    return allowed
+
+
+def check_transactions_whole(history: History) -> Iterator[Finding]:
+    """Check that each replay holds every committed write of its log once, at the acknowledged offset.
+
+    A compacted log may lack a tombstone, and a record that a later write of its key may have replaced.
+    """
+    committed = committed_transactions(history)
+    for replay in history.replays:
+        for write_id, copies in Counter(seen.id for seen in replay.records).items():
+            if copies > 1:
+                yield "duplicated", f"{replay} holds {write_id!r} {copies} times"
+        offsets = {seen.id: seen.offset for seen in replay.records}
+        allowed = _allowed_values(history, replay, committed)
+        for ack, write in history.acknowledged(replay.log):
+            offset = offsets.get(write.id)
+            if offset is not None and offset != ack.offset:
+                yield "moved", f"{replay} holds {write.id!r} at {offset}, acknowledged at {ack.offset}"
+            if offset is not None or write.transaction not in committed or ack.offset < replay.deleted_below:
+                continue
+            if not (replay.compacted and (write.tombstone or allowed[write.key] != [write.value])):
+                yield "transaction not whole", f"{replay} lacks {write.id!r} at {ack.offset}"
+
+
+class ReplicaOffsets(NamedTuple):
+    """The last stable offset and the high watermark of an in-sync replica."""
+
+    replica: str
+    last_stable_offset: int
+    high_watermark: int
+
+
+def check_transactions_finished(
+    states: Mapping[str, str], replicas: Iterable[ReplicaOffsets], blocked_writers: Iterable[str]
+) -> Iterator[Finding]:
+    """Check the coordinators' state of each transactional id, the in-sync replicas and the writers."""
+    for transactional_id, state in states.items():
+        if state not in _FINISHED_STATES:
+            yield "unfinished transaction", f"{transactional_id} is in state {state}"
+    for replica, stable, high_watermark in replicas:
+        if stable < high_watermark:
+            yield "unfinished transaction", f"{replica} is stable up to {stable} of {high_watermark}"
+    for text in blocked_writers:
+        yield "unfinished transaction", text
+
+
+class UploadState(NamedTuple):
+    """A tiered partition after the faults. Its leader has been able to upload since the time `able_since`."""
+
+    log: TopicPartition
+    uploaded_end: int
+    last_stable_offset: int
+    able_since: float
+
+
+def check_upload_deadline(
+    history: History, state: UploadState, deadline_s: float, now: float
+) -> Iterator[Finding]:
+    """Check the age of the oldest stable record that is not in the bucket.
+
+    The deadline counts from the acknowledgement. A record that became due during a fault is due when the fault ends.
+    """
+    for ack, write in history.acknowledged(state.log):
+        due = max(ack.at + deadline_s, state.able_since) + UPLOAD_SLACK_S
+        if state.uploaded_end <= ack.offset < state.last_stable_offset and now > due:
+            text = f"{state.log} offset {ack.offset}, {write.id!r}, is {now - ack.at:.1f} s old"
+            yield "late upload", f"{text}; the deadline is {deadline_s:g} s"
+            return

@@ -1,0 +1,99 @@
+"""The log cleaner with a short `delete.retention.ms`, and replicas that are unavailable for longer than that."""
+
+from __future__ import annotations
+
+import random
+from typing import TYPE_CHECKING, Any
+
+from tests.simulation.combined.checks import committed_transactions
+from tests.simulation.combined.feature import Draft, Feature
+from tests.simulation.probes import read_batches
+from tests.simulation.schedule import BROKERS, TopicPlan
+
+from strandline_broker.cluster import internal_topics
+from strandline_broker.replica.partition import ROW_BASE_OFFSET, Partition
+from strandline_broker.wire.batch import read_header
+
+if TYPE_CHECKING:
+    from tests.simulation.combined.feature import World
+    from tests.simulation.journal import TopicPartition
+    from tests.simulation.mutant import Patch
+
+COMPACTED = "c"
+_INTERNAL_SEGMENT_BYTES = 4_000
+
+
+def compacted_config(segment_bytes: int = 500, delete_retention_ms: int = 100) -> dict[str, str]:
+    """Return the configuration of a topic that is compacted whenever a segment is sealed."""
+    return {
+        "min.insync.replicas": "2",
+        "cleanup.policy": "compact",
+        "internal.segment.bytes": str(segment_bytes),
+        "delete.retention.ms": str(delete_retention_ms),
+        "min.cleanable.dirty.ratio": "0.01",
+    }
+
+
+def draw_compacted_config(rng: random.Random) -> dict[str, str]:
+    """Draw the configuration of a compacted topic."""
+    return compacted_config(rng.choice((500, 900)), rng.choice((1, 100, 1_500)))
+
+
+CLEANER_SETTINGS = {"log_cleaner_enable": "true", "log_cleaner_backoff_ms": "700"}
+
+
+class Compaction(Feature):
+    """Adds a compacted topic. `Records` checks its keys."""
+
+    counts = ("tombstones removed", "markers removed")
+
+    def __init__(self, world: World) -> None:
+        super().__init__(world)
+        self._marker_offsets: dict[TopicPartition, set[int]] = {}
+
+    @staticmethod
+    def draw(rng: random.Random, draft: Draft) -> None:
+        """Draw the topic, and usually one long outage of a broker."""
+        draft.topics.append(TopicPlan(COMPACTED, 1, draw_compacted_config(rng)))
+        draft.settings |= CLEANER_SETTINGS
+        if rng.random() < 0.6:
+            outage = {"node": rng.randrange(BROKERS), "down": round(rng.uniform(6, 14), 3)}
+            draft.add_step(rng, rng.choice(("kill", "stop")), outage)
+
+    def patches(self) -> list[Patch]:
+        """Observe the offsets of markers. Give internal topics small segments, so that they are compacted too."""
+        write_marker, internal_config = Partition.write_marker, internal_topics._compacted
+
+        def observed_write_marker(partition: Partition, waiter: Any, row: Any, *rest: Any) -> bool:
+            first = write_marker(partition, waiter, row, *rest)
+            log = (self.journal.label(partition.topic, partition.topic_id), partition.index)
+            self._marker_offsets.setdefault(log, set()).add(row[ROW_BASE_OFFSET])
+            return first
+
+        def small_segments(*args: Any) -> dict[str, str]:
+            return internal_config(*args) | {"internal.segment.bytes": str(_INTERNAL_SEGMENT_BYTES)}
+
+        return [
+            (Partition, "write_marker", observed_write_marker),
+            (internal_topics, "_compacted", small_segments),
+        ]
+
+    async def inspect(self) -> None:
+        """Count the markers and tombstones that the cleaner removed from each leader's log."""
+        history = self.world.history
+        committed = committed_transactions(history)
+        for partition in self.world.live_partitions():
+            leader = partition.leader
+            if leader is None or not leader.log.config.compact or partition.log not in self._marker_offsets:
+                continue
+            headers = map(read_header, read_batches(leader, leader.high_watermark).values())
+            present = {
+                offset for h in headers if h.record_count for offset in range(h.base_offset, h.next_offset)
+            }
+            acknowledged = history.acknowledged(partition.log)
+            # A marker that was truncated after a leader change has given its offset to a record.
+            markers = self._marker_offsets.pop(partition.log) - {ack.offset for ack, _ in acknowledged}
+            self.journal.count("markers removed", sum(o < leader.high_watermark for o in markers - present))
+            last = {write.key: (ack, write) for ack, write in acknowledged if write.transaction in committed}
+            removed = sum(write.tombstone and ack.offset not in present for ack, write in last.values())
+            self.journal.count("tombstones removed", removed)

@@ -1,0 +1,142 @@
+"""The interface of a feature of the combined mode, and the state that all features of one run share."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Coroutine, Iterable, Iterator
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
+
+from tests.simulation.admin import Admin
+from tests.simulation.combined.history import History
+from tests.simulation.schedule import BROKERS, Schedule, Step, TopicPlan, TransactionPlan
+
+if TYPE_CHECKING:
+    from tests.simulation.client import SimClient
+    from tests.simulation.cluster import Cluster
+    from tests.simulation.combined.checks import Finding
+    from tests.simulation.journal import TopicPartition
+    from tests.simulation.mutant import Patch
+    from tests.simulation.seats import Seats
+    from tests.simulation.tiers import Tiers
+
+    from strandline_broker.cluster.model import Object, PartitionState
+    from strandline_broker.replica.partition import Partition
+
+DURATION_S = 30.0
+FIRST_STEP_S = 3.0
+LAST_STEP_S = 26.0
+Action = Callable[[dict[str, Any]], Coroutine[Any, Any, None]]
+
+
+@dataclass
+class Draft:
+    """A schedule while the features draw it."""
+
+    topics: list[TopicPlan] = field(default_factory=list)
+    steps: list[Step] = field(default_factory=list)
+    settings: dict[str, str] = field(default_factory=dict)
+    machines: int = BROKERS
+    transactions: TransactionPlan | None = None
+
+    def add_step(self, rng: random.Random, kind: str, details: dict[str, Any]) -> None:
+        """Add a step at a random time."""
+        self.steps.append(Step(round(rng.uniform(FIRST_STEP_S, LAST_STEP_S), 3), kind, details))
+
+
+class LivePartition(NamedTuple):
+    """A partition that clients can use: its state in the cluster store, and its open in-sync replicas by host."""
+
+    log: TopicPartition
+    name: TopicPartition
+    state: PartitionState
+    leader: Partition | None
+    in_sync: dict[str, Partition]
+
+
+class World:
+    """The cluster and the history of one run."""
+
+    seats: Seats
+    """The transactional writers; `Transactions.start` sets it."""
+
+    def __init__(
+        self, cluster: Cluster, schedule: Schedule, tiers: Tiers, new_client: Callable[[str, int], SimClient]
+    ) -> None:
+        self.cluster = cluster
+        self.journal = cluster.journal
+        self.schedule = schedule
+        self.tiers = tiers
+        self.new_client = new_client
+        self.history = History()
+        self.admin = Admin(new_client("combined-admin", 0))
+
+    def live_partitions(self) -> Iterator[LivePartition]:
+        """Yield the partitions of the schedule's topics that are not deleted."""
+        names = {topic.name for topic in self.schedule.topics}
+        for slice_ in self.cluster.partition_sets():
+            if slice_.deleting or slice_.topic_name not in names:
+                continue
+            topic_id = slice_.topic_id.bytes
+            label = self.journal.label(slice_.topic_name, topic_id)
+            for index, state in enumerate(slice_.partitions):
+                in_sync = {
+                    node.host: replica
+                    for node in map(self.cluster.node, sorted(state.isr_ids))
+                    if node.broker is not None
+                    and node.ready
+                    and (replica := node.broker.replicas.find(topic_id, index)) is not None
+                }
+                leaders = (
+                    r for r in in_sync.values() if r.is_leader and r.leader_epoch == state.leader_epoch
+                )
+                yield LivePartition(
+                    (label, index), (slice_.topic_name, index), state, next(leaders, None), in_sync
+                )
+
+
+class Feature:
+    """One feature of the product in the combined mode. The methods are listed in the order in which a run calls them."""
+
+    counts: ClassVar[tuple[str, ...]] = ()
+    """The counts that show that a run exercised the feature. A test requires each of them to be above zero."""
+
+    def __init__(self, world: World) -> None:
+        self.world = world
+        self.journal = world.journal
+
+    @staticmethod
+    def draw(rng: random.Random, draft: Draft) -> None:
+        """Add topics, broker settings and steps to a schedule."""
+
+    def patches(self) -> list[Patch]:
+        """Return the probes to install in the product for the duration of the run."""
+        return []
+
+    def start(self) -> None:
+        """Start the feature's clients."""
+
+    def actions(self) -> dict[str, Action]:
+        """Return the coroutine for each kind of step that the feature adds."""
+        return {}
+
+    def store_changed(self, kind: str, old: Object | None, new: Object | None) -> None:
+        """Observe a write to the cluster store."""
+
+    def faults_ended(self) -> None:
+        """Start the final phase of the run."""
+
+    def pending(self) -> Iterable[Finding]:
+        """Return what must still happen. It becomes a violation if the cluster does not recover in time."""
+        return ()
+
+    async def inspect(self) -> None:
+        """Collect results from the recovered cluster."""
+
+    async def reveal(self) -> bool:
+        """Make data visible that `inspect` could not see. Return True to repeat the recovery and the inspection."""
+        return False
+
+    def check(self) -> Iterable[Finding]:
+        """Compare the results with the history."""
+        return ()

@@ -1,0 +1,159 @@
+"""What the clients of a combined schedule wrote, and what readers found. The checks take expected values only from here."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from enum import Enum
+from typing import NamedTuple
+
+from tests.simulation.journal import TopicPartition
+
+from strandline_broker.wire.batch import Record, iter_batches, iter_records, read_end_txn_marker
+
+_ID_HEADER = "id"
+
+
+class Outcome(Enum):
+    """What the client knows about the end of its transaction."""
+
+    COMMITTED = "committed"
+    ABORTED = "aborted"
+    """The client aborted the transaction, or never requested the commit."""
+    UNKNOWN = "unknown"
+    """The client requested the commit and got no confirmation."""
+
+
+@dataclass(eq=False)
+class Transaction:
+    """A transaction. A record outside a transaction counts as a transaction with one write."""
+
+    name: str
+    outcome: Outcome = Outcome.ABORTED
+    writes: list[Write] = field(default_factory=list)
+
+
+class Ack(NamedTuple):
+    """An acknowledgement. `log` holds the topic's label (`Journal.label`), because a name can have several topic ids."""
+
+    log: TopicPartition
+    offset: int
+    at: float
+
+
+@dataclass(eq=False)
+class Write:
+    """A record that a client sent. The id travels in a header, because a tombstone has no value."""
+
+    id: bytes
+    transaction: Transaction = field(repr=False)
+    key: bytes
+    tombstone: bool
+    partition: TopicPartition
+    ack: Ack | None = None
+
+    @property
+    def value(self) -> bytes | None:
+        """The record's value, which is unique unless it is a tombstone."""
+        return None if self.tombstone else self.id
+
+    def record(self) -> Record:
+        """Return the record to send."""
+        return Record(key=self.key, value=self.value, headers=((_ID_HEADER, self.id),))
+
+
+class Seen(NamedTuple):
+    """A record that was delivered with `read_committed`."""
+
+    offset: int
+    id: bytes
+    key: bytes | None
+    value: bytes | None
+
+
+@dataclass
+class Replay:
+    """One in-sync replica, read from its start to its end with `read_committed`.
+
+    Records below `deleted_below` are left out, because a client sent DeleteRecords for them.
+    """
+
+    log: TopicPartition
+    replica: str
+    compacted: bool
+    records: list[Seen]
+    deleted_below: int = 0
+
+    def __str__(self) -> str:
+        return f"{self.log[0]}-{self.log[1]} on {self.replica}"
+
+    @property
+    def partition(self) -> TopicPartition:
+        """The partition as clients name it."""
+        return self.log[0].partition("#")[0], self.log[1]
+
+
+class History:
+    """All writes of one run, the records that consumers received, and the final replays."""
+
+    def __init__(self) -> None:
+        self.transactions: list[Transaction] = []
+        self.writes: dict[bytes, Write] = {}
+        self.delivered: dict[bytes, str] = {}
+        """The id of each record that a consumer received with `read_committed`, and its position."""
+        self.replays: list[Replay] = []
+
+    def begin(self, name: str) -> Transaction:
+        """Add a transaction."""
+        self.transactions.append(Transaction(name))
+        return self.transactions[-1]
+
+    def add_write(
+        self, transaction: Transaction, partition: TopicPartition, key: bytes, *, tombstone: bool = False
+    ) -> Write:
+        """Add a record that the client is about to send."""
+        write_id = f"{transaction.name}/{len(transaction.writes)}".encode()
+        write = self.writes[write_id] = Write(write_id, transaction, key, tombstone, partition)
+        transaction.writes.append(write)
+        return write
+
+    def acknowledged(self, log: TopicPartition) -> list[tuple[Ack, Write]]:
+        """Return the writes that were acknowledged in a log, in the order of their offsets."""
+        found = [(write.ack, write) for write in self.writes.values() if write.ack and write.ack.log == log]
+        return sorted(found, key=lambda entry: entry[0])
+
+
+def id_of(record: Record) -> bytes:
+    """Return the id of the write that a record belongs to; empty if it has none."""
+    return dict(record.headers).get(_ID_HEADER) or b""
+
+
+def read_committed(
+    data: bytes | memoryview, aborted: Iterable[tuple[int, int]], offset: int
+) -> tuple[list[Seen], int]:
+    """Filter one fetch response as a Kafka consumer does. Return the records from `offset` on, and the next offset.
+
+    `aborted` holds the producer id and the first offset of each aborted transaction in the response.
+    """
+    upcoming = sorted(aborted, key=lambda entry: entry[1], reverse=True)
+    skipped_producers: set[int] = set()
+    seen: list[Seen] = []
+    for start, header in iter_batches(data):
+        if start + header.size > len(data):
+            break
+        while upcoming and upcoming[-1][1] <= header.last_offset:
+            skipped_producers.add(upcoming.pop()[0])
+        records = iter_records(data[start : start + header.size])
+        if header.is_control:
+            if _is_abort_marker(records):
+                skipped_producers.discard(header.producer_id)
+        elif not (header.is_transactional and header.producer_id in skipped_producers):
+            seen += (Seen(r.offset, id_of(r), r.key, r.value) for r in records if r.offset >= offset)
+        offset = max(offset, header.next_offset)
+    return seen, offset
+
+
+def _is_abort_marker(records: Iterator[Record]) -> bool:
+    # Compaction can leave a control batch without its record.
+    marker = next(map(read_end_txn_marker, records), None)
+    return marker is not None and not marker[0]

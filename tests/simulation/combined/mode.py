@@ -1,0 +1,110 @@
+"""The combined mode: all features in one schedule, under the faults of the other modes.
+
+To add a feature, write a subclass of `Feature` in this folder and add it to `FEATURES`. Each feature draws from its own
+random generator, so the other features keep their steps.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import random
+from collections.abc import Awaitable, Callable, Iterator
+from typing import TYPE_CHECKING
+
+from tests.simulation.combined.compaction import Compaction
+from tests.simulation.combined.deletion import Deletion
+from tests.simulation.combined.feature import DURATION_S, Action, Draft, Feature, World
+from tests.simulation.combined.moves import Moves
+from tests.simulation.combined.records import Records
+from tests.simulation.combined.tiering import Tiering
+from tests.simulation.mutant import patched
+from tests.simulation.schedule import FAULTS, Schedule, allowed, draw_step
+
+if TYPE_CHECKING:
+    from tests.simulation.combined.checks import Finding
+
+    from strandline_broker.cluster.model import Object
+
+COMBINED_SEEDS = 4_000_000
+# `Records` is last, because its inspection lets time pass.
+FEATURES: tuple[type[Feature], ...] = (Compaction, Tiering, Deletion, Moves, Records)
+COMBINED_COUNTS = tuple(name for feature in FEATURES for name in feature.counts)
+_MAX_INSPECTIONS = 10
+
+
+def draw_combined(seed: int) -> Schedule:
+    """Return the schedule of a seed, COMBINED_SEEDS or higher."""
+    draft = Draft()
+    for feature in FEATURES:
+        feature.draw(random.Random(f"{feature.__name__} {seed}"), draft)
+    rng = random.Random(f"combined {seed}")
+    for _ in range(rng.randint(2, 5)):
+        step = draw_step(rng, FAULTS)
+        if "node" in step.details:
+            step.details["node"] = rng.randrange(draft.machines)
+        draft.add_step(rng, step.kind, step.details)
+    replicated = rng.random() < 0.15
+    steps = allowed(sorted(draft.steps, key=lambda step: step.at), "2", replicated=replicated)
+    return Schedule(
+        seed,
+        tuple(draft.topics),
+        tuple(steps),
+        flush="Replicated" if replicated else "Fsync",
+        settings=draft.settings,
+        duration_s=DURATION_S,
+        tiering=True,
+        machines=draft.machines,
+        transactions=draft.transactions,
+        combined=True,
+    )
+
+
+class Combined:
+    """Calls every feature at each stage of one run."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self._features = [feature(world) for feature in FEATURES]
+        world.cluster.server.on_change = self._store_changed
+
+    @contextlib.contextmanager
+    def installed(self) -> Iterator[Combined]:
+        """Install the features' probes."""
+        with contextlib.ExitStack() as stack:
+            for feature in self._features:
+                stack.enter_context(patched(feature.patches()))
+            yield self
+
+    def _store_changed(self, kind: str, old: Object | None, new: Object | None) -> None:
+        for feature in self._features:
+            feature.store_changed(kind, old, new)
+
+    def start(self) -> None:
+        """Start the clients."""
+        for feature in self._features:
+            feature.start()
+
+    def actions(self) -> dict[str, Action]:
+        """Return the coroutine for each kind of step that the features add."""
+        return {kind: action for feature in self._features for kind, action in feature.actions().items()}
+
+    def pending(self) -> list[Finding]:
+        """Return what must happen before the cluster counts as recovered."""
+        return [finding for feature in self._features for finding in feature.pending()]
+
+    async def finish(self, recover: Callable[[], Awaitable[bool]]) -> None:
+        """Wait for the recovery, collect the results and check them. `recover` reports its own failure."""
+        for feature in self._features:
+            feature.faults_ended()
+        for _ in range(_MAX_INSPECTIONS):
+            if not await recover():
+                break
+            for feature in self._features:
+                await feature.inspect()
+            if not any([await feature.reveal() for feature in self._features]):
+                break
+        else:
+            self._world.journal.violation("broken simulator", "features keep revealing data")
+        for feature in self._features:
+            for finding in feature.check():
+                self._world.journal.violation(*finding)

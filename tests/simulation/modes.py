@@ -1,0 +1,38 @@
+"""The modes of the simulator. Each mode owns a million seeds, so a seed alone identifies a schedule."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from tests.simulation.combined.mode import COMBINED_SEEDS, draw_combined
+from tests.simulation.scaling_schedule import SCALING_SEEDS, draw_scaling
+from tests.simulation.schedule import Schedule, draw
+from tests.simulation.tiering_schedule import TIERING_SEEDS, draw_tiering
+from tests.simulation.transaction_schedule import TRANSACTION_SEEDS, draw_transactions
+
+SEEDS_PER_MODE = 1_000_000
+
+
+class Mode(NamedTuple):
+    """A range of seeds and the function that draws their schedules."""
+
+    first_seed: int
+    draw: Callable[[int], Schedule]
+    help: str
+
+
+MODES = {
+    "replication": Mode(0, draw, "producers, consumers and a group on three brokers (default)"),
+    "tiering": Mode(TIERING_SEEDS, draw_tiering, "the same with a bucket"),
+    "scaling": Mode(SCALING_SEEDS, draw_scaling, "brokers are added and removed"),
+    "transactions": Mode(TRANSACTION_SEEDS, draw_transactions, "clients write and copy transactions"),
+    "combined": Mode(
+        COMBINED_SEEDS, draw_combined, "compaction, transactions, tiering, moves and topic deletion at once"
+    ),
+}
+
+
+def schedule_of(seed: int) -> Schedule:
+    """Return the schedule of any seed."""
+    return next(mode for mode in reversed(MODES.values()) if seed >= mode.first_seed).draw(seed)
