@@ -146,9 +146,10 @@ tiering: $(STAMP) ## MB=300 of records through both tiers of three brokers, ever
 	$(BIN)/python -m tests.crash.tiering_run --mb $(MB)
 
 SEEDS ?= 0:200
+MODE ?= replication
 .PHONY: simulate
-simulate: $(STAMP) ## whole clusters on virtual time under faults drawn from SEEDS=first:end
-	$(BIN)/python -m tests.simulation.run --seeds $(SEEDS) --jobs $$(nproc) $(if $(RECORD),--record $(RECORD))
+simulate: $(STAMP) ## clusters on virtual time under faults drawn from SEEDS=first:end; MODE=tiering, scaling, transactions or combined
+	$(BIN)/python -m tests.simulation.run --$(MODE) --seeds $(SEEDS) --jobs $$(nproc) $(if $(RECORD),--record $(RECORD))
 
 .PHONY: storm
 storm: $(STAMP) ## 200 consumers join, leave and die for 10 minutes while the broker is killed

@@ -16,6 +16,7 @@ import contextlib
 import contextvars
 import gc
 import heapq
+import logging
 import random
 import sys
 import warnings
@@ -326,11 +327,14 @@ def no_collections() -> Iterator[None]:
         yield
     finally:
         hook, sys.unraisablehook = sys.unraisablehook, lambda unraisable: None
+        disabled_level = logging.root.manager.disable
+        logging.disable()  # a coroutine may log the error that its finalization raises
         try:
             # A coroutine that objects to its end survives one collection: the next one takes it.
             with warnings.catch_warnings(action="ignore", category=RuntimeWarning):  # one that never began
                 gc.collect()
         finally:
+            logging.disable(disabled_level)
             sys.unraisablehook = hook
             if enabled:
                 gc.enable()

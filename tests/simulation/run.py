@@ -4,7 +4,7 @@
 --seeds A:B --record FILE                the same, and append every result to FILE (summary.py adds such files up)
 --seed N --trace [--mutant NAME]         run one and print every event
 --shrink N [--mutant NAME]               leave out steps one by one while it still fails
---mutants [--seeds A:B]                  search for each mutant the first seed that catches it
+--mutants [NAME...] [--seeds A:B]        search for each mutant the first seed that catches it
 --tiering, --scaling, --transactions, --combined   count all seeds from the first seed of that mode (modes.py)
 --seeds A:B --coverage                   which lines of the product ran, per package (in this process)
 """
@@ -38,8 +38,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         options.seed += first
     if options.shrink is not None:
         options.shrink += first
-    if options.mutants:
-        return _search_mutants(_range(options.seeds, first), options.jobs)
+    if options.mutants is not None:
+        return _search_mutants(options.mutants or list(MUTANTS), _range(options.seeds, first), options.jobs)
     with MUTANTS[options.mutant].applied() if options.mutant else contextlib.nullcontext():
         if options.shrink is not None:
             return _shrink(options.shrink)
@@ -59,7 +59,13 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--trace", action="store_true", help="with --seed: print every event and log line")
     parser.add_argument("--shrink", type=int, metavar="SEED", help="make a failing schedule small")
     parser.add_argument("--mutant", default="", choices=["", *MUTANTS], help="break the product like this")
-    parser.add_argument("--mutants", action="store_true", help="search seeds that catch each mutant")
+    parser.add_argument(
+        "--mutants",
+        nargs="*",
+        choices=list(MUTANTS),
+        metavar="NAME",
+        help="search seeds that catch these mutants, or all",
+    )
     modes = parser.add_mutually_exclusive_group()
     for name, mode in MODES.items():
         modes.add_argument(
@@ -145,10 +151,10 @@ def _shrink(seed: int) -> int:
 # -- mutants -------------------------------------------------------------------------------------------------------
 
 
-def _search_mutants(seeds: range, jobs: int) -> int:
+def _search_mutants(names: list[str], seeds: range, jobs: int) -> int:
     """Run every mutant with ever more seeds until one catches it."""
-    open_ = dict.fromkeys(MUTANTS)
-    block = max(2, jobs)
+    open_ = dict.fromkeys(names)
+    block = jobs
     for first in range(seeds.start, seeds.stop, block):
         tasks = [(seed, name) for name in open_ for seed in range(first, min(first + block, seeds.stop))]
         caught: dict[str, Result] = {}

@@ -11,14 +11,15 @@ import random
 from collections.abc import Awaitable, Callable, Iterator
 from typing import TYPE_CHECKING
 
-from tests.simulation.combined.compaction import Compaction
-from tests.simulation.combined.deletion import Deletion
+from tests.simulation.combined.compaction import CLEANER_SETTINGS, COMPACTED, Compaction, compacted_config
+from tests.simulation.combined.deletion import DELETABLE, LOCAL_CONFIG, Deletion
 from tests.simulation.combined.feature import DURATION_S, Action, Draft, Feature, World
 from tests.simulation.combined.moves import Moves
 from tests.simulation.combined.records import Records
-from tests.simulation.combined.tiering import Tiering
+from tests.simulation.combined.tiering import QUIET_TOPIC, TIERED, Tiering, tiered_config
 from tests.simulation.mutant import patched
-from tests.simulation.schedule import FAULTS, Schedule, allowed, draw_step
+from tests.simulation.schedule import FAULTS, Schedule, Step, TopicPlan, TransactionPlan, allowed, draw_step
+from tests.simulation.tiering_schedule import tiering_settings
 
 if TYPE_CHECKING:
     from tests.simulation.combined.checks import Finding
@@ -29,6 +30,12 @@ COMBINED_SEEDS = 4_000_000
 # `Records` is last, because its inspection lets time pass.
 FEATURES: tuple[type[Feature], ...] = (Compaction, Tiering, Deletion, Moves, Records)
 COMBINED_COUNTS = tuple(name for feature in FEATURES for name in feature.counts)
+FIXED_TOPICS = (
+    TopicPlan(COMPACTED, 1, compacted_config()),
+    TopicPlan(TIERED, 1, tiered_config()),
+    QUIET_TOPIC,
+    TopicPlan(DELETABLE, 2, LOCAL_CONFIG),
+)
 _MAX_INSPECTIONS = 10
 
 
@@ -55,6 +62,22 @@ def draw_combined(seed: int) -> Schedule:
         tiering=True,
         machines=draft.machines,
         transactions=draft.transactions,
+        combined=True,
+    )
+
+
+def fixed_schedule(
+    *steps: Step, topics: tuple[TopicPlan, ...] = FIXED_TOPICS, deadline_ms: int = 2_000, seed: int = 0
+) -> Schedule:
+    """Return a short combined schedule with only these steps, for a mutant or a regression test."""
+    return Schedule(
+        seed,
+        topics,
+        steps,
+        settings=CLEANER_SETTINGS | tiering_settings(deadline_ms),
+        duration_s=steps[-1].at + 4,
+        tiering=True,
+        transactions=TransactionPlan(writers=(1, 2, 2), copiers=(), timeout_ms=8_000),
         combined=True,
     )
 

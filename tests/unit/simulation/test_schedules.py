@@ -1,0 +1,108 @@
+"""The schedules that seeds draw. No cluster runs here."""
+
+from __future__ import annotations
+
+import hashlib
+import random
+
+import pytest
+from tests.simulation.combined import mode as combined_mode
+from tests.simulation.combined.feature import Draft, Feature
+from tests.simulation.combined.mode import COMBINED_SEEDS, draw_combined
+from tests.simulation.modes import MODES, schedule_of
+from tests.simulation.scaling_schedule import MACHINES, SCALING_SEEDS, draw_scaling
+from tests.simulation.schedule import BROKERS, DURATION_S, FAULTS, FAULTS_LEAST, OPERATIONS, draw
+from tests.simulation.tiering_schedule import (
+    ALL_FAULTS,
+    TIER_FAULTS,
+    TIER_OPERATIONS,
+    TIERING_SEEDS,
+    draw_tiering,
+)
+from tests.simulation.transaction_schedule import TRANSACTION_FAULTS
+
+
+def test_schedules_are_drawn_from_their_seeds_alone() -> None:
+    assert draw(7) == draw(7)
+    assert draw(7) != draw(8)
+    assert schedule_of(7) == draw(7)
+    assert schedule_of(TIERING_SEEDS) == draw_tiering(TIERING_SEEDS)
+    assert draw_tiering(TIERING_SEEDS) != draw_tiering(TIERING_SEEDS + 1)
+
+
+@pytest.mark.parametrize(
+    ("mode", "digest"),
+    [
+        ("replication", "b477128d37a07a57"),
+        ("tiering", "fcab94abd6d64a76"),
+        ("scaling", "64d70c42c54d6fca"),
+        ("transactions", "5e75bb80ffe01e4d"),
+    ],
+)
+def test_seeds_keep_their_schedules(mode: str, digest: str) -> None:
+    """Regression tests and recorded results refer to schedules by their seeds."""
+    first = MODES[mode].first_seed
+    drawn = [
+        (s.topics, s.steps, s.flush, s.interval_s, s.settings, s.machines, s.transactions, s.duration_s)
+        for s in map(schedule_of, range(first, first + 50))
+    ]
+    assert hashlib.sha256(repr(drawn).encode()).hexdigest()[:16] == digest
+
+
+def test_schedules_scale_in_both_directions() -> None:
+    for seed in range(SCALING_SEEDS, SCALING_SEEDS + 100):
+        schedule = draw_scaling(seed)
+        assert schedule == schedule_of(seed)
+        assert schedule.tiering == bool(seed % 2)
+        counts = [step.details["brokers"] for step in schedule.steps if step.kind == "scale"]
+        assert len(counts) >= 2
+        assert 3 <= counts[-1] <= MACHINES == schedule.machines
+
+
+def test_schedules_are_full_of_faults() -> None:
+    kinds: set[str] = set()
+    for seed in range(200):
+        schedule = draw(seed)
+        faults = [step for step in schedule.steps if step.kind in FAULTS]
+        kinds.update(step.kind for step in schedule.steps)
+        assert len(faults) >= FAULTS_LEAST
+        assert all(0 < step.at < DURATION_S for step in schedule.steps)
+        assert all(step.details.get("node", 0) < BROKERS for step in schedule.steps)
+    assert kinds == set(FAULTS) | set(OPERATIONS)
+
+
+def test_schedules_that_tier_are_full_of_faults() -> None:
+    kinds: set[str] = set()
+    for seed in range(TIERING_SEEDS, TIERING_SEEDS + 200):
+        schedule = draw_tiering(seed)
+        assert schedule.tiering
+        kinds.update(step.kind for step in schedule.steps)
+        assert sum(step.kind in ALL_FAULTS for step in schedule.steps) >= FAULTS_LEAST
+        assert all(0 < step.at < DURATION_S for step in schedule.steps)
+    assert kinds == ALL_FAULTS | set(OPERATIONS) | set(TIER_FAULTS) | set(TIER_OPERATIONS)
+
+
+def test_combined_schedules_draw_the_faults_of_all_modes() -> None:
+    kinds: set[str] = set()
+    for seed in range(COMBINED_SEEDS, COMBINED_SEEDS + 200):
+        schedule = schedule_of(seed)
+        assert schedule == draw_combined(seed)
+        assert all(0 < step.at < schedule.duration_s for step in schedule.steps)
+        assert all(step.details.get("node", 0) < schedule.machines for step in schedule.steps)
+        assert sum(step.kind == "wipe" for step in schedule.steps) <= 1
+        kinds.update(step.kind for step in schedule.steps)
+    operations = {"delete-topic", "delete-oldest", "move", "scale", "elect-preferred"}
+    assert kinds == {*FAULTS, *TIER_FAULTS, *TRANSACTION_FAULTS, *operations}
+
+
+def test_a_new_feature_leaves_the_other_steps_of_a_seed_unchanged(monkeypatch: pytest.MonkeyPatch) -> None:
+    class Extra(Feature):
+        @staticmethod
+        def draw(rng: random.Random, draft: Draft) -> None:
+            draft.add_step(rng, "extra", {})
+
+    before = draw_combined(COMBINED_SEEDS).steps
+    monkeypatch.setattr(combined_mode, "FEATURES", (Extra, *combined_mode.FEATURES))
+    after = draw_combined(COMBINED_SEEDS).steps
+    assert len(after) == len(before) + 1
+    assert tuple(step for step in after if step.kind != "extra") == before
