@@ -5,6 +5,9 @@ from __future__ import annotations
 import dataclasses
 from typing import Any
 
+from tests.simulation.combined.mode import fixed_schedule
+from tests.simulation.combined.tiering import QUIET_TOPIC
+from tests.simulation.mutant import step
 from tests.simulation.schedule import Schedule, Step, draw, topics
 from tests.simulation.simulation import run_schedule
 
@@ -41,4 +44,11 @@ def test_who_reads_offsets_from_a_coordinator_that_was_replaced_unawares_may_fin
     schedule = draw(450)
     steps = tuple(step for step in schedule.steps if step.kind in kept)
     verdict = run_schedule(dataclasses.replace(schedule, steps=steps))
+    assert verdict.ok, verdict.violations
+
+
+def test_a_sealed_segment_is_uploaded_when_its_last_transaction_ends() -> None:
+    """The archiver watched only the high watermark, so the segment waited until the next segment was sealed."""
+    stall = step(6.5, "client-stalls", seat=0, lasts=5.0)
+    verdict = run_schedule(fixed_schedule(stall, topics=(QUIET_TOPIC,), deadline_ms=8_000))
     assert verdict.ok, verdict.violations

@@ -197,7 +197,8 @@ class Archiver:
         """Take note of what the local log has become; cheap, to be called again and again."""
         log = self.partition.log
         base = log.active.base_offset
-        seen = (base, min(self.partition.high_watermark, base), self.copies)
+        # A sealed segment waits for the last stable offset, which can pass it long after the high watermark.
+        seen = (base, min(self.partition.last_stable_offset, base), self.copies)
         if seen != self._seen and not log.failed:
             self._seen = seen
             self.hear(LogChanged())
