@@ -102,7 +102,7 @@ NEXT_STEPS: Final[Mapping[str, str]] = {
     "Rebalancing": "Nothing has to be done.",
     "RecordsLost": "Find out who deleted objects from the bucket; DeleteRecords gives the records up.",
     "RequestRefused": "Do what the message says about the API server's refusal.",
-    "ResourceConflict": "Rename one of the two, or delete the object that is in the way.",
+    "ResourceConflict": "Rename or delete the object that shows this condition; the other one may be in use.",
     "RollingUpdate": "Wait: brokers restart one after the other.",
     "ScaleDownRefused": "Lower the number of replicas of the topics that the message names, or keep the brokers.",
     "SecretNotFound": "Create the Secret that the message names.",

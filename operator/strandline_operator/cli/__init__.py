@@ -32,6 +32,7 @@ COMMANDS = {
     "create": ("words", ""),
     "alter": ("words", ""),
     "delete": ("words", ""),
+    "undelete": ("words", ""),
     "status": ("inspect", "Show how the cluster is."),
     "scale": ("scaling", "Change the number of brokers."),
     "rebalance": ("scaling", "Spread partitions over all brokers, or show what that would move."),

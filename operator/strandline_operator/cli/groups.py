@@ -235,10 +235,24 @@ def delete(names: Sequence[str], target: Target) -> None:
     """Delete groups: they forget how far they have read. Their consumers must be stopped."""
     admin = target.admin()
     for name in names:
-        _find(admin, name)
+        if _find(admin, name).members:
+            raise click.ClickException(
+                f"group {name} is not empty; stop its consumers first. No group was deleted"
+            )
+    click.echo(
+        "warning: committed offsets are deleted permanently; consumers then start where auto.offset.reset says",
+        err=True,
+    )
+    failures = []
     for name, future in admin.delete_consumer_groups(list(names), request_timeout=30).items():
-        answer(future)
-        click.echo(f"group/{printable(name)} deleted")
+        try:
+            answer(future)
+        except click.ClickException as error:
+            failures.append(f"group {name}: {error.message}")
+        else:
+            click.echo(f"group/{printable(name)} deleted")
+    if failures:
+        raise click.ClickException("\n".join(failures))
 
 
 def _find(admin: AdminClient, group: str) -> Any:

@@ -1,4 +1,4 @@
-"""`strandline topics`: list, describe, create, change and delete topics.
+"""`strandline topics`: list, describe, create, change, delete and undelete topics.
 
 The table and the description of a cluster of this machine come from its store, which also knows what a Kafka client cannot
 ask for, and also when no broker runs. For other clusters, and for changes, this is a Kafka client.
@@ -6,7 +6,7 @@ ask for, and also when no broker runs. For other clusters, and for changes, this
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -20,7 +20,7 @@ from strandline_operator.cli.client import (
     find_topic,
     names_argument,
 )
-from strandline_operator.cli.output import WIDE, listed, output_option, print_object
+from strandline_operator.cli.output import WIDE, listed, output_option, print_object, printable
 from strandline_operator.cli.words import Commands
 
 if TYPE_CHECKING:
@@ -32,11 +32,16 @@ if TYPE_CHECKING:
     from strandline_broker.cluster.sqlite_store import SqliteStore
 
 Command = Callable[..., Any]
+_REMOTE_DELETION = (
+    "the records will be erased after the Topic's deletionGracePeriod (24h by default), regardless of deletionPolicy "
+    "Retain. To get them back until then: strandline topics undelete {names}, with --data-dir DIR, or on Kubernetes "
+    "with --cluster-name NAME --namespace NAME. Clusters other than Strandline erase them at once"
+)
 
 
 @click.group(cls=Commands, default="list", elsewhere=("produce", "consume"))
 def topics() -> None:
-    """List topics, or describe, create, change and delete them.
+    """List topics, or describe, create, change, delete and undelete them.
 
     Without a subcommand this lists topics, with the options of `list`: strandline topics -o json.
     """
@@ -330,30 +335,113 @@ def alter(
     admin = target.admin()
     for name in names:
         find_topic(admin, name)
+    more = [NewPartitions(name, partitions) for name in names] if partitions else []
+    resources = [
+        ConfigResource(ConfigResource.Type.TOPIC, name, incremental_configs=changes) for name in names
+    ]
+
+    def configure(*, validate_only: bool) -> dict[str, Future[Any]]:
+        futures = admin.incremental_alter_configs(resources, request_timeout=30, validate_only=validate_only)
+        return {resource.name: future for resource, future in futures.items()}
+
+    # Everything is validated first, so that a rejected command changes nothing.
+    if more:
+        _each(None, admin.create_partitions(more, request_timeout=30, validate_only=True))
     if changes:
-        resources = [
-            ConfigResource(ConfigResource.Type.TOPIC, name, incremental_configs=changes) for name in names
-        ]
-        futures = admin.incremental_alter_configs(resources, request_timeout=30)
-        _each("configured", {resource.name: future for resource, future in futures.items()})
-    if partitions:
-        more = [NewPartitions(name, partitions) for name in names]
+        _each(None, configure(validate_only=True))
+        for name in names:
+            _warn(f"topic/{name}: {loss}" for loss in _config_losses(admin, name, wanted))
+        _each("configured", configure(validate_only=False))
+    if more:
         _each(f"has {partitions} partitions", admin.create_partitions(more, request_timeout=30))
+
+
+def _config_losses(admin: AdminClient, name: str, wanted: Mapping[str, str | None]) -> list[str]:
+    """Return what these settings give up in a topic. None returns a setting to its default."""
+    from confluent_kafka.admin import ConfigResource, ConfigSource  # type: ignore[attr-defined]
+
+    from strandline_broker.cluster.topic_config import usable
+    from strandline_operator.cli.losses import config_losses
+
+    resource = ConfigResource(ConfigResource.Type.TOPIC, name)
+    entries = answer(admin.describe_configs([resource], request_timeout=30)[resource])
+    before = {key: entry.value for key, entry in entries.items() if entry.value is not None}
+    after = {key: value for key, value in {**before, **wanted}.items() if value is not None}
+    for key in entries.keys() - after.keys():
+        own = ConfigSource.DYNAMIC_TOPIC_CONFIG.value
+        inherited = [one.value for one in entries[key].synonyms.values() if one.source != own and one.value]
+        if inherited:
+            after[key] = inherited[0]
+    return list(config_losses(usable(before, tiering=True), usable(after, tiering=True)))
 
 
 @topics.command()
 @names_argument("topic", required=True)
 @cluster_options
 def delete(names: Sequence[str], target: Target) -> None:
-    """Delete topics with their records."""
+    """Delete topics with their records, whatever their deletionPolicy says.
+
+    A topic is hidden at once, and its records are erased after its deletionGracePeriod (24h by default). Until then,
+    `strandline topics undelete` brings it back.
+    """
     admin = target.admin()
     # A name that is wrong must not be found out when the others are gone.
     for name in names:
         find_topic(admin, name)
+    if target.server:
+        _warn([_REMOTE_DELETION.format(names=" ".join(names))])
+    else:
+        import asyncio
+
+        from strandline_operator.cli.undelete import deletion_warnings
+
+        _warn(asyncio.run(deletion_warnings(target.folder, names)))
     _each("deleted", admin.delete_topics(list(names), request_timeout=30))
 
 
-def _each(done: str, futures: Mapping[str, Future[Any]]) -> None:
+@topics.command()
+@names_argument("topic", required=True)
+@click.option(
+    "--id",
+    "topic_id",
+    metavar="ID",
+    help="Id of the topic.  [default: the last deleted]",
+)
+@click.option("--cluster-name", metavar="NAME", help="Undelete in Kubernetes, in the Cluster of this name.")
+@click.option("--namespace", metavar="NAME", help="Namespace of that Cluster.")
+@cluster_options
+def undelete(
+    names: Sequence[str],
+    topic_id: str | None,
+    cluster_name: str | None,
+    namespace: str | None,
+    target: Target,
+) -> None:
+    """Bring deleted topics back within their grace period, with their records, replicas and settings."""
+    import asyncio
+
+    from strandline_operator.cli.undelete import undelete_in_directory, undelete_in_kubernetes
+
+    if topic_id is not None and len(names) > 1:
+        raise click.UsageError("--id names one topic; undelete the others separately")
+    if cluster_name is not None:
+        asyncio.run(undelete_in_kubernetes(namespace, cluster_name, names, topic_id))
+    elif target.server or namespace is not None:
+        raise click.UsageError(
+            "Kafka's protocol cannot undelete a topic, so name the cluster's store: --data-dir DIR for `strandline dev`, "
+            "or --cluster-name NAME --namespace NAME for Kubernetes"
+        )
+    else:
+        asyncio.run(undelete_in_directory(target.folder, names, topic_id))
+
+
+def _warn(warnings: Iterable[str]) -> None:
+    for warning in warnings:
+        click.echo(f"warning: {printable(warning)}", err=True)
+
+
+def _each(done: str | None, futures: Mapping[str, Future[Any]]) -> None:
+    """Print `done` for each topic that succeeded. Raises ClickException for the others."""
     refused = []
     for name, future in futures.items():
         try:
@@ -363,6 +451,7 @@ def _each(done: str, futures: Mapping[str, Future[Any]]) -> None:
         except click.ClickException as error:
             refused.append(f"topic {name}: {error.message}".replace("NAME", name))
         else:
-            click.echo(f"topic/{name} {done}")
+            if done is not None:
+                click.echo(f"topic/{name} {done}")
     if refused:
         raise click.ClickException("\n".join(refused))

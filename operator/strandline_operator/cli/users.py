@@ -176,7 +176,13 @@ async def _change_cluster(data_dir: Path, name: str, credentials: dict[str, Any]
         declared = [User.from_object(obj) for obj in (await store.list(USER))[0]]
         for user in declared:
             if user.username == name and credentials is None:
+                click.echo(
+                    f"warning: deleting user/{user.name} also deletes its ACLs, including Deny rules",
+                    err=True,
+                )
                 await store.delete_if(USER, user.name, uid=user.uid)
+                # A password from `users add` or a Kafka client must not outlive the User.
+                await change_credentials(store, cluster, lambda _: {client_key(name): None})
                 return True
             if user.username == name:
                 raise click.ClickException(

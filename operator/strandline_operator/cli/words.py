@@ -240,3 +240,8 @@ def alter() -> None:
 @click.group(cls=Kinds, table={"topics": "Topics.", "groups": "Consumer groups.", **_USERS})
 def delete() -> None:
     """Delete topics or consumer groups, as `topics delete` and `groups delete` do."""
+
+
+@click.group(cls=Kinds, table={"topics": "Topics."})
+def undelete() -> None:
+    """Bring deleted topics back, as `topics undelete` does."""

@@ -465,7 +465,7 @@ def wanted_back(world: World, topic: Topic) -> TopicSets | None:
     deleted = world.deleted_sets(topic.topic_name)
     if wish in _YES:
         return next(iter(deleted), None)
-    wanted = _parse_id(wish)
+    wanted = parse_topic_id(wish)
     return next((sets for sets in deleted if sets.topic_id == wanted), None)
 
 
@@ -475,7 +475,7 @@ def undelete_refusal(world: World, topic: Topic, served: TopicSets | None) -> li
     if wish is None:
         return []
     deleted = world.deleted_sets(topic.topic_name)
-    offer = _offer(deleted)
+    offer = describe_deleted(deleted)
     if served is None:
         if wish in _YES:
             return []  # there is none: a new topic is made, as without the annotation
@@ -489,7 +489,7 @@ def undelete_refusal(world: World, topic: Topic, served: TopicSets | None) -> li
         made_anew = served.topic_id == derive_topic_id(topic.uid, topic.topic_name)
         obeyed = not (made_anew and deleted)
     else:
-        obeyed = _parse_id(wish) == served.topic_id
+        obeyed = parse_topic_id(wish) == served.topic_id
     if obeyed:
         return []
     message = (
@@ -508,7 +508,7 @@ def _wish(topic: Topic) -> str | None:
     return None if folded in _NO else folded if folded in _YES else wish
 
 
-def _parse_id(text: str) -> UUID | None:
+def parse_topic_id(text: str) -> UUID | None:
     """Return the topic id that a text stands for, as the status shows it or as Kafka's tools do."""
     try:
         if len(text) == _KAFKA_ID_LENGTH:
@@ -518,7 +518,8 @@ def _parse_id(text: str) -> UUID | None:
         return None
 
 
-def _offer(deleted: tuple[TopicSets, ...]) -> str:
+def describe_deleted(deleted: tuple[TopicSets, ...]) -> str:
+    """Return the ids of deleted topics of one name, with the times of their deletion and purge."""
     if not deleted:
         return "no deleted topic of this name is left"
     listed = [

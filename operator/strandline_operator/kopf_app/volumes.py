@@ -85,7 +85,8 @@ async def _look_at_unbound(
         elif asked and classes.get(asked) is None:
             lacking.add(asked)
     message = (
-        "there is no StorageClass {}: make it, or delete the Cluster and apply it with another className"
+        "there is no StorageClass {}: create it, or delete the Cluster with deletionPolicy Retain and apply it with "
+        "another className"
     )
     return [Trouble(Reason.PODS_NOT_RUNNING, message.format(name), stalled=True) for name in sorted(lacking)]
 

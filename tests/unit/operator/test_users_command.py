@@ -141,5 +141,5 @@ def test_without_a_file_it_is_about_the_users_of_the_cluster(tmp_path: Path) -> 
     assert "user/declared declares this user" in said("add", "declared", "--password-stdin")
     assert "reserved" in said("add", "a=b", "--password-stdin")
     for name in ("alice", "declared"):
-        assert said("remove", name) == f"removed {name}\n"
+        assert said("remove", name).endswith(f"removed {name}\n")
         assert f"there is no user '{name}'" in said("remove", name)
