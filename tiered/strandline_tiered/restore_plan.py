@@ -8,8 +8,8 @@ content under a key that it has written before (invariant 4).
   partition's own.
 - Each partition gets one new manifest, in an epoch above all that any name in the old prefix has. Leaders of the new
   cluster begin above that epoch.
-- A topic with a tombstone is never restored. Of a topic that is not tiered (compacted ones) there is only the
-  definition.
+- A topic with a tombstone is restored only on request, and never once it is purged. Of a topic that is not tiered
+  (compacted ones) there is only the definition.
 - A group may have read further than what was uploaded. Its offset is moved to the restored end, with the leader epoch
   of the last restored record, so that it reads on with what is written there next. Offsets of topics that are not
   restored, or of an earlier topic of the same name, are left out.
@@ -20,7 +20,7 @@ content under a key that it has written before (invariant 4).
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import Enum
 from typing import NamedTuple
@@ -38,12 +38,14 @@ from strandline_tiered.keys import (
 from strandline_tiered.manifest import EntriesRemoved, Entry, Manifest, PageRef, Part, apply, empty_manifest
 from strandline_tiered.manifest_format import make_page
 from strandline_tiered.offsets_snapshot import CommittedOffset, OffsetsSnapshot, TopicPartition
-from strandline_tiered.topic_manifest import TopicManifest
+from strandline_tiered.topic_manifest import FINAL, TopicManifest
 
 CONSUMER_OFFSETS = "__consumer_offsets"
 INTERNAL_TOPICS = frozenset((CONSUMER_OFFSETS, "__transaction_state", "__share_group_state"))
 """What clusters make for themselves; of them only committed offsets are restored."""
 TIERING = "remote.storage.enable"
+DELETED = "it is deleted"
+"""The reason for skipping a topic with a tombstone."""
 
 DEFAULT_PARTITIONS = 50
 """Partitions of `__consumer_offsets` where nothing says otherwise (`offsets.topic.num.partitions`)."""
@@ -85,6 +87,11 @@ class FoundTopic:
         return self.manifest is not None and self.manifest.deleted_at_ms is not None
 
     @property
+    def is_purged(self) -> bool:
+        """Whether it has the final tombstone, after which its objects are swept."""
+        return self.manifest is not None and self.manifest.name == FINAL
+
+    @property
     def object_bytes(self) -> int:
         """Bytes of the objects that its manifests name."""
         return sum(one.manifest.object_bytes for one in self.partitions if one.manifest is not None)
@@ -99,10 +106,14 @@ class Tiers(Enum):
 
 
 class Choice(NamedTuple):
-    """Which topics to restore, by name or as `NAME-ID`; none named means all. `left_out` wins."""
+    """Which topics to restore, by name or as `NAME-ID`; none named means all. `left_out` wins.
+
+    A deleted topic is restored if it is named, or with `include_deleted`.
+    """
 
     topics: frozenset[str] = frozenset()
     left_out: frozenset[str] = frozenset()
+    include_deleted: bool = False
 
     def takes(self, topic: FoundTopic) -> bool:
         """Whether a topic is wanted."""
@@ -184,16 +195,18 @@ def plan_topics(
     skipped: list[tuple[str, str]] = []
     notes: list[str] = []
     wanted: list[FoundTopic] = []
+    live_names = {topic.keys.topic for topic in found if not topic.is_deleted and choice.takes(topic)}
     for topic in found:
         if topic.keys.topic in INTERNAL_TOPICS:
             continue
-        if topic.is_deleted:
-            skipped.append((topic.label, "it is deleted"))
+        if topic.is_deleted and not _is_requested(topic, choice, live_names):
+            skipped.append((topic.label, DELETED))
         elif not choice.takes(topic):
             skipped.append((topic.label, "it was not asked for"))
         else:
             wanted.append(topic)
             problems += _problems_of(topic)
+    problems += _not_restored(found, wanted, choice)
     for name, count in sorted(Counter(topic.keys.topic for topic in wanted).items()):
         if count > 1:
             labels = ", ".join(topic.label for topic in wanted if topic.keys.topic == name)
@@ -202,6 +215,36 @@ def plan_topics(
         return TopicsPlan((), tuple(skipped), (), tuple(problems))
     topics = [_plan_topic(topic, target, tiers, notes) for topic in wanted]
     return TopicsPlan(tuple(topics), tuple(skipped), tuple(notes))
+
+
+def _is_requested(deleted: FoundTopic, choice: Choice, live_names: set[str]) -> bool:
+    """Say whether a deleted topic is to be restored. A name without an id means the live topic, if there is one."""
+    if deleted.is_purged or not choice.takes(deleted):
+        return False
+    name = deleted.keys.topic
+    return deleted.label in choice.topics or (
+        (name in choice.topics or choice.include_deleted) and name not in live_names
+    )
+
+
+def _not_restored(found: Sequence[FoundTopic], wanted: Sequence[FoundTopic], choice: Choice) -> Iterator[str]:
+    """Yield why a named topic would not be restored, or why no topic would."""
+    restored = {CONSUMER_OFFSETS, *(name for topic in wanted for name in (topic.keys.topic, topic.label))}
+    for name in sorted(choice.topics - restored):
+        matches = [topic for topic in found if name in (topic.keys.topic, topic.label)]
+        if not matches or matches[0].keys.topic == CONSUMER_OFFSETS:
+            continue
+        if matches[0].keys.topic in INTERNAL_TOPICS:
+            yield f"topic {name} is internal and cannot be restored"
+        elif all(topic.is_purged for topic in matches):
+            yield f"topic {name} was deleted and purged, so its records are no longer in the bucket"
+        else:
+            yield f"topic {name} is both named and left out"
+    deleted = [
+        topic.label for topic in found if topic.is_deleted and not topic.is_purged and choice.takes(topic)
+    ]
+    if deleted and not wanted:
+        yield f"all topics are deleted; restore them with --include-deleted, or name some: --topic {deleted[0]}"
 
 
 def _problems_of(topic: FoundTopic) -> list[str]:
@@ -216,6 +259,9 @@ def _plan_topic(
 ) -> TopicPlan:
     old = topic.manifest
     assert old is not None, "topics without a manifest are a problem"
+    if topic.is_deleted:
+        notes.append(f"{topic.keys.topic}: was deleted in the old cluster, and is restored on request")
+        old = replace(old, deleted_at_ms=None)
     keys = TopicKeys(target, topic.keys.topic, topic.keys.topic_id)
     config = dict(old.config)
     tiered = tiers(config)

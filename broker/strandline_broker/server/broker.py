@@ -379,6 +379,11 @@ class Broker:
         await self.replicas.reconcile()
         self.tasks.keep(self._view_follower.run)
 
+    async def _record_bucket(self) -> None:
+        assert self.tiering is not None
+        await self.tiering.usable.wait()
+        await self.disk_threads.run(lambda: self._volume.record_bucket(self.config))
+
     def _start_upkeep(self) -> None:
         config = self.config
         self.tasks.keep(self._registration.keeper.run)
@@ -388,6 +393,7 @@ class Broker:
         self.tasks.spawn(self._producer_ids.refill())
         if self.tiering is not None:
             self.tasks.keep(self.tiering.run)
+            self.tasks.keep(self._record_bucket)
             self.keeper = BucketKeeper(
                 config, self.tiering, view=self.view, groups=self.groups, clock=self.clock, rng=self.rng
             )

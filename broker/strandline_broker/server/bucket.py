@@ -200,6 +200,8 @@ class Tiering:
         self._started_at = clock.monotonic()
         self.capabilities: Capabilities | None = None
         """What the bucket was found to be able to do; None before it was asked."""
+        self.usable = asyncio.Event()
+        """Set once the probe has succeeded."""
         self.incarnation = incarnation
         """This start of the broker: it writes nothing under epochs that were given to another one."""
         self._clock = clock
@@ -358,6 +360,7 @@ class Tiering:
                 logger.log(
                     level, "the bucket %s: %s", self._config.tiering_bucket, self.capabilities.describe()
                 )
+        self.usable.set()
 
     async def run(self) -> None:
         """Look after the partitions until cancelled."""

@@ -107,6 +107,11 @@ class TieringConfig:
         "environment or files.",
     )
     tiering_endpoint_url: str | None = key(None, "Address of an S3-compatible server; unset means AWS.")
+    tiering_force_bucket: bool = key(
+        default=False,
+        doc="Start although this volume was used with another bucket, and `tiering_bucket` is unset or lacks that "
+        "bucket's objects. Records that are only in the former bucket are unavailable.",
+    )
     tiering_region: str | None = key(None, "Region of the bucket; unset: what the AWS environment says.")
     tiering_path_style: str = key(
         "auto",

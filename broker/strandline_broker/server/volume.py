@@ -9,6 +9,9 @@ The **log generation** names one history of this volume (design section 3.2). It
 gone: a new or wiped volume, a log that ends below a recorded synced point, and with `flush: Replicated` any end that was
 neither clean nor provably within the same kernel boot.
 
+The volume also records its **bucket**, because its logs continue there. A broker does not start without that bucket, nor
+with another one unless the bucket was moved there.
+
 `meta.json` holds the identity: one JSON object, `version` 1, replaced atomically.
 """
 
@@ -20,6 +23,7 @@ import logging
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
+from uuid import UUID
 
 import orjson
 
@@ -29,6 +33,7 @@ from strandline_broker.cluster.view import ClusterCache
 from strandline_broker.log.checkpoints import HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS
 from strandline_broker.log.names import parse_log_directory
 from strandline_broker.seams.randomness import new_id, new_uuid
+from strandline_tiered.bucket_location import BucketLocation
 
 if TYPE_CHECKING:
     import random
@@ -95,6 +100,7 @@ class Volume:
         identity, _ = Identity.open(
             disk, cluster_id=cluster_id, broker_id=config.broker_id, rng=rng, boot_id=boot_id
         )
+        await _check_bucket(identity, config)
         resumable = _take_clean_stop(disk, identity.generation)
         await blocking(logs.open)
         before = identity.generation
@@ -113,6 +119,18 @@ class Volume:
         if identity.generation != before or not logs.clean_start:
             resumable = None
         return cls(disk, identity, new_uuid(rng).hex[:12], resumable)
+
+    def record_bucket(self, config: BrokerConfig) -> None:
+        """Record the configured bucket. Call it once the bucket works, so that a mistyped one can be corrected.
+
+        Raises DiskError.
+        """
+        location = _configured_bucket(config)
+        if location is not None and location != self.identity.bucket_location:
+            self.identity = replace(self.identity, bucket=location.bucket, endpoint_url=location.endpoint_url)
+            # `renew_generation` may have written another generation, which must stay.
+            stored = load(self._disk) or self.identity
+            replace(self.identity, generation=stored.generation).save(self._disk)
 
     def save_view(self, view: ClusterCache) -> Callable[[], None]:
         """Return the job that keeps the cluster state as it is now, for a start without the store. It raises DiskError.
@@ -175,6 +193,40 @@ class Volume:
         self._disk.write_atomic(CLEAN_STOP_FILE, orjson.dumps(mark))
 
 
+def _configured_bucket(config: BrokerConfig) -> BucketLocation | None:
+    return (
+        BucketLocation.of(config.tiering_bucket, config.tiering_endpoint_url)
+        if config.tiering_bucket
+        else None
+    )
+
+
+async def _check_bucket(identity: Identity, config: BrokerConfig) -> None:
+    """Raise IdentityError unless the configured bucket is the volume's. Sends requests only if the location changed."""
+    recorded, configured = identity.bucket_location, _configured_bucket(config)
+    if recorded is None or recorded == configured or config.tiering_force_bucket:
+        return
+    problem = "no bucket is configured"
+    if configured is not None:
+        from strandline_tiered.bucket_move import move_problem
+
+        problem = await move_problem(
+            recorded,
+            configured,
+            UUID(identity.cluster_id),
+            region=config.tiering_region,
+            path_style=config.path_style,
+            ca_file=config.tiering_ca_file,
+            credentials_directory=config.tiering_credentials_directory,
+        )
+    if problem:
+        raise IdentityError(
+            f"the bucket of this volume is {recorded}, and {problem}. Set tiering_bucket (spec.tiering of a Cluster) back, "
+            "or copy the whole bucket to the new location first; tiering_force_bucket=true starts anyway, without the "
+            "records that are only in the former bucket"
+        )
+
+
 def write_incarnation(path: str, incarnation: str) -> None:
     """Write which life of the broker runs, as `incarnation=<id>`, for a supervisor that sees it end.
 
@@ -235,7 +287,8 @@ class IdentityError(Exception):
 class Identity:
     """What `meta.json` says.
 
-    `generation` is in [1, 2**53); `boot_id` is the kernel boot of the last start, "" if unknown.
+    `generation` is in [1, 2**53); `boot_id` is the kernel boot of the last start, "" if unknown. `replicated` says
+    whether the last start had `flush: Replicated`. `bucket` and `endpoint_url` are None until a bucket has been used.
     """
 
     cluster_id: str
@@ -243,6 +296,14 @@ class Identity:
     volume_id: str
     generation: int
     boot_id: str = ""
+    replicated: bool = False
+    bucket: str | None = None
+    endpoint_url: str | None = None
+
+    @property
+    def bucket_location(self) -> BucketLocation | None:
+        """The bucket that this volume was used with."""
+        return BucketLocation.of(self.bucket, self.endpoint_url) if self.bucket else None
 
     @classmethod
     def open(
@@ -286,11 +347,12 @@ class Identity:
         """Return the identity for this start, with a new generation if acknowledged bytes may be gone.
 
         `clean`: the last stop was clean. `lost_synced`: a log was recovered below a recorded synced point.
-        `replicated`: `flush: Replicated`. The caller saves the result before it takes part in anything.
+        `replicated`: `flush: Replicated` for this start. It also stands in for the last start's mode, which earlier
+        versions did not record. The caller saves the result before it takes part in anything.
         """
         same_boot = bool(boot_id) and boot_id == self.boot_id
-        renewed = replace(self, boot_id=boot_id)
-        if lost_synced or (replicated and not clean and not same_boot):
+        renewed = replace(self, boot_id=boot_id, replicated=replicated)
+        if lost_synced or ((self.replicated or replicated) and not clean and not same_boot):
             return replace(renewed, generation=new_id(rng))
         return renewed
 
@@ -307,6 +369,9 @@ def load(disk: Disk) -> Identity | None:
             str(data["volume_id"]),
             int(data["generation"]),
             str(data.get("boot_id", "")),
+            bool(data.get("replicated")),
+            data.get("bucket"),
+            data.get("endpoint_url"),
         )
     except FileNotFoundError:
         return None

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import click
 
+from strandline_operator.cli.dev_bucket import choose_bucket
 from strandline_operator.cli.layout import (
     DEFAULT_DATA_DIR,
     INTERNAL_LISTENER,
@@ -22,11 +23,11 @@ from strandline_operator.cli.layout import (
 )
 from strandline_operator.cli.processes import (
     RESERVED_SETTINGS,
-    S3_SCHEME,
     BrokerProcess,
     DevOptions,
+    Stored,
     broker_settings,
-    bucket_of,
+    bucket_access,
     make_processes,
     normal_key,
     racks_of,
@@ -34,6 +35,7 @@ from strandline_operator.cli.processes import (
     stop_orphans,
     topic_defaults,
 )
+from strandline_tiered.bucket_location import S3_SCHEME, BucketLocation
 
 _WILDCARDS = ("", "0.0.0.0", "::")  # noqa: S104 - recognised, not bound to
 _PLAINTEXT = "PLAINTEXT://"
@@ -70,7 +72,13 @@ _LISTENER = re.compile(r"([A-Za-z0-9_-]+)://[^/\s,]+:([0-9]{1,5})")
 @click.option(
     "--bucket",
     metavar="DIR|s3://NAME[/PREFIX]",
-    help="Where sealed segments go; default: bucket/ in --data-dir. Always the same one for the same --data-dir.",
+    help="Where sealed segments go; default: the same as before, and bucket/ in a new --data-dir. Another one is "
+    "accepted if the bucket was moved there.",
+)
+@click.option(
+    "--force-bucket",
+    is_flag=True,
+    help="Start with a bucket that lacks the cluster's objects. Records that are only in the former one are unavailable.",
 )
 @click.option(
     "--endpoint-url",
@@ -116,6 +124,7 @@ def dev(
     data_dir: Path,
     manifests: Path | None,
     bucket: str | None,
+    force_bucket: bool,
     endpoint_url: str | None,
     advertise: str | None,
     listeners: tuple[str, ...],
@@ -142,8 +151,11 @@ def dev(
         stop_orphans(layout, _note)
         layout.ensure_token()
         stored = read_stored(layout, brokers)
+        ports = choose_ports(host, port, stored.brokers, plain_address, reserved=reserved_ports)
+        given = BucketLocation.of(bucket, endpoint_url) if bucket is not None else None
+        location = choose_bucket(layout, given, stored, force=force_bucket, access=bucket_access(config))
         options = DevOptions(
-            brokers=brokers,
+            brokers=_accepted_brokers(brokers, stored),
             host=host,
             advertise=advertise or (plain_address[0] if plain_address else _reachable(host)),
             data_dir=layout,
@@ -153,10 +165,10 @@ def dev(
             racks=racks_of(racks),
             assignments=config,
             plain=plain or not sys.stdout.isatty(),
-            ports=choose_ports(host, port, stored.brokers, plain_address, reserved=reserved_ports),
+            ports=ports,
             reserved_ports=reserved_ports,
-            bucket=bucket_of(bucket, layout),
-            endpoint_url=endpoint_url,
+            bucket=location.bucket,
+            endpoint_url=location.endpoint_url,
             cluster=stored.cluster,
             kafka_host=plain_address[0] if plain_address else None,
             port=port,
@@ -178,6 +190,14 @@ def dev(
             sockets.close()
         layout.release()
     sys.exit(code)
+
+
+def _accepted_brokers(brokers: int | None, stored: Stored) -> int | None:
+    """Return the number of brokers to store; None keeps the cluster's number."""
+    if not stored.scale_down_problem:
+        return brokers
+    _note(f"warning: --brokers {brokers} is ignored, because {stored.scale_down_problem}")
+    return None
 
 
 def _check_bucket(bucket: str | None, endpoint_url: str | None) -> None:

@@ -203,7 +203,7 @@ class DevSession:
                     await self.store.create(CLUSTER, new_object(CLUSTER, name, spec))
                     return
                 continue
-            spec = {"tiering": self._options.tiering, **old["spec"], **given}
+            spec = {**old["spec"], "tiering": self._options.tiering, **given}
             if defaults:
                 spec["config"] = {**(old["spec"].get("config") or {}), **defaults}
             if spec == old["spec"]:

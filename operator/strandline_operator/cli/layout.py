@@ -4,6 +4,7 @@ DIR/lock                held while a supervisor runs; its pid is in it
 DIR/cluster.db          the cluster store
 DIR/inter-broker.token  the secret by which the brokers know each other
 DIR/space-reserve       space that is given back at a start, or to a command, that finds the disk full
+DIR/bucket.json         which bucket the cluster uses
 DIR/bucket/             where sealed segments go, unless another bucket is named
 DIR/broker-<i>/         data/, pid (while the process runs), broker.log; stays when the broker has left, without partitions
 """
@@ -58,6 +59,11 @@ class DataDir:
     def bucket_dir(self) -> Path:
         """The directory that serves as bucket."""
         return self.path / "bucket"
+
+    @property
+    def bucket_file(self) -> Path:
+        """The record of the cluster's bucket; see `dev_bucket`."""
+        return self.path / "bucket.json"
 
     @property
     def users_dir(self) -> Path:

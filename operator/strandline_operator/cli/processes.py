@@ -14,11 +14,12 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from types import MappingProxyType
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
@@ -30,13 +31,13 @@ from strandline_operator.cli.layout import (
     LayoutError,
     choose_ports,
 )
+from strandline_tiered.bucket_location import S3_SCHEME
 
 if TYPE_CHECKING:
     import asyncio
 
 logger = logging.getLogger(__name__)
 
-S3_SCHEME = "s3://"
 DEFAULT_BROKERS = 3
 # Numbers of system calls, the same on every processor.
 _PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434
@@ -64,6 +65,7 @@ RESERVED_SETTINGS = {
     "flush": "--flush",
     "tiering_bucket": "--bucket",
     "tiering_endpoint_url": "--endpoint-url",
+    "tiering_force_bucket": "--force-bucket",
     "rack": "--racks",
     "broker_rack": "--racks",
 }
@@ -158,6 +160,8 @@ def make_process(options: DevOptions, broker_id: int, ports: tuple[int, int]) ->
         f"http_port={http}",
         f"flush={options.flush}",
         f"tiering_bucket={options.bucket}",
+        # `dev_bucket` has checked it. A broker would take a copy of the data directory for an outdated copy of the bucket.
+        "tiering_force_bucket=true",
         # The disk is the machine's, most likely with the bucket on it: how full it is says nothing of these brokers.
         "tiering_disk_throttle_percent=100",
         "tiering_disk_refuse_percent=100",
@@ -169,11 +173,15 @@ def make_process(options: DevOptions, broker_id: int, ports: tuple[int, int]) ->
     return BrokerProcess(broker_id, command, options.data_dir, environment, address)
 
 
-def bucket_of(bucket: str | None, layout: DataDir) -> str:
-    """Return what `--bucket` means, as brokers are told it."""
-    if bucket is not None and bucket.startswith(S3_SCHEME):
-        return bucket
-    return f"dir:{Path(bucket).absolute() if bucket is not None else layout.bucket_dir}"
+def bucket_access(assignments: tuple[str, ...]) -> dict[str, Any]:
+    """Return the arguments of `open_bucket` that brokers get from `--config` or the environment."""
+    pairs = (assignment.partition("=") for assignment in assignments)
+    given = {normal_key(key): value.strip() for key, _, value in pairs}
+    access: dict[str, Any] = {
+        name: given.get(f"tiering_{name}") or os.environ.get(f"STRANDLINE_TIERING_{name.upper()}") or None
+        for name in ("region", "ca_file", "credentials_directory", "path_style")
+    }
+    return access | {"path_style": {"true": True, "false": False}.get(str(access["path_style"]).lower())}
 
 
 def racks_of(text: str) -> tuple[str, ...]:
@@ -217,11 +225,17 @@ class Stored(NamedTuple):
 
     `brokers` is how many have to be. `incarnations` are those that the Leases name: their processes have ended. They are
     read before the first broker starts; one that found its way into them could never lead again.
+
+    `cluster_id` is empty until the cluster has partitions. `tiering` is that field of the Cluster. `scale_down_problem`
+    says why the requested number of brokers is too low; the cluster then keeps its number.
     """
 
     cluster: str
     brokers: int
     incarnations: dict[int, str]
+    cluster_id: str = ""
+    tiering: Mapping[str, str] = MappingProxyType({})
+    scale_down_problem: str = ""
 
 
 def read_stored(layout: DataDir, wanted: int | None) -> Stored:
@@ -233,28 +247,37 @@ def read_stored(layout: DataDir, wanted: int | None) -> Stored:
         return Stored(CLUSTER_NAME, wanted or DEFAULT_BROKERS, {})
     import asyncio
 
-    from strandline_broker.cluster.model import CLUSTER, CLUSTER_STATE, LEASE, ClusterState
+    from strandline_broker.cluster.model import LEASE
     from strandline_broker.cluster.sqlite_store import SqliteStore
     from strandline_broker.cluster.store import StoreError
+    from strandline_operator.cli.scale_check import brokers_with_replicas, scale_down_problem
+    from strandline_operator.cli.stored_cluster import read_world
     from strandline_operator.cli.summary import read_leases
     from strandline_operator.controller.scaling import broker_count
 
     async def read() -> Stored:
         store = SqliteStore(layout.store_file)
         try:
-            name = await store.cluster_name(CLUSTER_NAME)
-            clusters = {obj["metadata"]["name"]: obj for obj in (await store.list(CLUSTER))[0]}
-            states = [ClusterState.from_object(obj) for obj in (await store.list(CLUSTER_STATE))[0]]
+            world = await read_world(store, await store.cluster_name(CLUSTER_NAME))
             leases = read_leases((await store.list(LEASE))[0])
         finally:
             await store.close()
-        kept = (
-            clusters[name]["spec"].get("replicas", DEFAULT_BROKERS) if name in clusters else DEFAULT_BROKERS
+        cluster, problem = world.cluster, ""
+        if cluster is not None and wanted:
+            problem = scale_down_problem(world, replace(cluster, replicas=wanted))
+        kept = cluster.replicas if cluster is not None else DEFAULT_BROKERS
+        # A restore places replicas on brokers that have no Lease yet.
+        known = 1 + max(
+            (*(lease.broker_id for lease in leases), *brokers_with_replicas(world.sets)), default=-1
         )
-        state = next((state for state in states if state.cluster == name), None)
-        known = 1 + max((lease.broker_id for lease in leases), default=-1)
-        count = broker_count(state, wanted or kept, known)
-        return Stored(name, count, {lease.broker_id: lease.incarnation for lease in leases})
+        return Stored(
+            world.cluster_name,
+            broker_count(world.state, wanted if wanted and not problem else kept, known),
+            {lease.broker_id: lease.incarnation for lease in leases},
+            world.state.cluster_id if world.state is not None and world.sets else "",
+            (cluster.spec.get("tiering") if cluster is not None else None) or {},
+            problem,
+        )
 
     try:
         return asyncio.run(read())

@@ -167,15 +167,16 @@ def scrub(choice: BucketChoice, cluster_id: UUID | None, topic: str | None, as_j
     "topics",
     multiple=True,
     metavar="NAME",
-    help="Only this topic (NAME, or NAME-ID); may be repeated.",
+    help="Only this topic (NAME, or NAME-ID), even if it was deleted; may be repeated.",
 )
 @click.option(
     "--leave-out", "left_out", multiple=True, metavar="NAME", help="All but this topic; may be repeated."
 )
+@click.option("--include-deleted", is_flag=True, help="Also restore deleted topics that are not purged yet.")
 @click.option(
     "--brokers",
     type=click.IntRange(1, 10_000),
-    help="Brokers that replicas are placed on; default: as the Cluster says, or 3.",
+    help="Brokers of the new cluster; no topic gets more replicas. Default: as the Cluster says, or at least 3.",
 )
 @click.option("--deep", is_flag=True, help="Read every copy back; check every block and every batch.")
 @click.option("--dry-run", is_flag=True, help="Show what would be restored; write nothing.")
@@ -187,6 +188,7 @@ def restore(
     cluster_name: str | None,
     topics: tuple[str, ...],
     left_out: tuple[str, ...],
+    include_deleted: bool,
     brokers: int | None,
     deep: bool,
     dry_run: bool,
@@ -204,7 +206,7 @@ def restore(
     if in_kubernetes and (cluster_name is None or choice.bucket is None):
         raise click.UsageError("Kubernetes needs --cluster-name and --bucket")
     options = tier_restore.RestoreOptions(
-        source, Choice(frozenset(topics), frozenset(left_out)), brokers, dry_run, deep
+        source, Choice(frozenset(topics), frozenset(left_out), include_deleted), brokers, dry_run, deep
     )
 
     def open_target() -> AbstractAsyncContextManager[Target]:

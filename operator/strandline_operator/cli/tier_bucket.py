@@ -11,14 +11,14 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from strandline_operator.cli.layout import DEFAULT_DATA_DIR, DataDir
+from strandline_operator.cli.dev_bucket import recorded_bucket
+from strandline_operator.cli.layout import DEFAULT_DATA_DIR, DataDir, LayoutError
+from strandline_tiered.bucket_location import S3_SCHEME, BucketLocation
 
 if TYPE_CHECKING:
     from strandline_tiered.object_store import ObjectStore
 
 Command = Callable[..., Any]
-_S3 = "s3://"
-_DIRECTORY = "dir:"
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,17 +34,26 @@ class BucketChoice:
     credentials_directory: str | None = None
 
     @property
-    def name(self) -> str:
-        """The bucket, as `open_bucket` takes it. Raises UsageError."""
+    def location(self) -> BucketLocation:
+        """The chosen bucket. Raises ClickException."""
         bucket = self.bucket
         if bucket is None:
-            bucket = str(DataDir(self.data_dir).bucket_dir)
-        is_s3 = bucket.startswith(_S3)
-        if is_s3 and not bucket.removeprefix(_S3).strip("/"):
+            return self._of_data_dir()
+        is_s3 = bucket.startswith(S3_SCHEME)
+        if is_s3 and not bucket.removeprefix(S3_SCHEME).strip("/"):
             raise click.UsageError(f"--bucket {bucket}: names no bucket")
         if self.endpoint_url is not None and not is_s3:
             raise click.UsageError("--endpoint-url needs --bucket s3://NAME[/PREFIX]")
-        return bucket if is_s3 else str(Path(bucket.removeprefix(_DIRECTORY)).absolute())
+        return BucketLocation.of(bucket, self.endpoint_url)
+
+    def _of_data_dir(self) -> BucketLocation:
+        if self.endpoint_url is not None:
+            raise click.UsageError("--endpoint-url needs --bucket s3://NAME[/PREFIX]")
+        layout = DataDir(self.data_dir)
+        try:
+            return recorded_bucket(layout) or BucketLocation.of(str(layout.bucket_dir))
+        except LayoutError as error:
+            raise click.ClickException(str(error)) from error
 
 
 def bucket_options(command: Command) -> Command:
@@ -100,7 +109,7 @@ def bucket_options(command: Command) -> Command:
             "--bucket",
             envvar="STRANDLINE_TIERING_BUCKET",
             metavar="DIR|s3://NAME[/PREFIX]",
-            help="The bucket, as brokers are told it; default: bucket/ in --data-dir.",
+            help="The bucket, as brokers are told it; default: the bucket of --data-dir.",
         ),
         click.option(
             "--data-dir",
@@ -122,13 +131,13 @@ async def opened(choice: BucketChoice) -> AsyncIterator[ObjectStore]:
     from strandline_tiered.object_store import Refused, Unavailable
     from strandline_tiered.open_store import open_bucket
 
-    name = choice.name
-    if not name.startswith(_S3) and not _is_directory(name):
-        raise click.ClickException(f"there is no bucket in {name}; name one with --bucket")
+    location = choice.location
+    if location.directory is not None and not _is_directory(location.name):
+        raise click.ClickException(f"there is no bucket in {location}; name one with --bucket")
     try:
         bucket = open_bucket(
-            name,
-            endpoint_url=choice.endpoint_url,
+            location.name,
+            endpoint_url=location.endpoint_url,
             region=choice.region,
             path_style={"true": True, "false": False}.get(choice.path_style),
             ca_file=choice.ca_file,

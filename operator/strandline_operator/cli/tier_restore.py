@@ -17,9 +17,11 @@ that stands here, and takes records only behind a manifest of its own.
 from __future__ import annotations
 
 import contextlib
+import itertools
+import shlex
 import time
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from uuid import UUID, uuid4
@@ -32,6 +34,7 @@ from strandline_broker.cluster.internal_topics import partition_for
 from strandline_broker.cluster.model import (
     CLUSTER,
     CLUSTER_STATE,
+    LABEL_CLUSTER,
     MALFORMED,
     NO_LEADER,
     PARTITION_SET,
@@ -53,7 +56,9 @@ from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_broker.cluster.store import AlreadyExists, ClusterStore, NotFound, StoreError
 from strandline_broker.cluster.topic_config import InvalidTopicConfig
 from strandline_operator.cli.batch_check import BatchCheck
-from strandline_operator.cli.layout import CLUSTER_NAME, DataDir, LayoutError
+from strandline_operator.cli.dev_bucket import record_bucket
+from strandline_operator.cli.layout import ANNOTATION_RESTORED_FROM, CLUSTER_NAME, DataDir, LayoutError
+from strandline_operator.cli.stored_cluster import read_world
 from strandline_operator.cli.summary import format_table
 from strandline_operator.cli.tier_bucket import BucketChoice, opened
 from strandline_operator.validation.manifests import validate
@@ -64,6 +69,7 @@ from strandline_tiered.inspection import clusters
 from strandline_tiered.object_store import NoSuchObject, ObjectStore, SourceFailed
 from strandline_tiered.restore import BucketRestore, Progress, read_cluster
 from strandline_tiered.restore_plan import (
+    DELETED,
     TIERING,
     Choice,
     OffsetsPlan,
@@ -77,11 +83,11 @@ from strandline_tiered.restore_plan import (
 if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
 
+    from strandline_tiered.bucket_location import BucketLocation
+
 RESTORE_COLUMNS = ("TOPIC", "PARTITION", "START", "END", "HIGH-WATERMARK", "GAP", "BYTES")
 GROUP_COLUMNS = ("GROUP", "OFFSETS", "MOVED-BACK", "LEFT-OUT")
 
-ANNOTATION_RESTORED_FROM = "strandline.io/restored-from"
-"""Id of the cluster whose records these are."""
 _MIN_ISR = "min.insync.replicas"
 
 ANNOTATION_RESTORED_AT = "strandline.io/restored-at"
@@ -122,14 +128,69 @@ async def restore(
 ) -> Restore:
     """Plan, and unless it is a dry run carry out. Raises ClickException for all that stands in the way."""
     async with opened(bucket) as store, _explained(options.source), open_target() as target:
-        await check_empty(target, options.source)
-        identity = await identify(target, options.source)
-        return await _plan_and_copy(store, target, identity, options)
+        try:
+            _check_volumes(target)
+            await check_empty(target, options.source)
+            identity = await identify(target, options.source)
+        except NotEmptyError as error:
+            raise TargetError(f"{error}. {await _way_out(target, bucket, options)}") from error
+        return await _plan_and_copy(store, bucket.location, target, identity, options)
     raise AssertionError("one of them raised")
 
 
+async def _way_out(target: Target, bucket: BucketChoice, options: RestoreOptions) -> str:
+    """Return how to get an empty target, ending with the command. No way may delete a Topic while its Cluster exists.
+
+    The old cluster would mark such a topic as deleted in the bucket, and purge it there after the grace period.
+    """
+    if target.layout is not None:
+        path = target.layout.path
+        names = (f"{path.name}-restored{f'-{number}' if number > 1 else ''}" for number in itertools.count(1))
+        unused = next(path.with_name(name) for name in names if not path.with_name(name).exists())
+        command = shlex.join(
+            ("strandline", "tier", "restore", *_arguments(bucket, options), "--data-dir", str(unused))
+        )
+        return f"Leave it as it is, and restore into a new directory:\n  {command}"
+    assert target.store is not None, "only a directory can lack a store"
+    delete = f"kubectl delete --namespace {target.namespace} --ignore-not-found"
+    steps = [f"{delete} --cascade=foreground clusters.strandline.io {target.cluster}"]
+    if topics := [topic.name for topic in (await read_world(target.store, target.cluster)).topics]:
+        steps.append(f"{delete} topics.strandline.io {' '.join(topics)}")
+    kinds = "partitionsets.strandline.io,clusterstates.strandline.io,leases,persistentvolumeclaims"
+    steps.append(f"{delete} {kinds} --selector {LABEL_CLUSTER}={target.cluster}")
+    return (
+        "Restore into another --namespace, which deletes nothing. Or remove the Cluster with "
+        "this command. It erases the volumes, with all records that are not in the bucket, and leaves the bucket as it is "
+        f"because it deletes the Cluster first:\n  {' && '.join(steps)}"
+    )
+
+
+def _arguments(bucket: BucketChoice, options: RestoreOptions) -> Iterator[str]:
+    """Yield the command line of this restore without its target."""
+    location, choice = bucket.location, options.choice
+    values = (
+        ("--bucket", location.name),
+        ("--endpoint-url", location.endpoint_url),
+        ("--region", bucket.region),
+        ("--path-style", bucket.path_style if bucket.path_style != "auto" else None),
+        ("--ca-file", bucket.ca_file),
+        ("--credentials-directory", bucket.credentials_directory),
+        ("--from", options.source),
+        *(("--topic", name) for name in sorted(choice.topics)),
+        *(("--leave-out", name) for name in sorted(choice.left_out)),
+        ("--brokers", options.brokers),
+    )
+    yield from (word for flag, value in values if value for word in (flag, str(value)))
+    flags = (
+        ("--include-deleted", choice.include_deleted),
+        ("--deep", options.deep),
+        ("--dry-run", options.dry_run),
+    )
+    yield from (flag for flag, is_set in flags if is_set)
+
+
 async def _plan_and_copy(
-    store: ObjectStore, target: Target, identity: Identity, options: RestoreOptions
+    store: ObjectStore, location: BucketLocation, target: Target, identity: Identity, options: RestoreOptions
 ) -> Restore:
     found = await read_cluster(store, options.source)
     if not found:
@@ -152,26 +213,13 @@ async def _plan_and_copy(
         raise click.ClickException(
             "\n".join((*problems, "nothing was restored; --leave-out TOPIC restores all but that topic"))
         )
-    objects = await _plan_objects(target, topics, offsets, options)
-    planned = Restore(options.source, target.where, identity.cluster_id, topics, offsets)
-    if options.dry_run:
-        return planned
-    await settle(target, options.source, identity)
-    copying = BucketRestore(store, log_check=BatchCheck if options.deep else None, changed=_ProgressShown())
-    await copying.topics(topics.topics)
-    await copying.offsets(offsets)
-    await create_objects(target, objects)
-    return Restore(
-        options.source, target.where, identity.cluster_id, topics, offsets, progress=copying.progress
-    )
-
-
-async def _plan_objects(
-    target: Target, topics: TopicsPlan, offsets: OffsetsPlan, options: RestoreOptions
-) -> RestoredObjects:
     cluster = await read_cluster_object(target)
-    brokers = options.brokers or (cluster.replicas if cluster is not None else DEFAULT_BROKERS)
-    return make_objects(
+    most_replicas = max((topic.manifest.replicas for topic in topics.topics), default=0)
+    brokers = options.brokers or (
+        cluster.replicas if cluster is not None else max(DEFAULT_BROKERS, most_replicas)
+    )
+    topics = replace(topics, notes=(*topics.notes, *_placement_notes(topics.topics, brokers, target)))
+    objects = make_objects(
         topics.topics,
         offsets,
         source=options.source,
@@ -179,6 +227,32 @@ async def _plan_objects(
         brokers=brokers,
         cluster_config=cluster.config if cluster is not None else None,
     )
+    planned = Restore(options.source, target.where, identity.cluster_id, topics, offsets)
+    if options.dry_run:
+        return planned
+    await settle(target, options.source, identity)
+    if target.layout is not None:
+        record_bucket(target.layout, location)
+    copying = BucketRestore(store, log_check=BatchCheck if options.deep else None, changed=_ProgressShown())
+    await copying.topics(topics.topics)
+    await copying.offsets(offsets)
+    await create_objects(target, objects)
+    if target.layout is not None and target.store is not None and cluster is None:
+        # `strandline dev` starts as many brokers as the Cluster has.
+        spec = {"replicas": brokers, "kafkaAdmin": "All", "deletionPolicy": "Retain"}
+        await target.store.create(CLUSTER, new_object(CLUSTER, target.cluster, spec))
+    return replace(planned, progress=copying.progress)
+
+
+def _placement_notes(topics: Sequence[TopicPlan], brokers: int, target: Target) -> Iterator[str]:
+    for topic in topics:
+        if topic.manifest.replicas > brokers:
+            yield (
+                f"{topic.keys.topic}: had {topic.manifest.replicas} replicas and gets {brokers}, one for each broker; "
+                "raise spec.replicas and min.insync.replicas of the Topic when there are more brokers"
+            )
+    if target.layout is None:
+        yield f"the Cluster needs spec.replicas of at least {brokers}, and this bucket and prefix in spec.tiering"
 
 
 @contextlib.asynccontextmanager
@@ -227,14 +301,23 @@ class TargetError(Exception):
     """The cluster cannot be restored into. The message says what to do."""
 
 
+class NotEmptyError(TargetError):
+    """The cluster has data of its own. `restore` adds what to do."""
+
+
 @dataclass(frozen=True, slots=True)
 class Target:
-    """An empty cluster. `store` is None where a `strandline dev` directory has none yet, in a dry run only."""
+    """The cluster to restore into: the directory `layout` of `strandline dev`, or else one in a Kubernetes `namespace`.
+
+    `store` is None where the directory has none, and nothing is going to be written.
+    """
 
     store: ClusterStore | None
     cluster: str
     where: str
     """For people: how one gets to it."""
+    layout: DataDir | None = None
+    namespace: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -249,33 +332,35 @@ class Identity:
 async def dev_target(data_dir: Path, *, dry_run: bool) -> AsyncIterator[Target]:
     """Yield the cluster of a `strandline dev` directory, locked; it is made if it is not there. Raises TargetError."""
     layout = DataDir(data_dir)
-    if dry_run and not layout.store_file.exists():
-        _check_volumes(layout)
-        yield Target(None, CLUSTER_NAME, f"the cluster in {layout.path}")
+    where = f"the cluster in {layout.path}"
+    if not layout.store_file.exists() and (dry_run or _volume_of(layout) is not None):
+        yield Target(None, CLUSTER_NAME, where, layout)
         return
     try:
         layout.acquire()
-    except LayoutError as error:
-        raise TargetError(str(error)) from error
-    try:
-        _check_volumes(layout)
         store = SqliteStore(layout.store_file)
         try:
-            yield Target(store, await store.cluster_name(CLUSTER_NAME), f"the cluster in {layout.path}")
+            yield Target(store, await store.cluster_name(CLUSTER_NAME), where, layout)
         finally:
             await store.close()
+    except LayoutError as error:
+        raise TargetError(str(error)) from error
     finally:
         layout.release()
 
 
-def _check_volumes(layout: DataDir) -> None:
-    """Refuse a directory in which brokers have records: those belong to another cluster, or make a restore needless."""
-    for broker_id in layout.broker_ids():
-        if (layout.broker_dir(broker_id) / "data" / "meta.json").exists():
-            raise TargetError(
-                f"{layout.broker_dir(broker_id)} has the volume of a broker: if it is whole, start the cluster instead "
-                f"(strandline dev --data-dir {layout.path}); if everything is lost, move {layout.path}/broker-* away first"
-            )
+def _volume_of(layout: DataDir) -> Path | None:
+    """Return the directory of a broker that has run."""
+    directories = map(layout.broker_dir, layout.broker_ids())
+    return next((one for one in directories if (one / "data" / "meta.json").exists()), None)
+
+
+def _check_volumes(target: Target) -> None:
+    """Reject a directory in which brokers have records: those belong to another cluster, or make a restore needless."""
+    if target.layout is not None and (volume := _volume_of(target.layout)) is not None:
+        raise NotEmptyError(
+            f"{volume} has the volume of a broker, which may hold records that the bucket lacks"
+        )
 
 
 @contextlib.asynccontextmanager
@@ -288,7 +373,9 @@ async def kubernetes_target(namespace: str | None, cluster: str) -> AsyncIterato
     except StoreError as error:
         raise TargetError(str(error)) from error
     try:
-        yield Target(store, cluster, f"the Cluster {cluster} in namespace {store.namespace}")
+        yield Target(
+            store, cluster, f"the Cluster {cluster} in namespace {store.namespace}", namespace=store.namespace
+        )
     finally:
         await store.close()
 
@@ -317,10 +404,7 @@ async def check_empty(target: Target, source: UUID) -> None:
         if (topic := Topic.from_object(obj)).cluster == target.cluster and not _is_restored(obj, source)
     ]
     if topics:
-        raise TargetError(
-            f"{target.where} is not empty: it has {_several('topic', topics)}. Restore into a new cluster, or delete them "
-            "first (with their Topic objects, and deletionPolicy Delete)"
-        )
+        raise NotEmptyError(f"{target.where} is not empty: it has {_several('topic', topics)}")
     others: list[str] = []
     for obj in (await store.list(PARTITION_SET))[0]:
         try:
@@ -332,14 +416,12 @@ async def check_empty(target: Target, source: UUID) -> None:
         if not _is_restored(obj, source):
             others.append(found.topic_name)
         elif any(state.leader != NO_LEADER for state in found.partitions):
-            raise TargetError(
-                f"{target.where} was restored from {source}, and has been started since: there is nothing more to restore"
-            )
+            raise NotEmptyError(f"{target.where} was restored from {source}, and has been started since")
     if others:
-        raise TargetError(
+        raise NotEmptyError(
             f"{target.where} is not empty: it has partitions of {_several('topic', sorted(set(others)))}. A cluster that "
             "has run may have committed offsets of its own: restore before its first start (in Kubernetes before the "
-            "Cluster is applied), or delete it with its partitions first"
+            "Cluster is applied)"
         )
 
 
@@ -370,12 +452,12 @@ async def identify(target: Target, source: UUID) -> Identity:
     if not state.cluster_id:
         raise TargetError(f"{target.where} has no id yet: wait until the operator has given it one")
     if state.cluster_id == str(source):
-        raise TargetError(f"{target.where} is the cluster {source} itself: start it instead")
+        raise NotEmptyError(
+            f"{target.where} is the cluster {source} itself: start it instead if its volumes are intact"
+        )
     before, since = _annotation(obj, ANNOTATION_RESTORED_FROM), _annotation(obj, ANNOTATION_RESTORED_AT)
     if before not in ("", str(source)):
-        raise TargetError(
-            f"{target.where} is being restored from {before}; finish that, or use another cluster"
-        )
+        raise NotEmptyError(f"{target.where} is being restored from {before}")
     restored_at_ms = parse_time_ms(since) if before and since else proposed.restored_at_ms
     return Identity(UUID(state.cluster_id), restored_at_ms)
 
@@ -445,7 +527,8 @@ async def _create_missing(store: ClusterStore, kind: str, objects: Iterable[Obje
             there = await store.get(kind, name)
             if _substance(kind, there) != _substance(kind, obj):
                 raise TargetError(
-                    f"{kind} {name} is there already, and is another one; delete it first"
+                    f"{kind} {name} exists with another spec; repeat the options of the first run, or restore into "
+                    "another directory or namespace"
                 ) from None
 
 
@@ -486,9 +569,13 @@ def make_objects(
 ) -> RestoredObjects:
     """Return the objects for a cluster of `brokers` brokers, numbered from 0.
 
-    Replicas go where they are fewest; a topic that had more of them than there are brokers gets as many as there are, and
-    its Topic still asks for all. Raises ManifestError for a configuration that a Topic may not have, InvalidTopicConfig.
+    Replicas go where they are fewest; a topic that had more of them than there are brokers gets as many as there are.
+    Raises ManifestError for a configuration that a Topic may not have, InvalidTopicConfig.
     """
+    topics = [
+        replace(one, manifest=replace(one.manifest, replicas=min(one.manifest.replicas, brokers)))
+        for one in topics
+    ]
     load = placement.Load()
     sets: list[Object] = []
 
@@ -624,6 +711,8 @@ def _notes(restore: Restore) -> Iterator[str]:
     yield from restore.topics.notes
     for name, why in restore.topics.skipped:
         yield f"{name}: not restored, {why}"
+    if any(why == DELETED for _, why in restore.topics.skipped):
+        yield "--include-deleted or --topic NAME-ID restores deleted topics that are not purged yet"
     if restore.progress is not None:
         progress = restore.progress
         yield (

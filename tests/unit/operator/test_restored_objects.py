@@ -95,7 +95,7 @@ def test_offsets_come_first_and_slice_0_last() -> None:
 def test_fewer_brokers_than_replicas_get_as_many_as_there_are() -> None:
     ((found,), (declared,)) = made(topic(config={"min.insync.replicas": "2"}), brokers=1)
     assert {state.replicas for state in found.partitions} == {(0,)}
-    assert (declared.replicas, declared.config["min.insync.replicas"]) == (3, "2")
+    assert (declared.replicas, declared.config["min.insync.replicas"]) == (1, "1")
 
 
 def test_a_minimum_that_was_a_default_of_the_cluster_fits_a_topic_with_fewer_replicas() -> None:
