@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, cast
 from strandline_broker.api.brokers import leader_endpoints
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import LimitReached
-from strandline_broker.wire.fetch import encode_fetch_response
+from strandline_broker.wire.fetch import NEVER_COMPACTED, encode_fetch_response
 
 if TYPE_CHECKING:
     import random
@@ -33,12 +33,13 @@ if TYPE_CHECKING:
     from strandline_broker.net.connection import Connection
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.replica.partition import Partition
-    from strandline_broker.wire.fetch import FetchRequest
+    from strandline_broker.wire.fetch import CompactionOffsets, FetchRequest, TierNews
 
 NO_RECORDS = b""
 NO_REPLICA = -1
 _ROW_LEADER = 9
 _ROW_TIER = 11
+_ROW_COMPACTION = 12
 Row = tuple[object, ...]
 """A partition as `wire.fetch.encode_fetch_response` takes it."""
 
@@ -62,6 +63,7 @@ class FetchTarget:
         "last_fetched_epoch",
         "log_start_offset",
         "max_bytes",
+        "told_compaction",
         "told_high_watermark",
         "told_start_offset",
         "told_tiered_through",
@@ -69,6 +71,7 @@ class FetchTarget:
 
     def __init__(self, key: TopicKey, entry: tuple[int, int, int, int, int, int]) -> None:
         self.key = key
+        self.told_compaction = NEVER_COMPACTED
         self.told_high_watermark = -1
         self.told_start_offset = -1
         self.told_tiered_through = -1
@@ -265,10 +268,20 @@ def _remember(session: FetchSession, topics: dict[TopicKey, list[Row]]) -> None:
                 continue
             target.told_high_watermark = row[2]  # type: ignore[assignment]
             target.told_start_offset = row[4]  # type: ignore[assignment]
-            if len(row) > _ROW_TIER and row[_ROW_TIER] is not None:
-                target.told_tiered_through = row[_ROW_TIER].tiered_through  # type: ignore[attr-defined]
+            if len(row) > _ROW_COMPACTION:
+                _remember_tags(target, row)
             if row[7] is not NO_RECORDS:
                 session.served(target)
+
+
+def _remember_tags(target: FetchTarget, row: Row) -> None:
+    """Record the tagged fields that only followers receive."""
+    tier = cast("TierNews | None", row[_ROW_TIER])
+    if tier is not None:
+        target.told_tiered_through = tier.tiered_through
+    compaction = cast("CompactionOffsets | None", row[_ROW_COMPACTION])
+    if compaction is not None:
+        target.told_compaction = compaction
 
 
 def error_row(

@@ -88,20 +88,34 @@ def read_epochs(disk: Disk, path: str) -> list[tuple[int, int]]:
 
 def encode_single_offset(offset: int) -> bytes:
     """Return a checkpoint that holds one offset."""
-    return _encode([str(offset)])
+    return encode_numbers([offset])
 
 
 def read_single_offset(disk: Disk, path: str) -> int | None:
     """Return the offset of such a checkpoint, None if there is no such file. Raises CorruptCheckpoint."""
+    numbers = read_numbers(disk, path, 1)
+    return numbers[0] if numbers is not None else None
+
+
+def encode_numbers(numbers: Iterable[int]) -> bytes:
+    """Return a checkpoint that holds one line of numbers."""
+    return _encode([" ".join(map(str, numbers))])
+
+
+def read_numbers(disk: Disk, path: str, count: int) -> list[int] | None:
+    """Return the `count` numbers of such a checkpoint, None if there is no such file. Raises CorruptCheckpoint."""
     try:
-        ((offset,),) = _decode(disk.read_bytes(path), path)
-        return int(offset)
+        (fields,) = _decode(disk.read_bytes(path), path)
+        numbers = [int(field) for field in fields]
     except FileNotFoundError:
         return None
     except CorruptCheckpoint:
         raise
     except ValueError as error:
         raise CorruptCheckpoint(f"{path}: {error}") from error
+    if len(numbers) != count:
+        raise CorruptCheckpoint(f"{path}: expected {count} numbers, found {len(numbers)}")
+    return numbers
 
 
 def encode_partition_metadata(topic_id: UUID) -> bytes:

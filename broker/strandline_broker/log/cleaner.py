@@ -12,6 +12,9 @@ the synced end (a replacement must not be more durable than what it replaces), t
 with a record younger than `min.compaction.lag.ms`. The first dirty offset is in `cleaner-offset-checkpoint`, written only
 when all replacements of a cleaning are durable: a tombstone must not be forgotten before what it deletes is gone.
 
+**Replicas.** Expired tombstones and markers are removed only below the `RemovalLimit`, which is checked when the cleaning
+begins and again when each replacement enters the log. `Log.compaction` records every removal first (design section 6.2).
+
 **Taking the old segments' place.** `Cleaning.steps` runs on the event loop's thread and yields what is to be done in
 another (reading and writing records, syncing, removing files), so everything that touches the log happens on one thread,
 between two yields, in a few renames. Names of one replacement, with what a crash after each line leads to:
@@ -51,7 +54,7 @@ import logging
 from collections.abc import Callable, Generator, Iterable, Sequence
 from concurrent.futures import Executor
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from strandline_broker.errors import KafkaError
 from strandline_broker.log.cleaner_worker import (
@@ -96,6 +99,17 @@ class CleanerConfig:
     backoff_ms: int = 15_000
 
 
+class RemovalLimit(NamedTuple):
+    """The offset below which expired tombstones and markers may be removed."""
+
+    offset: int
+    follower_id: int = -1
+    """The broker whose replica the leader waits for; -1 if the limit has another cause."""
+
+
+NO_REMOVAL_LIMIT = RemovalLimit(LONG_MAX)
+
+
 @dataclass(slots=True)
 class CleanerMetrics:
     """Plain counters for metrics."""
@@ -103,6 +117,8 @@ class CleanerMetrics:
     cleanings: int = 0
     aborted: int = 0
     failed: int = 0
+    removals_deferred: int = 0
+    """Cleanings that kept expired tombstones or markers for a follower."""
     bytes_read: int = 0
     bytes_written: int = 0
     bytes_freed: int = 0
@@ -128,6 +144,7 @@ class LogCleaner:
         make_worker: Callable[[], Worker],
         stable_offset_of: Callable[[Log], int],
         high_watermark_of: Callable[[Log], int],
+        removal_limit_of: Callable[[Log], RemovalLimit],
     ) -> None:
         """`executor` runs one job at a time; `stable_offset_of` is what every reader may see of a log."""
         self._logs = logs
@@ -137,6 +154,7 @@ class LogCleaner:
         self._make_worker = make_worker
         self._stable_offset_of = stable_offset_of
         self._high_watermark_of = high_watermark_of
+        self._removal_limit_of = removal_limit_of
         self.metrics = CleanerMetrics()
         self._uncleanable: dict[Log, str] = {}
         self._retry_at_s: dict[Log, float] = {}
@@ -230,7 +248,8 @@ class LogCleaner:
         worker = self._make_worker()
         started = self._clock.monotonic()
         try:
-            self._current = cleaning = Cleaning(log, self._job(best), worker)
+            limit = self._removal_limit_of(log)
+            self._current = cleaning = Cleaning(log, self._job(best, limit), worker, self._removal_limit_of)
             sync_round = log.sync_round
             outcome = await self._drive(cleaning)
             await self._blocking(lambda: self._logs.note_cleaned(key, log, outcome.end_offset, sync_round))
@@ -246,10 +265,12 @@ class LogCleaner:
             self.metrics.cpu_s += getattr(worker, "cpu_s", 0.0)
             await self._blocking(worker.close)
         self._note_success(best, outcome, self._clock.monotonic() - started)
+        if outcome.removals_deferred and limit.follower_id >= 0:
+            self._note_deferred(log, outcome, limit)
         self._after(log)
         return outcome.end_offset > best.first_dirty_offset
 
-    def _job(self, best: Candidate) -> Job:
+    def _job(self, best: Candidate, limit: RemovalLimit) -> Job:
         log = best.log
         config = log.config
         return Job(
@@ -270,6 +291,8 @@ class LogCleaner:
             dedupe_buffer_bytes=self.config.dedupe_buffer_bytes,
             io_buffer_bytes=self.config.io_buffer_bytes,
             max_bytes_per_second=self.config.max_bytes_per_second,
+            high_watermark=self._high_watermark_of(log),
+            removable_below=limit.offset,
         )
 
     async def _drive(self, cleaning: Cleaning) -> CleaningResult:
@@ -323,6 +346,15 @@ class LogCleaner:
             logger.warning(
                 "%s: %d records without a key removed", best.log.directory, outcome.records_without_key
             )
+
+    def _note_deferred(self, log: Log, outcome: CleaningResult, limit: RemovalLimit) -> None:
+        self.metrics.removals_deferred += 1
+        logger.info(
+            "%s: kept expired tombstones or transaction markers in %d batches until the replica on broker %d catches up",
+            log.directory,
+            outcome.removals_deferred,
+            limit.follower_id,
+        )
 
     def _note_failure(self, log: Log, error: Exception) -> None:
         if log.failed:
@@ -455,6 +487,7 @@ class CleaningResult:
     records_read: int = 0
     records_kept: int = 0
     records_without_key: int = 0
+    removals_deferred: int = 0
     segments_before: int = 0
     segments_after: int = 0
 
@@ -464,6 +497,7 @@ class CleaningResult:
         self.records_read += cleaned.records_read
         self.records_kept += cleaned.records_kept
         self.records_without_key += cleaned.records_without_key
+        self.removals_deferred += cleaned.removals_deferred
         self.segments_before += len(group.sources)
         if cleaned.changed:
             self.segments_after += 1
@@ -480,6 +514,7 @@ class Cleaning:
     log: Log
     job: Job
     worker: Worker
+    removal_limit_of: Callable[[Log], RemovalLimit] = lambda _: NO_REMOVAL_LIMIT
     aborted: bool = False
     _pending: Segment | None = field(default=None, init=False)
     """The segment whose `.swap` names may be durable although the log does not use it yet."""
@@ -506,9 +541,37 @@ class Cleaning:
         for path in reversed(segment.paths()):
             self.log.disk.remove(path)
 
+    def _is_aborted(self) -> bool:
+        return self.aborted or bool(self.log.failed)
+
     def _check(self) -> None:
-        if self.aborted or self.log.failed:
+        if self._is_aborted():
             raise CleaningAborted
+
+    def _build(self) -> Mapped:
+        """Build the offset map and record how far the log will be compacted. Blocks."""
+        mapped = self.worker.build(self.job)
+        compacted_below = max(mapped.end_offset, self.job.high_watermark)
+        self.log.compaction.prepare_cleaning(compacted_below, 0, self._is_aborted)
+        return mapped
+
+    def _write(self, group: Group) -> Cleaned:
+        """Write a replacement and record how far it lacks tombstones and markers. Blocks."""
+        log = self.log
+        cleaned = self.worker.write(group)
+        if cleaned.changed and cleaned.removed_below:
+            try:
+                log.compaction.prepare_cleaning(0, cleaned.removed_below, self._is_aborted)
+            except OSError:
+                _remove_all(log, self._replacement(group).paths())
+                raise
+        return cleaned
+
+    def _replacement(self, group: Group) -> Segment:
+        log = self.log
+        return Segment(
+            log.files, log.directory, group.base_offset, log.config, log.now_ms, suffix=CLEANED_SUFFIX
+        )
 
     def steps(self) -> Steps:
         """Clean group by group; yield the work for the other thread. Raises CleaningAborted, and what the work raises."""
@@ -516,11 +579,11 @@ class Cleaning:
         assert log.cleaning is None, "one cleaning at a time"
         log.cleaning = self
         try:
-            mapped: Mapped = yield lambda: self.worker.build(self.job)
+            mapped: Mapped = yield self._build
             outcome = CleaningResult(mapped.end_offset, mapped.full, mapped.keys, mapped.bytes_read)
             for group in group_sources(self.job.sources, mapped.end_offset, log.config):
                 self._check()
-                cleaned: Cleaned = yield _call(self.worker.write, group)
+                cleaned: Cleaned = yield _call(self._write, group)
                 outcome.add(group, cleaned)
                 if cleaned.changed:
                     yield from self._swap(group, cleaned)
@@ -547,9 +610,7 @@ class Cleaning:
             for segment in log.segments
             if group.base_offset <= segment.base_offset < group.next_offset
         ]
-        new = Segment(
-            log.files, log.directory, group.base_offset, log.config, log.now_ms, suffix=CLEANED_SUFFIX
-        )
+        new = self._replacement(group)
         new.size = cleaned.size
         new.next_offset = group.next_offset
         if self.aborted or log.failed or [segment.path for segment in old] != [s.path for s in group.sources]:
@@ -563,6 +624,11 @@ class Cleaning:
             yield lambda: log.disk.sync_dir(log.directory)
             # Aborted by the end of the log: the next opening completes what is durable. Otherwise it is withdrawn.
             self._check()
+            if cleaned.removed_below:
+                # A follower may have begun to copy, or a coordinator to load, since the job was made.
+                if cleaned.removed_below > self.removal_limit_of(log).offset:
+                    raise CleaningAborted
+                log.compaction.count_removal()
             self._pending = None
             index = log.segments.index(old[0])
             log.set_segments([*log.segments[:index], new, *log.segments[index + len(old) :]])

@@ -10,7 +10,7 @@ key replaces.
 
 Records of aborted transactions go, those of committed ones are treated as any other. A marker stays as long as a batch of
 its transaction does, and then for `delete.retention.ms` more, as a tombstone would: a reader may have seen records and not
-yet the marker.
+yet the marker. Tombstones and markers also stay from `Job.removable_below` on, because a replica may still need them.
 
 Memory: one entry of the offset map takes up to `ENTRY_BYTES`: a key of at most 31 bytes as it is, else its digest of 32
 bytes (80), an offset (32) and its part of the table while that grows (90). A full map ends the cleaned part early, as in
@@ -46,7 +46,7 @@ from strandline_broker.log.cleaner_records import (
     rewrite_batch,
     select_records,
 )
-from strandline_broker.log.config import LogConfig
+from strandline_broker.log.config import LONG_MAX, LogConfig
 from strandline_broker.log.files import FileCache
 from strandline_broker.log.names import (
     CLEANED_SUFFIX,
@@ -161,6 +161,10 @@ class Job:
     io_buffer_bytes: int = DEFAULT_IO_BUFFER_BYTES
     max_bytes_per_second: int = 0
     """Limit of what is read and written together, 0 for none."""
+    high_watermark: int = 0
+    """The markers that decide which records of the sources are aborted lie below this offset."""
+    removable_below: int = LONG_MAX
+    """Expired tombstones and markers are removed only below this offset."""
 
     def log_config(self) -> LogConfig:
         """Return what a segment needs to know."""
@@ -191,6 +195,10 @@ class Cleaned:
     records_read: int = 0
     records_kept: int = 0
     records_without_key: int = 0
+    removed_below: int = 0
+    """The offset after the last batch that may have lost a tombstone or marker; 0 if none did."""
+    removals_deferred: int = 0
+    """Batches whose expired tombstones or marker stay because of `Job.removable_below`."""
 
 
 class Worker(Protocol):
@@ -432,7 +440,6 @@ class InlineWorker:
             return (empty_batch(header) if keep else None), header.max_timestamp
         data, position, end = _records(source, chunk, start, header)
         job = self._job
-        horizon = header.base_timestamp if header.has_delete_horizon else None
         selection = select_records(
             self._latest,
             self._mapped_end,
@@ -440,15 +447,15 @@ class InlineWorker:
             position,
             end,
             header,
-            drop_tombstones=horizon is not None and horizon <= job.now_ms,
+            drop_tombstones=self._claim_removal(header, result),
         )
+        result.removals_deferred += selection.tombstones and self._is_expired(header)
         result.records_kept += selection.kept
         result.records_without_key += selection.keyless
         if selection.kept == 0:
             return (empty_batch(header) if keep else None), header.max_timestamp
-        new_horizon = (
-            job.now_ms + job.delete_retention_ms if selection.tombstones and horizon is None else None
-        )
+        needs_horizon = selection.tombstones and not header.has_delete_horizon
+        new_horizon = job.now_ms + job.delete_retention_ms if needs_horizon else None
         if selection.kept == header.record_count and new_horizon is None:
             return batch, header.max_timestamp
         return rewrite_batch(data, selection, header, new_horizon)
@@ -476,13 +483,26 @@ class InlineWorker:
             everything = Selection([(position, end)], header.record_count, tombstones=False, keyless=0)
             result.records_kept += header.record_count
             return rewrite_batch(data, everything, header, now_ms + self._job.delete_retention_ms)
-        elif not header.record_count or header.base_timestamp <= now_ms:
+        elif not header.record_count or self._claim_removal(header, result):
             keep = keep or self._is_last_of_producer(header)
             if header.record_count:
                 return (empty_batch(header) if keep else None), header.max_timestamp
             return (batch if keep else None), header.max_timestamp
+        else:
+            result.removals_deferred += self._is_expired(header)
         result.records_kept += header.record_count
         return batch, header.max_timestamp
+
+    def _is_expired(self, header: BatchHeader) -> bool:
+        """Return whether the delete horizon of a batch has passed."""
+        return header.has_delete_horizon and header.base_timestamp <= self._job.now_ms
+
+    def _claim_removal(self, header: BatchHeader, result: Cleaned) -> bool:
+        """Return whether the tombstones or the marker of a batch may be removed, and if so record that in `result`."""
+        if not self._is_expired(header) or header.next_offset > self._job.removable_below:
+            return False
+        result.removed_below = header.next_offset
+        return True
 
     def _is_last_of_producer(self, header: BatchHeader) -> bool:
         """Whether an active producer's last sequence, or its epoch, would be lost with this batch."""

@@ -37,6 +37,7 @@ from typing import TYPE_CHECKING, Final, NoReturn, Protocol
 
 from strandline_broker.errors import DecodeError, ErrorCode, KafkaError
 from strandline_broker.log.checkpoints import encode_epochs, encode_single_offset
+from strandline_broker.log.compaction_history import CompactionHistory
 from strandline_broker.log.config import LONG_MAX
 from strandline_broker.log.files import ClosedFile, FileCache
 from strandline_broker.log.lookup import BatchAt, OffsetAt, batch_from_time, latest_batch
@@ -142,6 +143,7 @@ class Log:
         "_staged_bytes",
         "active",
         "cleaning",
+        "compaction",
         "directory",
         "dirty_directories",
         "disk",
@@ -224,6 +226,7 @@ class Log:
             recovery_point=recovery_point,
             start_offset=start_offset,
         )
+        self.compaction = CompactionHistory(self.disk, self.directory, self.small_files_lock)
         self.recovery: RecoveryReport = loaded.report
         self.epochs: LeaderEpochs = loaded.epochs
         self.snapshots: list[int] = loaded.snapshots
@@ -868,6 +871,7 @@ class Log:
             self.epochs.clear()
             self._write_start(offset)
             self._settle()
+            self.compaction.reset(0)
             self._take_over(offset, list(epochs), list(producers))
         except OSError as error:
             self.fail(f"reset to {offset} failed: {error}")

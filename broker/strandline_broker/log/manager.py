@@ -206,7 +206,10 @@ class LogManager:
             producer_expiration_ms=self._producer_expiration_ms,
             high_watermark=self._high_watermarks.get(key, 0),
         )
-        if log.end_offset < self.cleaned.get(key, 0):
+        cleaned = self.cleaned.get(key, 0)
+        if cleaned > max(log.compaction.offsets.compacted_below, log.start_offset):
+            log.compaction.cover_untracked_cleaning(cleaned)
+        if log.end_offset < cleaned:
             logger.warning("%s ends below what was cleaned of it: all of it counts as dirty", directory)
             with self.checkpoint_lock:
                 self._set_cleaned(key, log.start_offset)

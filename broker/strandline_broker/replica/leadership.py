@@ -16,7 +16,7 @@ it goes on fetching) waits longer each time: every round is two writes to the st
 from __future__ import annotations
 
 from functools import lru_cache
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from strandline_broker.cluster.transitions import (
     FollowerProgress,
@@ -98,6 +98,14 @@ class Follower:
             self.rejoin_wait_s = REJOIN_FIRST_S
 
 
+class CatchUp(NamedTuple):
+    """The last progress of a follower below the high watermark, for `replica.compaction`."""
+
+    log_end: int
+    advanced_at: float
+    timeout_s: float
+
+
 class Leadership:
     """One epoch of leading. `state` is the confirmed state: the newest that is on this broker's disk."""
 
@@ -107,6 +115,7 @@ class Leadership:
         "_own",
         "attempts",
         "began_at",
+        "catching_up",
         "epoch",
         "epoch_start",
         "followers",
@@ -130,6 +139,7 @@ class Leadership:
         self.min_isr = min_isr
         self.attempts: list[PartitionState] = []
         self.followers: dict[int, Follower] = {}
+        self.catching_up: dict[int, CatchUp] = {}
         # Those but ourselves who must have a record before it is committed; worked out only when somebody changed.
         self._counted: tuple[ReplicaRef, ...] = ()
         self._counted_ids: frozenset[int] = frozenset()

@@ -33,15 +33,16 @@ from strandline_broker.api.fetch_sessions import FetchSessionCache
 from strandline_broker.api.handlers.fetch import FetchHandler
 from strandline_broker.api.handlers.produce import ProduceHandler
 from strandline_broker.api.held_requests import HeldRequests
-from strandline_broker.cluster.model import BrokerPhase, ReplicaRef
+from strandline_broker.cluster.model import FORMAT_VERSION, BrokerPhase, ReplicaRef
 from strandline_broker.cluster.view import ClusterView
 from strandline_broker.coordinator import groups
 from strandline_broker.coordinator.producer_ids import ProducerIds
-from strandline_broker.log.cleaner import CleanerConfig, LogCleaner
+from strandline_broker.log.cleaner import CleanerConfig, LogCleaner, RemovalLimit
 from strandline_broker.log.cleaner_worker import ChildWorker, InlineWorker, Worker
 from strandline_broker.log.flusher import Flusher
 from strandline_broker.log.manager import LogManager
 from strandline_broker.net.server import Server
+from strandline_broker.replica.compaction import removal_limit
 from strandline_broker.replica.copying import LOOK_INTERVAL_S
 from strandline_broker.replica.transaction_watch import WATCH_INTERVAL_S, TransactionWatch
 from strandline_broker.seams.local_disk import LocalDisk
@@ -438,6 +439,7 @@ class Broker:
                 threads=self._threads,
                 logs=self.logs,
                 replicas=self.replicas,
+                view=self.view,
             )
 
     def warm_up(self) -> None:
@@ -663,7 +665,10 @@ class CleaningService:
         threads: Threads,
         logs: LogManager,
         replicas: ReplicaManager,
+        view: ClusterView,
     ) -> None:
+        self._clock = clock
+        self._view = view
         self._disk = disk
         self._replicas = replicas
         self._executor = threads.pool("log-cleaner")
@@ -680,6 +685,7 @@ class CleaningService:
             make_worker=self._make_worker,
             stable_offset_of=self._stable_offset_of,
             high_watermark_of=replicas.high_watermark_of,
+            removal_limit_of=self._removal_limit_of,
         )
         self._task = asyncio.get_running_loop().create_task(self.cleaner.run())
 
@@ -691,6 +697,16 @@ class CleaningService:
 
     def _make_worker(self) -> Worker:
         return ChildWorker(self._disk) if isinstance(self._disk, LocalDisk) else InlineWorker(self._disk)
+
+    def _removal_limit_of(self, log: Log) -> RemovalLimit:
+        partition = self._replicas.partition_of(log)
+        if partition is None:
+            return RemovalLimit(0)
+        return removal_limit(partition, self._clock.monotonic(), self._format_version_of)
+
+    def _format_version_of(self, broker_id: int) -> int:
+        lease = self._view.leases.get(broker_id)
+        return lease.format_version if lease is not None else FORMAT_VERSION
 
     def _stable_offset_of(self, log: Log) -> int:
         partition = self._replicas.partition_of(log)

@@ -48,6 +48,7 @@ FIRST_FOLLOWER_VERSION: Final = 15
 LAST_FOLLOWER_VERSION: Final = 18
 TIER_TAG: Final = 10_000
 """Far above what Kafka may ever use; only the listener between brokers carries it."""
+COMPACTION_TAG: Final = 10_001
 FetchPartition = tuple[int, int, int, int, int, int]
 """(index, current leader epoch, fetch offset, last fetched epoch, log start offset, max bytes)"""
 Part = bytes | memoryview | FileSlice
@@ -55,7 +56,7 @@ Part = bytes | memoryview | FileSlice
 _TOPIC_ID_BYTES: Final = 16
 _DEFAULT_PAIR: Final = (-1, -1)
 _NULL_ARRAY: Final = b"\xff\xff\xff\xff"
-_ONE_BYTE: Final = (b"\x00", b"\x01", b"\x02", b"\x03", b"\x04")
+_ONE_BYTE: Final = (b"\x00", b"\x01", b"\x02", b"\x03", b"\x04", b"\x05")
 _INT32_AT = INT32.unpack_from
 _pack_int32 = INT32.pack
 _new = tuple.__new__
@@ -101,7 +102,9 @@ _DIVERGING_TAG: Final = 0
 _LEADER_TAG: Final = 1
 _SNAPSHOT_TAG: Final = 2
 _ENCODED_TIER_TAG = encode_uvarint(TIER_TAG)
-_NO_DETAILS: Final[tuple[Any, ...]] = (None, None, None, None)
+_ENCODED_COMPACTION_TAG = encode_uvarint(COMPACTION_TAG)
+_COMPACTION = struct.Struct(">qqq")
+_NO_DETAILS: Final[tuple[Any, ...]] = (None, None, None, None, None)
 _pack_diverging = struct.Struct(">BBiqB").pack
 _pack_leader = struct.Struct(">BBiiB").pack
 _pack_snapshot = struct.Struct(">BBqiB").pack
@@ -135,6 +138,20 @@ class TierNews(NamedTuple):
     """The segment object that ends at `tiered_through`; empty for none."""
     start: TierStart | None = None
     """Where to begin without asking the bucket, for followers that have to begin elsewhere."""
+
+
+class CompactionOffsets(NamedTuple):
+    """What compaction has removed from a log. A leader sends it to its followers (design section 6.2)."""
+
+    compacted_below: int
+    """Records may be missing because of later records or markers below this offset."""
+    removed_below: int
+    """Tombstones and transaction markers below this offset may be missing."""
+    removals: int
+    """Rises whenever the log loses tombstones or markers."""
+
+
+NEVER_COMPACTED: Final = CompactionOffsets(0, 0, 0)
 
 
 class FetchRequest:
@@ -362,8 +379,8 @@ def encode_fetch_response(
     A partition is `(index, error code, high watermark, last stable offset, log start offset, [(producer id,
     first offset), ...] | None, preferred read replica or -1, records | None)`, optionally followed by
     `(epoch, end offset) | None` where logs diverge, `(leader id, leader epoch) | None`, a snapshot `(end
-    offset, epoch) | None` and `TierNews | None`. Records that are None are sent as empty, never as null, as
-    Kafka does; records with a length of 0 are no part of the result.
+    offset, epoch) | None`, `TierNews | None` and `CompactionOffsets | None`. Records that are None are sent as
+    empty, never as null, as Kafka does; records with a length of 0 are no part of the result.
     """
     try:
         if version >= FIRST_FLEXIBLE:
@@ -457,7 +474,7 @@ def _encode_aborted_flexible(aborted: Sequence[tuple[int, int]]) -> bytes:
 
 def _encode_partition_tags(partition: tuple[Any, ...]) -> bytes:
     """Encode the tagged fields of a partition; what equals the schema's default is left out."""
-    diverging, leader, snapshot, tier = (partition + _NO_DETAILS[len(partition) - 8 :])[8:]
+    diverging, leader, snapshot, tier, compaction = (partition + _NO_DETAILS[len(partition) - 8 :])[8:]
     parts = []
     if diverging is not None and diverging != _DEFAULT_PAIR:
         parts.append(_pack_diverging(_DIVERGING_TAG, 13, *diverging, 0))
@@ -468,6 +485,9 @@ def _encode_partition_tags(partition: tuple[Any, ...]) -> bytes:
     if tier is not None:
         body = _pack_tier_offsets(tier[0], tier[1]) + encode_compact_string(tier[2]) + _encode_start(tier[3])
         parts.append(_ENCODED_TIER_TAG + encode_uvarint(len(body)) + body)
+    if compaction is not None:
+        body = _COMPACTION.pack(*compaction) + b"\x00"
+        parts.append(_ENCODED_COMPACTION_TAG + encode_uvarint(len(body)) + body)
     return _ONE_BYTE[len(parts)] + b"".join(parts)
 
 
@@ -531,6 +551,8 @@ class FetchedPartition(NamedTuple):
     """Whole batches, perhaps followed by the start of another one; empty where there are none."""
     tier: TierNews | None = None
     """What the leader of a tiered partition says of the bucket, where that is news."""
+    compaction: CompactionOffsets | None = None
+    """Present if the leader's offsets changed, and always with records from the compacted part of its log."""
 
 
 class FetchResponse(NamedTuple):
@@ -639,12 +661,15 @@ def _decode_response(body: memoryview) -> FetchResponse:
                 raise DecodeError(f"records of {length - 1} bytes where {size - pos} are left")
             records = body[pos:end]
             if body[end] == 0:
-                diverging = leader = tier = None
+                diverging = leader = tier = compaction = None
                 pos = end + 1
             else:
-                diverging, leader, tier, pos = _read_partition_tags(body, end)
+                diverging, leader, tier, compaction, pos = _read_partition_tags(body, end)
             partitions.append(
-                _new(FetchedPartition, (index, error, high, start, diverging, leader, records, tier))
+                _new(
+                    FetchedPartition,
+                    (index, error, high, start, diverging, leader, records, tier, compaction),
+                )
             )
         topics.append((topic_id, partitions))
         pos = pos + 1 if body[pos] == 0 else skip_tagged_fields(body, pos)
@@ -664,8 +689,8 @@ def _skip_aborted(body: memoryview, pos: int) -> tuple[int, int]:
 
 def _read_partition_tags(
     body: memoryview, pos: int
-) -> tuple[tuple[int, int] | None, tuple[int, int] | None, TierNews | None, int]:
-    """Return (diverging, leader, tier, position behind the tagged fields); pairs that say nothing are None."""
+) -> tuple[tuple[int, int] | None, tuple[int, int] | None, TierNews | None, CompactionOffsets | None, int]:
+    """Return (diverging, leader, tier, compaction, position after the tagged fields); pairs that say nothing are None."""
     tags, pos = read_tagged_fields(body, pos)
     pairs: list[tuple[int, int] | None] = []
     for tag, unpack, fixed in ((_DIVERGING_TAG, _unpack_diverging, 12), (_LEADER_TAG, _unpack_leader, 8)):
@@ -677,7 +702,16 @@ def _read_partition_tags(
         if skip_tagged_fields(field, fixed) != len(field):
             raise DecodeError(f"bytes are left in tagged field {tag} of a partition")
         pairs.append(None if pair == _DEFAULT_PAIR else pair)
-    return pairs[0], pairs[1], _read_tier(tags[TIER_TAG]) if TIER_TAG in tags else None, pos
+    tier = _read_tier(tags[TIER_TAG]) if TIER_TAG in tags else None
+    compaction = _read_compaction(tags[COMPACTION_TAG]) if COMPACTION_TAG in tags else None
+    return pairs[0], pairs[1], tier, compaction, pos
+
+
+def _read_compaction(field: Buffer) -> CompactionOffsets:
+    offsets = CompactionOffsets(*_COMPACTION.unpack_from(field))
+    if skip_tagged_fields(field, _COMPACTION.size) != len(field):
+        raise DecodeError(f"bytes are left in tagged field {COMPACTION_TAG} of a partition")
+    return offsets
 
 
 def _read_tier(field: Buffer) -> TierNews:

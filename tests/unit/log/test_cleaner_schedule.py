@@ -18,7 +18,7 @@ from tests.harness.log.cleaner_support import clean, contents, keyed, prepare
 from tests.harness.log.support import NOW_MS, append
 
 from strandline_broker.log.checkpoints import CLEANER_OFFSETS, read_offsets
-from strandline_broker.log.cleaner import CleanerConfig, LogCleaner, run_here
+from strandline_broker.log.cleaner import NO_REMOVAL_LIMIT, CleanerConfig, LogCleaner, run_here
 from strandline_broker.log.cleaner_worker import (
     ENTRY_BYTES,
     ChildDied,
@@ -59,6 +59,7 @@ class Harness:
             make_worker=lambda: make_worker(self.disk),
             stable_offset_of=lambda log: log.end_offset,
             high_watermark_of=lambda log: log.end_offset,
+            removal_limit_of=lambda _: NO_REMOVAL_LIMIT,
         )
 
     def log(self, name: str, segments: int, config: LogConfig = COMPACT) -> Log:

@@ -176,6 +176,7 @@ def test_responses_of_every_version_are_read_as_kio_wrote_them(version: int, dat
                     pair_or_none(p.current_leader.leader_id, p.current_leader.leader_epoch),
                     memoryview(p.records or b""),
                     None,
+                    None,
                 )
                 for p in topic.partitions
             ],
@@ -230,7 +231,7 @@ def seen(*fields: Any) -> tuple[Any, ...]:
     """What a follower sees of a partition as `encode_fetch_response` takes it."""
     index, code, high, _, start, _, _, records, *details = fields
     diverging, leader = (None if pair == DEFAULT else pair for pair in (*details, None, None)[:2])
-    return index, code, high, start, diverging, leader, memoryview(records or b""), None
+    return index, code, high, start, diverging, leader, memoryview(records or b""), None, None
 
 
 def sample() -> memoryview:

@@ -1,0 +1,106 @@
+"""What compaction has removed from a log, kept in the file `compaction-history` (design section 6.2).
+
+The file is durable before the log changes, so after a crash it may overstate what is missing but never understates it.
+The cleaner's thread and the event loop both write it. `replica.compaction` makes the decisions that depend on it.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextlib import contextmanager
+from typing import TYPE_CHECKING
+
+from strandline_broker.log.checkpoints import encode_numbers, read_numbers
+from strandline_broker.log.names import COMPACTION_HISTORY
+from strandline_broker.wire.fetch import NEVER_COMPACTED, CompactionOffsets
+
+if TYPE_CHECKING:
+    import threading
+    from collections.abc import Callable, Iterator
+
+    from strandline_broker.seams.disk import Disk
+
+logger = logging.getLogger(__name__)
+NO_SOURCE = (-1, -1)
+
+
+class CompactionHistory:
+    """The compaction offsets of one log, and the leader's log that it was last copied from."""
+
+    __slots__ = ("_disk", "_lock", "_path", "leader_removed_below", "offsets", "replays", "source")
+
+    def __init__(self, disk: Disk, directory: str, lock: threading.Lock) -> None:
+        """Load the history; `lock` orders writes with the log's deletion. Raises CorruptCheckpoint, DiskError."""
+        self._disk = disk
+        self._path = f"{directory}/{COMPACTION_HISTORY}"
+        self._lock = lock
+        self.offsets = NEVER_COMPACTED
+        self.source = NO_SOURCE
+        """The leader epoch and that leader's removal count when compacted records were last copied."""
+        self.leader_removed_below = 0
+        """The `removed_below` that a leader last sent. It is not stored."""
+        self.replays = 0
+        """The number of running replays, which must not miss a tombstone or marker."""
+        stored = read_numbers(disk, self._path, 5)
+        if stored is not None:
+            self.offsets = CompactionOffsets(*stored[:3])
+            self.source = (stored[3], stored[4])
+
+    @contextmanager
+    def replaying(self) -> Iterator[None]:
+        """Keep all tombstones and markers while the caller reads the log from its start."""
+        self.replays += 1
+        try:
+            yield
+        finally:
+            self.replays -= 1
+
+    def prepare_cleaning(
+        self, compacted_below: int, removed_below: int, is_aborted: Callable[[], bool]
+    ) -> None:
+        """Record what a cleaning is about to remove, unless it was aborted. Blocks. Raises DiskError."""
+        with self._lock:
+            if not is_aborted():
+                self._store(self._raised(compacted_below, removed_below), self.source)
+
+    def count_removal(self) -> None:
+        """Raise the removal count, at the moment when a segment loses tombstones or markers."""
+        self.offsets = self.offsets._replace(removals=self.offsets.removals + 1)
+
+    def cover_untracked_cleaning(self, cleaned_offset: int) -> None:
+        """Assume that anything below the cleaner's checkpoint may be missing, because an earlier version wrote it."""
+        self.offsets = self._raised(cleaned_offset, cleaned_offset)
+        try:
+            self._store(self.offsets, self.source)
+        except OSError as error:
+            logger.warning("%s cannot be written, the next start repeats this: %s", self._path, error)
+
+    def learn(self, leader: CompactionOffsets, leader_epoch: int, log_end: int) -> None:
+        """Record the leader's offsets before its records are appended at `log_end`. Raises DiskError."""
+        self.leader_removed_below = leader.removed_below
+        if log_end >= leader.compacted_below:
+            return
+        source = (leader_epoch, leader.removals)
+        with self._lock:
+            offsets = self._raised(leader.compacted_below, leader.removed_below)
+            if (offsets, source) != (self.offsets, self.source):
+                self._store(offsets, source)
+
+    def reset(self, offset: int) -> None:
+        """Set both offsets, also to a lower value, and forget the source. Raises DiskError."""
+        with self._lock:
+            if offset or self.offsets.compacted_below:
+                self._store(CompactionOffsets(offset, offset, self.offsets.removals + 1), NO_SOURCE)
+        self.leader_removed_below = 0
+
+    def _raised(self, compacted_below: int, removed_below: int) -> CompactionOffsets:
+        own = self.offsets
+        return CompactionOffsets(
+            max(own.compacted_below, compacted_below), max(own.removed_below, removed_below), own.removals
+        )
+
+    def _store(self, offsets: CompactionOffsets, source: tuple[int, int]) -> None:
+        # The stored count is one ahead, so `count_removal` needs no write and a restart never reuses a count.
+        numbers = (offsets.compacted_below, offsets.removed_below, offsets.removals + 1, *source)
+        self._disk.write_atomic(self._path, encode_numbers(numbers))
+        self.offsets, self.source = offsets, source

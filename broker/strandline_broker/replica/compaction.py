@@ -1,0 +1,136 @@
+"""The rules that keep the replicas of a compacted partition consistent (design section 6.2).
+
+Safety: a follower that may have missed a tombstone or a transaction marker discards its log (`missed_removal`,
+`has_unverifiable_gaps`). These rules compare offsets from `log.compaction_history` and use no clock.
+
+Progress: the leader keeps tombstones and markers for followers that are catching up (`removal_limit`), so that they do
+not start over repeatedly. A timeout that expires too early costs another copy, but never correctness.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING, Final
+
+from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.log.cleaner import NO_REMOVAL_LIMIT, RemovalLimit
+from strandline_broker.log.transactions import ALL_SETTLED
+from strandline_broker.replica.leadership import CatchUp
+from strandline_broker.wire.batch import build_batch
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from strandline_broker.log.log import Log
+    from strandline_broker.replica.leadership import Leadership
+    from strandline_broker.replica.partition import Partition
+    from strandline_broker.wire.fetch import CompactionOffsets
+
+logger = logging.getLogger(__name__)
+
+OFFLINE_TIMEOUT_S: Final = 30.0
+"""How long the leader waits for a follower that stopped fetching. It covers a broker restart."""
+CATCH_UP_TIMEOUT_S: Final = 600.0
+"""How long the leader waits for progress of a follower that is catching up. A throttle can pause it for minutes."""
+MAX_CATCH_UP_TIMEOUT_S: Final = 86_400.0
+STARTS_OVER_FROM_FORMAT: Final = 3
+"""Brokers that announce a lower format version ignore the leader's compaction offsets."""
+
+
+# -- follower ----------------------------------------------------------------------------------------------------------
+
+
+def missed_removal(log: Log, leader: CompactionOffsets, leader_epoch: int) -> bool:
+    """Return whether the leader may have removed a tombstone or marker that this log needs and has not copied."""
+    if log.end_offset >= leader.removed_below or log.compaction.source == (leader_epoch, leader.removals):
+        return False
+    # Retention can empty a log while a transaction is open. A tiered log gets its open transactions from the leader.
+    return log.size_bytes > 0 or (log.tier is None and log.first_unstable_offset != ALL_SETTLED)
+
+
+def has_unverifiable_gaps(log: Log, leader_epoch: int) -> bool:
+    """Return whether this log lacks records because of later ones that the leader of this epoch may not have."""
+    history = log.compaction
+    return log.end_offset < history.offsets.compacted_below and history.source[0] != leader_epoch
+
+
+def learn_compaction(log: Log, leader: CompactionOffsets, leader_epoch: int) -> None:
+    """Record the leader's offsets before appending its records. Raises KafkaError(KAFKA_STORAGE_ERROR)."""
+    try:
+        log.compaction.learn(leader, leader_epoch, log.end_offset)
+    except OSError as error:
+        raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, f"{log.directory}: {error}") from error
+
+
+# -- leader ------------------------------------------------------------------------------------------------------------
+
+
+def adopt_incomplete_log(log: Log, leader_epoch: int) -> None:
+    """Make all followers start over if a new leader's log ends below its own `compacted_below`.
+
+    Such a log lacks records that other replicas may still have. The empty batch puts the log end beyond the offset to which
+    followers truncate, so each of them ends below `removed_below` and cannot join the ISR with its old log.
+    """
+    end = log.end_offset
+    if end >= log.compaction.offsets.compacted_below:
+        return
+    logger.warning(
+        "%s: elected with a log that ends at %d but was compacted up to %d; all followers will copy it again",
+        log.directory,
+        end,
+        log.compaction.offsets.compacted_below,
+    )
+    try:
+        log.compaction.reset(end + 1)
+        batch = build_batch((), base_offset=end, last_offset=end, leader_epoch=leader_epoch)
+        log.append_follower(memoryview(batch))
+    except (OSError, KafkaError) as error:
+        log.fail(f"cannot record that followers must start over: {error}")
+    else:
+        log.sync_soon()
+
+
+def note_catching_up(leadership: Leadership, broker_id: int, log_end: int, now: float) -> None:
+    """Record the fetch of a follower whose log ends below the high watermark."""
+    last = leadership.catching_up.get(broker_id)
+    if last is None:
+        leadership.catching_up[broker_id] = CatchUp(log_end, now, CATCH_UP_TIMEOUT_S)
+    elif log_end != last.log_end:
+        # A follower that started over gets more time, so even the slowest copy finishes eventually.
+        timeout_s = last.timeout_s if log_end > last.log_end else 2 * last.timeout_s
+        leadership.catching_up[broker_id] = CatchUp(log_end, now, min(timeout_s, MAX_CATCH_UP_TIMEOUT_S))
+
+
+def removal_limit(partition: Partition, now: float, format_version_of: Callable[[int], int]) -> RemovalLimit:
+    """Return the offset below which this replica's cleaner may remove expired tombstones and markers."""
+    history, leadership = partition.log.compaction, partition.leadership
+    if history.replays:
+        return RemovalLimit(0)
+    if leadership is None:
+        return RemovalLimit(max(history.offsets.removed_below, history.leader_removed_below))
+    limit = NO_REMOVAL_LIMIT
+    for broker_id in leadership.state.replicas:
+        # ISR members have everything below the high watermark, and the cleaner stops there.
+        if broker_id in leadership.state.isr_ids:
+            continue
+        if format_version_of(broker_id) < STARTS_OVER_FROM_FORMAT or now < _waits_until(
+            leadership, broker_id
+        ):
+            follower = leadership.followers.get(broker_id)
+            log_end = follower.log_end if follower is not None else 0
+            # Any removal raises the removal count, which restarts a copy that is below `removed_below`.
+            offset = log_end if log_end >= history.offsets.removed_below else 0
+            if offset < limit.offset:
+                limit = RemovalLimit(offset, broker_id)
+    return limit
+
+
+def _waits_until(leadership: Leadership, broker_id: int) -> float:
+    """Return the monotonic time at which the leader stops waiting for a follower outside the ISR."""
+    follower = leadership.followers.get(broker_id)
+    if follower is None:
+        return leadership.began_at + OFFLINE_TIMEOUT_S
+    catch_up = leadership.catching_up.get(broker_id)
+    if catch_up is not None and catch_up.log_end == follower.log_end:
+        return catch_up.advanced_at + catch_up.timeout_s
+    return follower.fetched_at + OFFLINE_TIMEOUT_S
