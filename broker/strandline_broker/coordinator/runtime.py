@@ -344,9 +344,10 @@ class CoordinatorRuntime(Generic[M]):
             return slot.phase is Phase.LOADING and slot.leading
 
         end = partition.log.end_offset
-        records = await replay_log(
-            partition.log, slot.machine, run_blocking=self._run_blocking, wanted=wanted
-        )
+        with partition.log.compaction.replaying():
+            records = await replay_log(
+                partition.log, slot.machine, run_blocking=self._run_blocking, wanted=wanted
+            )
         if wanted():
             elapsed_ms = (self._loop.time() - started) * 1000
             logger.info("%r: %d records replayed in %.0f ms", partition, records, elapsed_ms)

@@ -15,6 +15,7 @@ What a leader answers, and what is done about it:
 | a diverging epoch | the log is cut where the two part (KIP-595), at once, durably |
 | OFFSET_OUT_OF_RANGE, our end below the leader's start | everything is dropped, copying starts at the leader's start |
 | OFFSET_MOVED_TO_TIERED_STORAGE | the same, but copying starts behind what is in the bucket |
+| compaction removed a tombstone or marker beyond our end | the log is discarded and copied again (`replica.compaction`) |
 | NOT_LEADER_OR_FOLLOWER, an epoch error, an unknown topic id | one of us has not heard yet: again in a moment |
 | anything else, or our own disk | again after `replica.fetch.backoff.ms`; the others go on |
 
@@ -37,6 +38,7 @@ from strandline_broker.errors import DecodeError, ErrorCode, KafkaError
 from strandline_broker.log.producers import CorruptSnapshot
 from strandline_broker.log.producers import decode as decode_producers
 from strandline_broker.net.peers import PeerConnection, PeerError, Peers
+from strandline_broker.replica.compaction import has_unverifiable_gaps, learn_compaction, missed_removal
 from strandline_broker.replica.remote import RemoteError, RemoteUnavailable, TailState
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.fetch import decode_fetch_response, encode_fetch_request
@@ -68,6 +70,8 @@ _SESSION_ERRORS = (
     ErrorCode.INVALID_FETCH_SESSION_EPOCH,
     ErrorCode.FETCH_SESSION_TOPIC_ID_ERROR,
 )
+_GAPS = "its log was compacted against records that the new leader may not have"
+_MISSED_REMOVAL = "the leader has removed tombstones or transaction markers that this replica had not copied"
 _NOT_HEARD_YET = (
     ErrorCode.NOT_LEADER_OR_FOLLOWER,
     ErrorCode.UNKNOWN_LEADER_EPOCH,
@@ -90,7 +94,7 @@ class FetchSettings(NamedTuple):
 class FetchCounters:
     """What all fetchers of a broker count, for metrics."""
 
-    __slots__ = ("connections", "failures", "refusals")
+    __slots__ = ("compaction_restarts", "connections", "failures", "refusals")
 
     def __init__(self) -> None:
         self.connections = 0
@@ -98,6 +102,8 @@ class FetchCounters:
         """Connections to leaders made, and those that failed or could not be made."""
         self.refusals = 0
         """Partitions that could not be copied for a moment, because of an error of the leader or of this disk."""
+        self.compaction_restarts = 0
+        """Logs that were discarded because compaction removed records that they depended on."""
 
 
 class Fetchers:
@@ -402,6 +408,12 @@ class LeaderFetcher:
             if log.failed:
                 self._delay(one, self._settings.backoff_s)
                 continue
+            if (
+                not one.requested
+                and has_unverifiable_gaps(log, one.epoch)
+                and not self._copy_again(one, _GAPS)
+            ):
+                continue
             if self._hold_back(one):
                 continue
             one.requested = True
@@ -516,7 +528,13 @@ class LeaderFetcher:
                     row.diverging[0],
                 )
                 partition.cut(offset)
+                one.requested = False  # the next request checks the shorter log for gaps
+            elif row.compaction is not None and missed_removal(partition.log, row.compaction, one.epoch):
+                self._copy_again(one, _MISSED_REMOVAL)
+                return
             else:
+                if row.compaction is not None:
+                    learn_compaction(partition.log, row.compaction, one.epoch)
                 if row.tier is not None:
                     partition.start_tiering().learn(row.tier)
                 if len(row.records):
@@ -543,6 +561,19 @@ class LeaderFetcher:
             return
         one.backoff.reset()
         self._hold_back(one)
+
+    def _copy_again(self, one: _Followed, reason: str) -> bool:
+        """Discard a log that compaction has made unusable; return False if the disk failed."""
+        partition = one.partition
+        logger.warning("%r: copying the partition again, because %s", partition, reason)
+        try:
+            partition.start_over(partition.log_start_offset)
+        except KafkaError as error:
+            logger.error("%r: %s", partition, error)
+            self._delay(one, self._settings.backoff_s)
+            return False
+        self._counters.compaction_restarts += 1
+        return True
 
     def _refused(self, one: _Followed, code: ErrorCode, row: FetchedPartition) -> None:
         partition = one.partition

@@ -37,6 +37,7 @@ from typing import TYPE_CHECKING, NamedTuple, NoReturn, Protocol
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.transactions import ALL_SETTLED
+from strandline_broker.replica.compaction import adopt_incomplete_log
 from strandline_broker.replica.leadership import Leadership
 from strandline_broker.replica.remote import OffsetAt, RemoteError
 from strandline_broker.replica.tier import PartitionTier
@@ -258,6 +259,8 @@ class Partition:
         self.recovery = recovery
         self._gaps_excused_since_ms = -1
         self.log.epochs.assign(epoch, self.log.end_offset)
+        if recovery is not Recovery.LOG:
+            adopt_incomplete_log(self.log, epoch)
         self.log.producers.settle_transactions(self.high_watermark)  # the log may have been opened again
         self.leadership = Leadership(own, state, min_isr, self.log.end_offset, now)
         for attempt in attempts:

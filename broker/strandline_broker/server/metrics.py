@@ -377,6 +377,12 @@ _SERVICE: Final[tuple[_Row[Broker], ...]] = (
         lambda broker: broker.replication.fetchers.counters.refusals,
     ),
     _Row(
+        "strandline_replication_compaction_restarts",
+        _COUNTER,
+        "Times that a follower discarded its log and copied it again, because compaction removed records that it needed.",
+        lambda broker: broker.replication.fetchers.counters.compaction_restarts,
+    ),
+    _Row(
         "strandline_replication_isr_shrinks",
         _COUNTER,
         "Replicas that leaders here took out of ISRs.",
@@ -476,6 +482,12 @@ _CLEANER: Final[tuple[_Row[CleanerMetrics], ...]] = (
         _COUNTER,
         "Cleanings ended by a change of the log.",
         lambda cleaner: cleaner.aborted,
+    ),
+    _Row(
+        "strandline_log_cleaner_deferred_removals",
+        _COUNTER,
+        "Cleanings that kept expired tombstones or transaction markers for a follower that is behind.",
+        lambda cleaner: cleaner.removals_deferred,
     ),
     _Row(
         "strandline_log_cleaner_read_bytes",

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, cast
 from strandline_broker.api.fetch_sessions import NO_RECORDS, NO_REPLICA, Row, encode_rows, error_row
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.net.connection import Pending
+from strandline_broker.replica.compaction import note_catching_up
 from strandline_broker.wire.fetch import encode_fetch_response
 
 if TYPE_CHECKING:
@@ -422,22 +423,9 @@ class ReplicaFetchHandler:
                 reading.add(target, error_row(self._replicas, target, error, partition))
                 target.told_high_watermark = -1
                 continue
-            high_watermark, start_offset = partition.high_watermark, partition.log_start_offset
-            told = (target.told_high_watermark, target.told_start_offset)
-            tier = _tier_news(partition, target)
-            if found is not None or not incremental or told != (high_watermark, start_offset) or tier:
-                records = found or NO_RECORDS
-                row: Row = (
-                    target.index,
-                    0,
-                    high_watermark,
-                    high_watermark,
-                    start_offset,
-                    None,
-                    NO_REPLICA,
-                    records,
-                )
-                reading.add(target, row if tier is None else (*row, None, None, None, tier))
+            row = _row(partition, target, found, incremental=incremental)
+            if row is not None:
+                reading.add(target, row)
                 news.pop(key, None)  # also what counting the follower made new
             elif target.fetch_offset != partition.log.end_offset:
                 news[key] = None  # no room for it, or held back
@@ -508,9 +496,38 @@ class ReplicaFetchHandler:
 
 def _count(partition: Partition, request: FetchRequest, target: FetchTarget, now: float) -> bool:
     """Take note of what the follower has; return whether it may want to join the ISR. Raises KafkaError."""
-    return partition.follower_fetched(
+    may_change_isr = partition.follower_fetched(
         request.replica_id, request.replica_epoch, target.fetch_offset, target.log_start_offset, now
     )
+    if target.fetch_offset < partition.high_watermark and partition.leadership is not None:
+        note_catching_up(partition.leadership, request.replica_id, target.fetch_offset, now)
+    return may_change_isr
+
+
+def _row(
+    partition: Partition, target: FetchTarget, found: FileSlice | None, *, incremental: bool
+) -> Row | None:
+    """Return the response row of a partition, or None if an incremental fetch has nothing new for it."""
+    high_watermark, start_offset = partition.high_watermark, partition.log_start_offset
+    tier = _tier_news(partition, target)
+    offsets = partition.log.compaction.offsets
+    sends_offsets = offsets is not target.told_compaction or (
+        found is not None and target.fetch_offset < offsets.compacted_below
+    )
+    row = (
+        target.index,
+        0,
+        high_watermark,
+        high_watermark,
+        start_offset,
+        None,
+        NO_REPLICA,
+        found or NO_RECORDS,
+    )
+    if tier is not None or sends_offsets:
+        return (*row, None, None, None, tier, offsets if sends_offsets else None)
+    told = (target.told_high_watermark, target.told_start_offset)
+    return row if found is not None or not incremental or told != (high_watermark, start_offset) else None
 
 
 def _tier_news(partition: Partition, target: FetchTarget) -> TierNews | None:
