@@ -23,7 +23,8 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple, Protocol, TypeAlias
+from typing import Any, Final, NamedTuple, Protocol, TypeAlias
+from uuid import UUID
 
 from strandline_broker.errors import ErrorCode
 
@@ -65,6 +66,45 @@ class ProducerEpoch(NamedTuple):
     epoch: int
 
 
+NO_TOPIC_ID: Final = UUID(int=0)
+_ID_SEPARATOR: Final = "+"  # not legal in a topic name
+
+
+class TxnPartition(NamedTuple):
+    """A partition of a transaction.
+
+    `topic_id` is `NO_TOPIC_ID` for internal topics, which are never deleted, and before format version 3.
+    """
+
+    topic: str
+    partition: int
+    topic_id: UUID = NO_TOPIC_ID
+
+    @property
+    def has_id(self) -> bool:
+        """Whether the topic id is known."""
+        return self.topic_id != NO_TOPIC_ID
+
+    @property
+    def by_name(self) -> TxnPartition:
+        """The same partition without its topic id."""
+        return TxnPartition(self.topic, self.partition)
+
+    @property
+    def qualified_name(self) -> str:
+        """The topic as inter-broker requests name it. Kafka's transaction APIs have no field for a topic id."""
+        return f"{self.topic}{_ID_SEPARATOR}{self.topic_id.hex}" if self.has_id else self.topic
+
+    @classmethod
+    def parse(cls, qualified_name: str, partition: int) -> TxnPartition:
+        """Return the partition that an inter-broker request names. A malformed id stays part of the name."""
+        topic, _, digits = qualified_name.partition(_ID_SEPARATOR)
+        try:
+            return cls(topic, partition, UUID(digits))
+        except ValueError:
+            return cls(qualified_name, partition)
+
+
 class Decision(NamedTuple):
     """A transaction whose outcome is committed, and the partitions that may not have its marker yet.
 
@@ -76,7 +116,7 @@ class Decision(NamedTuple):
     producer: ProducerEpoch
     committed: bool
     transaction_version: int
-    partitions: frozenset[tuple[str, int]]
+    partitions: frozenset[TxnPartition]
 
 
 @dataclass(slots=True)

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from strandline_broker.api.authorization import Access
     from strandline_broker.api.client_quotas import ClientQuotas
     from strandline_broker.coordinator.transactions import TransactionCoordinator
-    from strandline_broker.machine import Ticket
+    from strandline_broker.machine import Ticket, TxnPartition
     from strandline_broker.net.connection import Connection
     from strandline_broker.replica.partition import Marker
     from strandline_broker.wire.apis import ApiKey
@@ -213,11 +213,11 @@ class TransactionGate(Protocol):
         transactional_id: str,
         producer_id: int,
         producer_epoch: int,
-        partitions: Sequence[tuple[str, int]],
+        partitions: Sequence[TxnPartition],
         *,
         add: bool,
-    ) -> Mapping[tuple[str, int], ErrorCode]:
-        """Return NONE for each partition, as (topic, index), that belongs to the producer's open transaction.
+    ) -> Mapping[TxnPartition, ErrorCode]:
+        """Return NONE for each partition that belongs to the producer's open transaction.
 
         `add`: add them first, for clients that leave that to the broker (Produce from version 12 on). The errors are the
         coordinator's own, such as INVALID_TXN_STATE, CONCURRENT_TRANSACTIONS, INVALID_PRODUCER_EPOCH or NOT_COORDINATOR;
@@ -323,7 +323,7 @@ class BrokerApi(Protocol):
         """Who knows which partitions a transaction has, whichever broker coordinates it."""
         ...
 
-    def write_marker(self, topic: str, index: int, marker: Marker, ticket: Ticket) -> None:
+    def write_marker(self, partition: TxnPartition, marker: Marker, ticket: Ticket) -> None:
         """End a transaction in a partition that this broker leads; `ticket` hears when that is committed, or why not."""
         ...
 

@@ -1,40 +1,18 @@
-"""What the handlers of transactions share: answers to wait for, and errors as older clients know them."""
+"""What the handlers of transactions share: retries while markers are in flight, and error codes for older clients."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Generator, Mapping
-from typing import Any, Final
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Final
 
+from strandline_broker.api.context import Request
 from strandline_broker.errors import ErrorCode
+from strandline_broker.machine import TxnPartition
 
-Body = Mapping[str, Any]
-Codes = Mapping[tuple[str, int], ErrorCode]
+Codes = Mapping[TxnPartition, ErrorCode]
 PATIENCE_S: Final = 0.1
 RETRY_S: Final = 0.01
-
-
-class AwaitedTicket:
-    """A `machine.Ticket` whose answer a coroutine waits for."""
-
-    __slots__ = ("_answer", "_refusal")
-
-    def __init__(self, refusal: Callable[[ErrorCode], Body]) -> None:
-        """`refusal` makes the body that says an error."""
-        self._answer: asyncio.Future[Body] = asyncio.get_running_loop().create_future()
-        self._refusal = refusal
-
-    def answer(self, body: Body) -> None:
-        """Take the answer; does nothing the second time."""
-        if not self._answer.done():
-            self._answer.set_result(body)
-
-    def refuse(self, code: ErrorCode) -> None:
-        """Take the answer that says `code`."""
-        self.answer(self._refusal(code))
-
-    def __await__(self) -> Generator[Any, None, Body]:
-        return self._answer.__await__()
 
 
 async def ask_patiently(ask: Callable[[], Awaitable[Codes]]) -> Codes:
@@ -50,6 +28,15 @@ async def ask_patiently(ask: Callable[[], Awaitable[Codes]]) -> Codes:
         if ErrorCode.CONCURRENT_TRANSACTIONS not in codes.values() or loop.time() >= patient_until:
             return codes
         await asyncio.sleep(RETRY_S)
+
+
+def partition_named(request: Request, topic: str, index: int) -> TxnPartition:
+    """Return the partition that a request names. Only brokers may include a topic id, which reaches hidden partitions."""
+    return (
+        TxnPartition.parse(topic, index)
+        if request.connection.listener.internal
+        else TxnPartition(topic, index)
+    )
 
 
 def known_code(code: ErrorCode, version: int, first_with_fenced: int) -> ErrorCode:

@@ -102,6 +102,10 @@ FORMAT_VERSION: Final = 3
 """The version of stored and inter-broker formats that this broker announces (docs/formats.md, "Format versions")."""
 UNANNOUNCED_FORMAT_VERSION: Final = 2
 """Assumed for a broker whose Lease announces no format version."""
+HIDDEN_PARTITIONS_VERSION: Final = 3
+"""From this format version on, hidden partitions are replicated and transactions track topic ids."""
+MAX_PURGED_IDS: Final = 10_000
+"""Length of `ClusterState.purged_topic_ids`. A broker that misses the purge of a topic keeps its logs as strays."""
 
 # What `from_object` raises on an object of another shape.
 MALFORMED: Final = (KeyError, TypeError, ValueError, AttributeError)

@@ -704,8 +704,8 @@ def advance_reassignment(
 def give_up_replicas(state: PartitionState, leaving: Collection[int], *, min_isr: int) -> PartitionState:
     """Return a partition of a deleted topic without its replicas on brokers that leave; the very same if one is needed.
 
-    Nobody serves a deleted topic, so nothing can be copied. It does without a replica while enough others are in sync, and
-    gets another one if it comes back. `leaving` brokers that are its last copies stay.
+    Brokers before format version 3 cannot copy a deleted topic. It does without a replica while enough others are in
+    sync, and gets another one if it is undeleted. `leaving` brokers that are its last copies stay.
     """
     staying = tuple(broker_id for broker_id in state.replicas if broker_id not in leaving)
     in_sync = [ref for ref in state.isr if ref.broker_id in staying]

@@ -119,7 +119,7 @@ class Changed(NamedTuple):
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class TopicView:
-    """A topic as clients see it: its slices put together. Slice 0 speaks for the topic."""
+    """The slices of one topic. Slice 0 is authoritative."""
 
     topic_id: UUID
     topic_name: str
@@ -179,11 +179,12 @@ class ClusterCache:
         self._encoded: dict[str, dict[str, orjson.Fragment]] = {kind: {} for kind in _SAVED_KINDS}
         self._leases: dict[int, BrokerLease] = {}
         self._slices: dict[UUID, dict[int, PartitionSet]] = {}
-        self._ids_by_name: dict[str, set[UUID]] = {}
+        self._ids_by_name: dict[str, dict[UUID, None]] = {}
         self._by_id: dict[UUID, TopicView] = {}
         self._by_name: dict[str, TopicView] = {}
-        # Topics that have slices and are not visible.
-        self._hidden: dict[UUID, None] = {}
+        self._hidden: dict[UUID, TopicView] = {}
+        self.purged_ids: frozenset[UUID] = frozenset()
+        """The topic ids that `ClusterState` lists as purged."""
         # Of all visible topics.
         self.partition_count = self.replica_count = 0
 
@@ -227,20 +228,23 @@ class ClusterCache:
         """Return the topic with that id."""
         return self._by_id.get(topic_id)
 
-    def deleted_topics(self) -> dict[UUID, list[PartitionSet]]:
-        """Return the topics that are deleted and may be brought back."""
-        found = {}
-        for topic_id in self._hidden:
-            if slices := [part for part in self._slices[topic_id].values() if part.deleting]:
-                found[topic_id] = slices
-        return found
+    @property
+    def hidden_topics(self) -> Mapping[UUID, TopicView]:
+        """Deleted topics whose PartitionSets still exist, by id. Never show these to clients."""
+        return MappingProxyType(self._hidden)
+
+    def visible_or_hidden(self, topic_id: UUID) -> TopicView | None:
+        """Return the topic with that id, even if it is hidden from clients."""
+        return self._by_id.get(topic_id) or self._hidden.get(topic_id)
+
+    def hidden_named(self, name: str) -> list[TopicView]:
+        """Return the hidden topics with that name that have not been purged."""
+        ids = self._ids_by_name.get(name, ())
+        return [self._hidden[one] for one in ids if one in self._hidden and one not in self.purged_ids]
 
     def is_deleted(self, topic_id: UUID) -> bool:
         """Whether a topic is known to have been deleted: it waits for the end of its grace period, or is purged."""
-        if topic_id in self._by_id:
-            return False
-        state = self.state
-        return topic_id in self._slices or (state is not None and topic_id in state.purged_topic_ids)
+        return topic_id not in self._by_id and (topic_id in self._slices or topic_id in self.purged_ids)
 
     def partition(self, name: str, index: int) -> PartitionState | None:
         """Return one partition, if there is one."""
@@ -345,6 +349,8 @@ class ClusterCache:
             for lease in (change.old, change.new):
                 if isinstance(lease, BrokerLease):
                     self._index_lease(lease.broker_id)
+        elif change.kind == CLUSTER_STATE:
+            self.purged_ids = frozenset(self.state.purged_topic_ids if self.state is not None else ())
         elif change.kind == PARTITION_SET:
             if isinstance(change.old, PartitionSet):
                 self._slices[change.old.topic_id].pop(change.old.slice_index, None)
@@ -385,27 +391,23 @@ class ClusterCache:
         # A slice counts only behind full ones: its partitions would otherwise have no place in the numbering.
         while len(slices) in by_index and (not slices or len(slices[-1].partitions) == SLICE_SIZE):
             slices.append(by_index[len(slices)])
-        same_name = self._ids_by_name.setdefault(name, set())
-        if slices and not slices[0].deleting:
-            self._by_id[topic_id] = TopicView(topic_id, slices[0].topic_name, tuple(slices))
-            same_name.add(topic_id)
-        else:
-            self._by_id.pop(topic_id, None)
-            same_name.discard(topic_id)
+        same_name = self._ids_by_name.setdefault(name, {})
+        for index in (same_name, self._by_id, self._hidden):
+            index.pop(topic_id, None)
+        if slices:
+            topic = TopicView(topic_id, slices[0].topic_name, tuple(slices))
+            (self._hidden if topic.deleting else self._by_id)[topic_id] = topic
+            same_name[topic_id] = None
         if not by_index:
             self._slices.pop(topic_id, None)
-        if by_index and topic_id not in self._by_id:
-            self._hidden[topic_id] = None
-        else:
-            self._hidden.pop(topic_id, None)
+        if not same_name:
+            del self._ids_by_name[name]
         self._count(name, -1)
-        if same_name:
-            # Two at once happen only through a mistake; then everybody must see the same one: the oldest.
-            candidates = [self._by_id[candidate] for candidate in same_name]
+        if candidates := [self._by_id[one] for one in same_name if one in self._by_id]:
+            # Two visible topics share a name only by mistake. All brokers must then choose the same one, the oldest.
             self._by_name[name] = min(candidates, key=lambda t: (t.slices[0].creation_timestamp, t.topic_id))
         else:
             self._by_name.pop(name, None)
-            del self._ids_by_name[name]
         self._count(name, 1)
 
     def _count(self, name: str, sign: int) -> None:

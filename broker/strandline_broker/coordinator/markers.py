@@ -1,6 +1,6 @@
 """Markers of decided transactions on their way to the leaders of all partitions, until each of them has confirmed.
 
-    decided ──▶ waits for its leader's turn ──asked──▶ confirmed, or the topic was deleted: reported to the shard
+    decided ──▶ waits for its leader's turn ──asked──▶ confirmed, or the topic was purged: reported to the shard
                      ▲                          └──▶ refused, no answer, no leader: again after `RETRY_S`
                      └──────────────────────────────────────────┘
 
@@ -8,8 +8,8 @@ One task for each broker that leads such partitions sends what has gathered for 
 time. Nothing is given up: an outcome that some partitions show and others never get would be half a transaction. It ends
 only with the shard that decided, whose successor goes on from the log.
 
-A partition is passed over when this broker *saw* that its topic was deleted. One that is merely not there may have lost its
-PartitionSet, and comes back with its records (design section 1, invariant 5).
+Markers are addressed by topic id and also go to hidden partitions. A partition that was recorded without a topic id gets
+one marker for each topic that has its name. A partition is skipped only if it was purged (`coordinator.purged`).
 
 Source: Apache Kafka 4.2, `TransactionMarkerChannelManager`, `TransactionMarkerRequestCompletionHandler`.
 """
@@ -23,19 +23,22 @@ from collections.abc import Callable, Hashable, Iterable
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
-from strandline_broker.cluster.model import NO_LEADER, PARTITION_SET, PartitionSet
+from strandline_broker.cluster.model import HIDDEN_PARTITIONS_VERSION, NO_LEADER
 from strandline_broker.coordinator.broker_link import BrokerLink
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import RateLimitedLog
+from strandline_broker.machine import TxnPartition
 from strandline_broker.net.peers import PeerError
 from strandline_broker.replica.partition import ROW_ERROR, Marker
 from strandline_broker.wire.apis import ApiKey
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Mapping
+    from uuid import UUID
 
-    from strandline_broker.cluster.view import Change, ClusterView
+    from strandline_broker.cluster.view import ClusterView, TopicView
     from strandline_broker.coordinator.groups import GroupCoordinator
+    from strandline_broker.coordinator.purged import PurgedPartitions
     from strandline_broker.machine import Body, Decision, Ticket
     from strandline_broker.net.peers import PeerConnection
     from strandline_broker.replica.manager import ReplicaManager
@@ -48,14 +51,11 @@ ANSWER_S: Final = 5.0
 """So long a broker has to confirm; then its markers go to whoever leads by that time."""
 MAX_PARTITIONS: Final = 2_000
 """Markers in one request."""
-MAX_DELETED: Final = 10_000
-"""Names of deleted topics that are remembered."""
 _VERSION = 2
 #: The partition knows of a later transaction of this producer, so the one that the marker ends is over there.
 _OVER = (ErrorCode.INVALID_PRODUCER_EPOCH, ErrorCode.TRANSACTION_COORDINATOR_FENCED)
 
-TopicPartition: TypeAlias = tuple[str, int]
-WriteMarker: TypeAlias = "Callable[[str, int, Marker, Ticket], None]"
+WriteMarker: TypeAlias = "Callable[[TxnPartition, Marker, Ticket], None]"
 """Writes a marker into a partition that this broker leads; the ticket hears how that ended."""
 
 
@@ -65,6 +65,21 @@ class Job(NamedTuple):
     owner: Hashable
     decision: Decision
     marker: Marker
+
+
+class _Delivery(NamedTuple):
+    """The marker of a job for one of its partitions. `marked` holds the topic ids that have confirmed it."""
+
+    job: Job
+    partition: TxnPartition
+    marked: frozenset[UUID] = frozenset()
+
+
+class _Attempt(NamedTuple):
+    """A delivery to one topic, whose id `target` always includes."""
+
+    delivery: _Delivery
+    target: TxnPartition
 
 
 class _Local:
@@ -114,13 +129,16 @@ class MarkerWriter:
         self._groups = groups
         self._clock = clock
 
-    def write(self, topic: str, index: int, marker: Marker, ticket: Ticket) -> None:
+    def write(self, target: TxnPartition, marker: Marker, ticket: Ticket) -> None:
         """End a transaction in one partition; `ticket` hears when that is committed, or why not."""
-        if topic == CONSUMER_OFFSETS:
+        key, index = target.topic_id.bytes if target.has_id else target.topic, target.partition
+        if target.topic == CONSUMER_OFFSETS:
             self._groups.write_marker(index, marker, ticket)
             return
         try:
-            partition = self._replicas.partition(topic, index)
+            partition = self._replicas.find_for_broker(key, index)
+            if partition is None:
+                raise self._replicas.why_absent(key, index)
             row: list[object] = [index, 0, -1, -1, -1]
             partition.write_marker(_Append(ticket), row, marker, self._clock.now_ms())
         except KafkaError as error:
@@ -138,30 +156,26 @@ class MarkerSender:
         own_id: int,
         *,
         view: ClusterView,
+        purged: PurgedPartitions,
         write: WriteMarker,
         connect: Callable[[int], Awaitable[PeerConnection]],
-        confirmed: Callable[[Job, Iterable[TopicPartition]], None],
+        confirmed: Callable[[Job, Iterable[TxnPartition]], None],
         loop: asyncio.AbstractEventLoop,
     ) -> None:
         """Send nothing yet. `confirmed` hears which partitions of a job need no marker any more."""
         self._own_id = own_id
         self._view = view
+        self._purged = purged
         self._write = write
         self._connect = connect
         self._confirmed = confirmed
         self._loop = loop
         self._owners: dict[Hashable, int] = {}
-        self._queues: dict[int, deque[tuple[Job, TopicPartition]]] = {}
+        self._queues: dict[int, deque[_Attempt]] = {}
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._links: dict[int, BrokerLink] = {}
-        self._again: list[tuple[Job, TopicPartition]] = []
+        self._again: list[_Delivery] = []
         self._retry: asyncio.TimerHandle | None = None
-        # Names of topics that were seen to be deleted, the last ones: after their purge nothing else tells.
-        self._deleted: dict[str, None] = {}
-        for part in view.partition_sets():
-            if part.deleting:
-                self._note_deleted(part.topic_name)
-        self._stop_listening = view.on_change(self._on_change)
         self._log = RateLimitedLog(logger, loop.time)
         self.retries = 0
         """Markers that had to be sent again."""
@@ -179,7 +193,7 @@ class MarkerSender:
         )
         self._owners[owner] = coordinator_epoch
         job = Job(owner, decision, marker)
-        self._dispatch([(job, partition) for partition in sorted(decision.partitions)])
+        self._dispatch([_Delivery(job, partition) for partition in sorted(decision.partitions)])
 
     def forget(self, owner: Hashable) -> None:
         """Send nothing more for an owner."""
@@ -187,7 +201,6 @@ class MarkerSender:
 
     async def close(self) -> None:
         """End everything."""
-        self._stop_listening()
         self._owners.clear()
         if self._retry is not None:
             self._retry.cancel()
@@ -195,62 +208,85 @@ class MarkerSender:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
+        await self._purged.close()
         for link in self._links.values():
             link.close()
 
     # -- where to ------------------------------------------------------------------------------------------------------
 
-    def _dispatch(self, entries: Iterable[tuple[Job, TopicPartition]]) -> None:
-        """Give each marker to the queue of its leader; it waits where there is none."""
-        deleted: list[tuple[Job, TopicPartition, ErrorCode]] = []
-        for entry in entries:
-            job, (topic, index) = entry
-            if job.owner not in self._owners:
+    def _dispatch(self, deliveries: Iterable[_Delivery]) -> None:
+        """Queue each marker for its leader, or retry later if there is none. Report those that are finished."""
+        finished = []
+        for delivery in deliveries:
+            if delivery.job.owner not in self._owners:
                 continue
-            state = self._view.partition(topic, index)
-            if state is None and topic in self._deleted:
-                deleted.append((*entry, ErrorCode.NONE))
-            elif state is None or state.leader == NO_LEADER:
-                self._later([entry])
-            elif state.leader == self._own_id:
-                self._write_here(job, (topic, index))
+            topic = next(
+                (one for one in self._topics_of(delivery.partition) if one.topic_id not in delivery.marked),
+                None,
+            )
+            if self._may_skip(delivery.partition) or (topic is None and delivery.marked):
+                finished.append(delivery)
+            elif topic is None:
+                self._purged.request_audit(delivery.partition)
+                self._later([delivery])
             else:
-                self._queue(state.leader, entry)
-        if deleted:
-            self._loop.call_soon(self._settle, deleted)
+                self._route(delivery, topic)
+        if finished:
+            # Deferred, because the caller may be a shard in the middle of a change.
+            self._loop.call_soon(self._report, finished)
 
-    def _on_change(self, change: Change) -> None:
-        if change.kind == PARTITION_SET and isinstance(change.new, PartitionSet):
-            self._deleted.pop(change.new.topic_name, None)
-            if change.new.deleting:
-                self._note_deleted(change.new.topic_name)
+    def _may_skip(self, partition: TxnPartition) -> bool:
+        """Whether a transaction may complete without a marker in this partition."""
+        return partition in self._purged and not self._topics_of(partition)
 
-    def _note_deleted(self, topic: str) -> None:
-        self._deleted[topic] = None
-        if len(self._deleted) > MAX_DELETED:
-            del self._deleted[next(iter(self._deleted))]
+    def _topics_of(self, partition: TxnPartition) -> list[TopicView]:
+        """Return the visible and hidden topics that may hold records of the transaction in this partition."""
+        view = self._view
+        visible = view.topic_by_name(partition.topic)
+        named = (
+            view.hidden_named(partition.topic)
+            if visible is None
+            else [visible, *view.hidden_named(partition.topic)]
+        )
+        found = [topic for topic in named if partition.partition < topic.partition_count]
+        if partition.has_id:
+            return [topic for topic in found if topic.topic_id == partition.topic_id]
+        if len(found) > 1 and view.format_version < HIDDEN_PARTITIONS_VERSION:
+            # Hidden partitions have no leader yet. Waiting for them would block every producer of a recreated topic.
+            return found[:1]
+        return found
 
-    def _write_here(self, job: Job, partition: TopicPartition) -> None:
+    def _route(self, delivery: _Delivery, topic: TopicView) -> None:
+        state = topic.partition(delivery.partition.partition)
+        assert state is not None, "`_topics_of` returns only topics that have the partition"
+        attempt = _Attempt(delivery, delivery.partition._replace(topic_id=topic.topic_id))
+        if state.leader == NO_LEADER or (
+            topic.deleting and self._view.format_version < HIDDEN_PARTITIONS_VERSION
+        ):
+            self._later([delivery])
+        elif state.leader == self._own_id:
+            self._write_here(attempt)
+        else:
+            self._queues.setdefault(state.leader, deque()).append(attempt)
+            if state.leader not in self._tasks:
+                self._tasks[state.leader] = self._loop.create_task(self._send_to(state.leader))
+
+    def _write_here(self, attempt: _Attempt) -> None:
         def done(code: ErrorCode) -> None:
             # In a turn of its own: the partition, or a shard, is in the middle of a change.
-            self._loop.call_soon(self._settle, [(job, partition, code)])
+            self._loop.call_soon(self._settle, [(attempt, code)])
 
-        self._write(*partition, job.marker, _Local(done))
+        self._write(attempt.target, attempt.delivery.job.marker, _Local(done))
 
-    def _queue(self, leader: int, entry: tuple[Job, TopicPartition]) -> None:
-        self._queues.setdefault(leader, deque()).append(entry)
-        if leader not in self._tasks:
-            self._tasks[leader] = self._loop.create_task(self._send_to(leader))
-
-    def _later(self, entries: Iterable[tuple[Job, TopicPartition]]) -> None:
-        self._again.extend(entries)
+    def _later(self, deliveries: Iterable[_Delivery]) -> None:
+        self._again.extend(deliveries)
         if self._retry is None:
             self._retry = self._loop.call_later(RETRY_S, self._send_again)
 
     def _send_again(self) -> None:
         self._retry = None
-        entries, self._again = self._again, []
-        self._dispatch(entries)
+        deliveries, self._again = self._again, []
+        self._dispatch(deliveries)
 
     # -- sending -------------------------------------------------------------------------------------------------------
 
@@ -260,53 +296,68 @@ class MarkerSender:
         link = self._links.setdefault(leader, BrokerLink(leader, self._connect))
         try:
             while queue:
-                entries = [queue.popleft() for _ in range(min(len(queue), MAX_PARTITIONS))]
-                entries = [entry for entry in entries if entry[0].owner in self._owners]
-                if not entries:
+                attempts = [queue.popleft() for _ in range(min(len(queue), MAX_PARTITIONS))]
+                attempts = [attempt for attempt in attempts if attempt.delivery.job.owner in self._owners]
+                if not attempts:
                     continue
+                with_ids = self._view.format_version >= HIDDEN_PARTITIONS_VERSION
+                named = [
+                    (one, one.target.qualified_name if with_ids else one.target.topic) for one in attempts
+                ]
                 try:
                     async with asyncio.timeout(ANSWER_S):
-                        answer = await link.ask(ApiKey.WRITE_TXN_MARKERS, _VERSION, _request(entries))
+                        response = await link.ask(ApiKey.WRITE_TXN_MARKERS, _VERSION, _request(named))
                 except (PeerError, TimeoutError) as error:
                     reason = error if isinstance(error, PeerError) else f"broker {leader} does not answer"
                     self._log.log(logging.WARNING, "unsent", f"markers of transactions wait: {reason}")
-                    self.retries += len(entries)
-                    self._later(entries)
+                    self.retries += len(attempts)
+                    self._later(attempt.delivery for attempt in attempts)
                     continue
                 except Exception:
                     # A bug of ours must not leave half a transaction behind.
                     logger.exception("sending markers to broker %d failed", leader)
-                    self._later(entries)
+                    self._later(attempt.delivery for attempt in attempts)
                     continue
-                self._settle(_outcomes(entries, answer))
+                self._settle(_outcomes(named, response))
         finally:
             del self._tasks[leader], self._queues[leader]
 
-    def _settle(self, outcomes: Iterable[tuple[Job, TopicPartition, ErrorCode]]) -> None:
-        """Report what is confirmed, and try the rest again."""
-        done: dict[int, tuple[Job, list[TopicPartition]]] = {}
-        for job, partition, code in outcomes:
-            if code is ErrorCode.NONE or code in _OVER:
-                done.setdefault(id(job), (job, []))[1].append(partition)
-                if code is not ErrorCode.NONE:
-                    self._log.log(
-                        logging.WARNING,
-                        "over",
-                        f"{partition[0]}-{partition[1]} takes no marker of producer {job.marker.producer_id}, epoch "
-                        f"{job.marker.producer_epoch}: {code.name}",
-                    )
+    def _settle(self, outcomes: Iterable[tuple[_Attempt, ErrorCode]]) -> None:
+        """Continue with the deliveries that were confirmed, and retry the others."""
+        finished, continued = [], []
+        for (delivery, target), code in outcomes:
+            if code in _OVER:
+                marker = delivery.job.marker
+                self._log.log(
+                    logging.WARNING,
+                    "over",
+                    f"{target.topic}-{target.partition} takes no marker of producer {marker.producer_id}, epoch "
+                    f"{marker.producer_epoch}: {code.name}",
+                )
+            elif code is not ErrorCode.NONE:
+                self.retries += 1
+                self._later([delivery])
                 continue
-            self.retries += 1
-            self._later([(job, partition)])
-        for job, partitions in done.values():
+            if delivery.partition.has_id:
+                finished.append(delivery)
+            else:
+                continued.append(delivery._replace(marked=delivery.marked | {target.topic_id}))
+        self._report(finished)
+        self._dispatch(continued)
+
+    def _report(self, finished: Iterable[_Delivery]) -> None:
+        by_job: dict[int, tuple[Job, list[TxnPartition]]] = {}
+        for job, partition, _ in finished:
+            by_job.setdefault(id(job), (job, []))[1].append(partition)
+        for job, partitions in by_job.values():
             if job.owner in self._owners:
                 self._confirmed(job, partitions)
 
 
-def _request(entries: Iterable[tuple[Job, TopicPartition]]) -> Mapping[str, Any]:
+def _request(named: Iterable[tuple[_Attempt, str]]) -> Mapping[str, Any]:
     by_marker: dict[Marker, dict[str, list[int]]] = {}
-    for job, (topic, index) in entries:
-        by_marker.setdefault(job.marker, {}).setdefault(topic, []).append(index)
+    for (delivery, target), name in named:
+        by_marker.setdefault(delivery.job.marker, {}).setdefault(name, []).append(target.partition)
     return {
         "markers": [
             {
@@ -322,21 +373,21 @@ def _request(entries: Iterable[tuple[Job, TopicPartition]]) -> Mapping[str, Any]
     }
 
 
-def _outcomes(
-    entries: Iterable[tuple[Job, TopicPartition]], answer: Any
-) -> list[tuple[Job, TopicPartition, ErrorCode]]:
-    """Join what was sent with its answer; what that leaves out was not confirmed."""
+def _outcomes(named: Iterable[tuple[_Attempt, str]], response: Any) -> list[tuple[_Attempt, ErrorCode]]:
+    """Match attempts with their error codes. A partition that the response omits is not confirmed."""
     codes: dict[tuple[int, str, int], ErrorCode] = {
         (marker.producer_id, topic.name, part.partition_index): part.error_code
-        for marker in answer.markers
+        for marker in response.markers
         for topic in marker.topics
         for part in topic.partitions
     }
     return [
         (
-            job,
-            (topic, index),
-            codes.get((job.marker.producer_id, topic, index), ErrorCode.UNKNOWN_SERVER_ERROR),
+            one,
+            codes.get(
+                (one.delivery.job.marker.producer_id, name, one.target.partition),
+                ErrorCode.UNKNOWN_SERVER_ERROR,
+            ),
         )
-        for job, (topic, index) in entries
+        for one, name in named
     ]

@@ -17,20 +17,17 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 from strandline_broker.coordinator.broker_link import BrokerLink
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import note_reached
-from strandline_broker.machine import ProducerEpoch
+from strandline_broker.machine import ProducerEpoch, TxnPartition
 from strandline_broker.net.peers import PeerError
-from strandline_broker.txn.transaction import EPOCH_PER_TRANSACTION
 from strandline_broker.wire.apis import ApiKey
 
 if TYPE_CHECKING:
     from strandline_broker.coordinator.transactions import TransactionCoordinator
-    from strandline_broker.machine import Body
     from strandline_broker.net.peers import PeerConnection
 
 logger = logging.getLogger(__name__)
 
-TopicPartition: TypeAlias = tuple[str, int]
-Codes: TypeAlias = Mapping[TopicPartition, ErrorCode]
+Codes: TypeAlias = Mapping[TxnPartition, ErrorCode]
 ANSWER_S: Final = 5.0
 MAX_WAITING: Final = 10_000
 MAX_ASKED: Final = 1_000
@@ -47,7 +44,7 @@ class _Question:
         self,
         transactional_id: str,
         producer: ProducerEpoch,
-        partitions: Sequence[TopicPartition],
+        partitions: Sequence[TxnPartition],
         *,
         add: bool,
         answer: asyncio.Future[Codes],
@@ -64,23 +61,6 @@ class _Question:
             codes = dict.fromkeys(self.partitions, codes)
         if not self.answer.done():
             self.answer.set_result(codes)
-
-
-class _Waiter:
-    """The `machine.Ticket` of a question that the coordinator here answers."""
-
-    __slots__ = ("_question",)
-
-    def __init__(self, question: _Question) -> None:
-        self._question = question
-
-    def answer(self, body: Body) -> None:
-        """Take the answer for all partitions."""
-        self._question.settle(ErrorCode(body["error_code"]))
-
-    def refuse(self, code: ErrorCode) -> None:
-        """Take a refusal."""
-        self._question.settle(code)
 
 
 class CoordinatorGate:
@@ -107,7 +87,7 @@ class CoordinatorGate:
         transactional_id: str,
         producer_id: int,
         producer_epoch: int,
-        partitions: Sequence[TopicPartition],
+        partitions: Sequence[TxnPartition],
         *,
         add: bool,
     ) -> Codes:
@@ -135,45 +115,30 @@ class CoordinatorGate:
         self,
         transactional_id: str,
         producer: ProducerEpoch,
-        partitions: Sequence[TopicPartition],
+        partitions: Sequence[TxnPartition],
         *,
         add: bool,
     ) -> Codes:
-        question = _Question(
-            transactional_id, producer, partitions, add=add, answer=self._loop.create_future()
-        )
         try:
             coordinator = self._coordinator.broker_of(transactional_id)
         except KafkaError as error:
             return dict.fromkeys(partitions, error.code)
-        if coordinator == self._own_id:
-            self._ask_here(question)
-        else:
-            self._queues.setdefault(coordinator, deque()).append(question)
-            if coordinator not in self._tasks:
-                self._tasks[coordinator] = self._loop.create_task(self._ask_broker(coordinator))
+        sent = [self._coordinator.recordable(partition) for partition in partitions]
         try:
             async with asyncio.timeout(ANSWER_S):
-                return await question.answer
+                if coordinator == self._own_id:
+                    codes = await self._coordinator.admit(transactional_id, producer, sent, add=add)
+                else:
+                    question = _Question(
+                        transactional_id, producer, sent, add=add, answer=self._loop.create_future()
+                    )
+                    self._queues.setdefault(coordinator, deque()).append(question)
+                    if coordinator not in self._tasks:
+                        self._tasks[coordinator] = self._loop.create_task(self._ask_broker(coordinator))
+                    codes = await question.answer
         except TimeoutError:
             return dict.fromkeys(partitions, ErrorCode.COORDINATOR_NOT_AVAILABLE)
-
-    def _ask_here(self, question: _Question) -> None:
-        name, producer, partitions = question.transactional_id, question.producer, question.partitions
-        if not question.add:
-            try:
-                question.settle(self._coordinator.shard(name).verify_partitions(name, producer, partitions))
-            except KafkaError as error:
-                question.settle(error.code)
-            return
-        ticket = _Waiter(question)
-        self._coordinator.run(
-            name,
-            ticket,
-            lambda shard, now_ms: shard.add_partitions(
-                ticket, name, producer, partitions, EPOCH_PER_TRANSACTION, now_ms
-            ),
-        )
+        return {partition: codes[key] for partition, key in zip(partitions, sent, strict=True)}
 
     async def _ask_broker(self, coordinator: int) -> None:
         """Ask what is queued for a broker; ends when that was all."""
@@ -217,8 +182,8 @@ def _request(questions: Sequence[_Question]) -> Mapping[str, Any]:
     transactions = []
     for question in questions:
         topics: dict[str, list[int]] = {}
-        for topic, index in question.partitions:
-            topics.setdefault(topic, []).append(index)
+        for partition in question.partitions:
+            topics.setdefault(partition.qualified_name, []).append(partition.partition)
         transactions.append(
             {
                 "transactional_id": question.transactional_id,
@@ -238,7 +203,7 @@ def _settle(questions: Sequence[_Question], answer: Any) -> None:
         return
     found = {
         result.transactional_id: {
-            (topic.name, part.partition_index): part.partition_error_code
+            TxnPartition.parse(topic.name, part.partition_index): part.partition_error_code
             for topic in result.topic_results
             for part in topic.results_by_partition
         }

@@ -14,24 +14,26 @@ from collections import Counter
 from typing import TYPE_CHECKING
 
 from strandline_broker.cluster.internal_topics import TRANSACTION_STATE, partition_for
-from strandline_broker.cluster.model import ANNOTATION_USES_TRANSACTIONS, NO_LEADER
+from strandline_broker.cluster.model import ANNOTATION_USES_TRANSACTIONS, HIDDEN_PARTITIONS_VERSION, NO_LEADER
 from strandline_broker.cluster.patches import annotate_state
 from strandline_broker.cluster.store import StoreError
 from strandline_broker.coordinator.markers import MarkerSender
+from strandline_broker.coordinator.purged import PurgedPartitions
 from strandline_broker.coordinator.runtime import CoordinatorRuntime
 from strandline_broker.coordinator.slot import Phase, Slot
+from strandline_broker.coordinator.tickets import AwaitedTicket
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import LimitReached
-from strandline_broker.txn.shard import TransactionShard
-from strandline_broker.txn.transaction import NO_ID
+from strandline_broker.txn.shard import TransactionShard, error_only
+from strandline_broker.txn.transaction import EPOCH_PER_TRANSACTION, NO_ID
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable, Iterator
+    from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 
     from strandline_broker.cluster.store import ClusterStore
     from strandline_broker.cluster.view import ClusterView
-    from strandline_broker.coordinator.markers import Job, TopicPartition, WriteMarker
-    from strandline_broker.machine import Decision, Effects, Ticket
+    from strandline_broker.coordinator.markers import Job, WriteMarker
+    from strandline_broker.machine import Decision, Effects, ProducerEpoch, Ticket, TxnPartition
     from strandline_broker.net.peers import PeerConnection
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.seams.clock import Clock
@@ -65,6 +67,7 @@ class TransactionCoordinator:
         """`write_marker` ends a transaction in a partition that this broker leads, `connect` reaches the other brokers."""
         self._view = view
         self._store = store
+        self._replicas = replicas
         self._loop = loop
         self._allocate = allocate_producer_id
         self._partition_count = 0
@@ -74,6 +77,7 @@ class TransactionCoordinator:
         self.markers = MarkerSender(
             own_id,
             view=view,
+            purged=PurgedPartitions(view, store, loop),
             write=write_marker,
             connect=connect,
             confirmed=self._confirmed,
@@ -103,6 +107,50 @@ class TransactionCoordinator:
             ticket.refuse(error.code)
             return
         self._runtime.run(slot, operation)
+
+    def recordable(self, partition: TxnPartition) -> TxnPartition:
+        """Return a partition as every broker can handle it: without its topic id before format version 3."""
+        return partition if self._view.format_version >= HIDDEN_PARTITIONS_VERSION else partition.by_name
+
+    async def add_partitions(
+        self,
+        transactional_id: str,
+        producer: ProducerEpoch,
+        partitions: Iterable[TxnPartition],
+        client_version: int,
+    ) -> ErrorCode:
+        """Add partitions to a producer's transaction, and return the error code once that is committed."""
+        ticket = AwaitedTicket(error_only)
+        added = [self.recordable(partition) for partition in partitions]
+        self.run(
+            transactional_id,
+            ticket,
+            lambda shard, now_ms: shard.add_partitions(
+                ticket, transactional_id, producer, added, client_version, now_ms
+            ),
+        )
+        return ErrorCode((await ticket)["error_code"])
+
+    async def admit(
+        self, transactional_id: str, producer: ProducerEpoch, partitions: Sequence[TxnPartition], *, add: bool
+    ) -> Mapping[TxnPartition, ErrorCode]:
+        """Add or verify partitions for their leader (KIP-890), and return an error code for each.
+
+        A client adds partitions by name. If the leader has another topic id for such a name, that id is added as well.
+        """
+        if add:
+            code = await self.add_partitions(transactional_id, producer, partitions, EPOCH_PER_TRANSACTION)
+            return dict.fromkeys(partitions, code)
+        try:
+            shard = self.shard(transactional_id)
+        except KafkaError as error:
+            return dict.fromkeys(partitions, error.code)
+        codes = shard.verify_partitions(transactional_id, producer, partitions)
+        verified = [partition for partition, code in codes.items() if code is ErrorCode.NONE]
+        if verified and (missing := shard.missing_ids(transactional_id, verified)):
+            code = await self.add_partitions(transactional_id, producer, missing, client_version=0)
+            return {**codes, **dict.fromkeys(missing, code)}
+        return codes
 
     async def new_producer_id(self, transactional_id: str, *, may_begin: bool = False) -> int:
         """Return a new producer id, if the next step of a transactional id may need one, else -1.
@@ -141,13 +189,10 @@ class TransactionCoordinator:
 
     @property
     def is_loading(self) -> bool:
-        """Whether some shard that this broker leads does not serve yet."""
-        try:
-            for _ in self._runtime.led_slots():
-                pass
-        except KafkaError:
-            return True
-        return False
+        """Whether this broker leads a partition of `__transaction_state` whose shard does not serve."""
+        topic = self._replicas.by_key.get(TRANSACTION_STATE)
+        led = sum(partition.is_leader for partition in topic.partitions.values()) if topic is not None else 0
+        return len(self._runtime.active_slots()) < led
 
     def partition_of(self, transactional_id: str) -> int:
         """Return the partition of `__transaction_state` that an id belongs to, as `GroupCoordinator.partition_of` does.
@@ -187,7 +232,7 @@ class TransactionCoordinator:
         self.outcomes["commit" if decision.committed else "abort"] += 1
         self.markers.send(slot, slot.epoch, decision)
 
-    def _confirmed(self, job: Job, partitions: Iterable[TopicPartition]) -> None:
+    def _confirmed(self, job: Job, partitions: Iterable[TxnPartition]) -> None:
         slot = job.owner
         assert isinstance(slot, Slot)
         if slot.phase is Phase.ACTIVE and slot.leading:

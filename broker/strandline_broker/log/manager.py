@@ -4,8 +4,8 @@ The data directory looks as Kafka's does: one directory per partition with `part
 files for recovery points, log starts and high watermarks, and `.kafka_cleanshutdown`, which exists only between a clean
 stop and the next start.
 
-A topic's name may be given anew, its id never. So a directory belongs to the id that is recorded in it: data of another
-topic of that name is moved aside, and deleted only when its id is purged.
+A topic name can be reused, a topic id cannot, so a directory belongs to the topic id that is recorded in it. The log of a
+deleted topic moves to a `-stray` directory, where it has a `hidden_log_key`, and is deleted only when its id is purged.
 
 `open`, `create`, `open_or_create`, `purge`, `Checkpoint.write` and `close` block on the disk and may run in a thread, one
 of them at a time. With `open_or_create` and `close_logs`, several threads may open or close different logs. The rest is for
@@ -20,6 +20,7 @@ import threading
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
+from uuid import UUID
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.checkpoints import (
@@ -42,10 +43,11 @@ from strandline_broker.log.names import (
     DELETE_DIR_SUFFIX,
     LOG_SUFFIX,
     PARTITION_METADATA,
-    STRAY_DIR_SUFFIX,
     TIER_LOG_START,
     file_name,
+    hidden_log_key,
     log_directory,
+    parse_hidden_directory,
     parse_log_directory,
     parse_renamed_directory,
     renamed_directory,
@@ -54,8 +56,6 @@ from strandline_broker.log.producers import DEFAULT_EXPIRATION_MS, MAX_ALL_PRODU
 from strandline_broker.log.retention import apply_retention
 
 if TYPE_CHECKING:
-    from uuid import UUID
-
     from strandline_broker.seams.clock import Clock
     from strandline_broker.seams.disk import Disk
 
@@ -109,8 +109,6 @@ class LogManager:
         self.offline: dict[TopicPartition, str] = {}
         self.cleaned: dict[TopicPartition, int] = {}
         """Where the dirty part of each log begins that was cleaned."""
-        self.strays: dict[str, UUID] = {}
-        """Names of directories that were moved aside, because their topics' name now belongs to another topic."""
         # Made by `create` and not opened yet: there is nothing to check.
         self._fresh: set[TopicPartition] = set()
         self._names_dirty = False
@@ -149,17 +147,15 @@ class LogManager:
         self.clean_start = self._take_clean_mark()
         names = self._disk.listdir(self._root)
         # What a checkpoint says of a log that is gone must not reach a new log of the same name.
-        present = {key for name in names if (key := parse_log_directory(name)) is not None}
+        keys = {name: parse_log_directory(name) or parse_hidden_directory(name) for name in names}
+        present = {key for key in keys.values() if key is not None}
         self._recovery_points = self._read_offsets(RECOVERY_POINTS, present)
         self._starts = self._read_offsets(LOG_STARTS, present)
         self._high_watermarks = self._read_offsets(HIGH_WATERMARKS, present)
         self.cleaned = self._read_offsets(CLEANER_OFFSETS, present)
-        for name in names:
+        for name, key in keys.items():
             if name.endswith(DELETE_DIR_SUFFIX):
                 self._remove_in_background(self._path(name))
-            elif name.endswith(STRAY_DIR_SUFFIX):
-                self._note_stray(name)
-            key = parse_log_directory(name)
             if key is None:
                 continue
             config = config_of(key[0]) if config_of is not None else LogConfig()
@@ -194,6 +190,8 @@ class LogManager:
     def _open(self, key: TopicPartition, config: LogConfig, *, clean: bool) -> Log:
         directory = self._path(log_directory(*key))
         topic_id = self._read_topic_id(directory)
+        if topic_id is not None:
+            self._topic_ids[key] = topic_id  # first, so that a log that fails to open can be purged
         log = Log.open(
             self._disk,
             directory,
@@ -216,8 +214,6 @@ class LogManager:
         log.keeper = self
         log.in_background = self._in_background
         log.request_sync = self.request_sync
-        if topic_id is not None:
-            self._topic_ids[key] = topic_id
         self.logs[key] = log
         return log
 
@@ -249,25 +245,32 @@ class LogManager:
         """Return the high watermark of the last checkpoint, 0 if there is none."""
         return self._high_watermarks.get((topic, partition), 0)
 
-    def open_or_create(self, topic: str, partition: int, topic_id: UUID, config: LogConfig) -> Log:
-        """Return the log of a partition of this very topic, making it if there is none.
+    def open_or_create(
+        self, topic: str, partition: int, topic_id: UUID, config: LogConfig, hidden: bool = False
+    ) -> Log:
+        """Return the log of a partition with this topic id, and create it if there is none.
 
-        A log that was offline is tried again. One of this name that belongs to another topic id is moved aside, never
-        deleted (`purge` deletes); one that was moved aside while another topic had the name comes back. Raises DiskError,
+        The log is first moved to its hidden directory or back, as `hidden` says. A log of another topic id that occupies
+        the name is moved to its own hidden directory, never deleted. An offline log is retried. Raises DiskError,
         CorruptCheckpoint, and KafkaError(INCONSISTENT_TOPIC_ID) if there are records without any topic id.
         """
-        key = (topic, partition)
-        name = log_directory(topic, partition)
+        visible_key, hidden_key = (topic, partition), hidden_log_key(topic, partition, topic_id)
+        key, other_key = (hidden_key, visible_key) if hidden else (visible_key, hidden_key)
         with self._renaming:
             self._sync_names()
-            known = self._topic_ids.get(key) or self._read_topic_id(self._path(name))
+            known = self._topic_ids.get(key) or self._read_topic_id(self._path(log_directory(*key)))
             if known is not None and known != topic_id:
                 self._move_aside(key, known)
                 known = None
             if known is None:
-                self._write_what_is_forgotten()
-                if self._bring_back(key, topic_id):
+                if not hidden:
+                    self._write_what_is_forgotten()
+                is_free = not self._disk.exists(self._path(log_directory(*key)))
+                if is_free and self._topic_ids.get(other_key) == topic_id:
+                    self._rename(other_key, key, topic_id)
                     known = topic_id
+                else:
+                    self._write_what_is_forgotten()
         log = self.logs.get(key)
         if log is None:
             try:
@@ -353,62 +356,56 @@ class LogManager:
 
     def _is_absent(self, log: NewLog) -> bool:
         """Say whether nothing has the name of this log, and nothing of it was moved aside."""
-        key, stray = (
-            (log.topic, log.partition),
-            renamed_directory(log.topic, log.partition, log.topic_id.hex, STRAY_DIR_SUFFIX),
-        )
+        key = (log.topic, log.partition)
         return (
             key not in self.logs
-            and stray not in self.strays
+            and hidden_log_key(*key, log.topic_id) not in self._topic_ids
             and not self._disk.exists(self._path(log_directory(*key)))
         )
 
     def _move_aside(self, key: TopicPartition, topic_id: UUID) -> None:
-        """Keep the log of another topic that had this name under a name of its own, until its id is purged."""
-        self.set_aside(*key)
-        name, stray = log_directory(*key), renamed_directory(*key, topic_id.hex, STRAY_DIR_SUFFIX)
-        if stray in self.strays:
-            # An earlier version made an empty log instead of bringing this one back.
-            stray = renamed_directory(*key, self._unique(), STRAY_DIR_SUFFIX)
-        self._disk.rename(self._path(name), self._path(stray))
-        self.strays[stray] = topic_id
-        self._forget([key])
-        self._disk.sync_dir(self._root)
-        logger.info("%s belongs to the deleted topic %s: moved to %s", name, topic_id, stray)
+        """Move the log of an earlier topic with this name to its hidden directory."""
+        target = hidden_log_key(*key, topic_id)
+        if target in self._topic_ids:
+            # An earlier version created an empty log instead of moving the hidden one back.
+            target = hidden_log_key(*key, UUID(self._unique()))
+        self._rename(key, target, topic_id)
 
-    def _bring_back(self, key: TopicPartition, topic_id: UUID) -> bool:
-        """Give a log that was moved aside its name again, if nothing else has it; return whether there was one."""
-        name, stray = log_directory(*key), renamed_directory(*key, topic_id.hex, STRAY_DIR_SUFFIX)
-        if stray not in self.strays or self._disk.exists(self._path(name)):
-            return False
-        self._disk.rename(self._path(stray), self._path(name))
-        del self.strays[stray]
-        self._topic_ids[key] = topic_id
-        self._disk.sync_dir(self._root)
-        logger.info("%s has its name again: %s", stray, name)
-        return True
+    def _rename(self, old: TopicPartition, new: TopicPartition, topic_id: UUID) -> None:
+        """Close a log and move its directory and its checkpointed offsets to another key. Raises DiskError."""
+        self.set_aside(*old)
+        self._disk.rename(self._path(log_directory(*old)), self._path(log_directory(*new)))
+        self._names_dirty = self._forgets = True
+        self._topic_ids.pop(old, None)
+        self._topic_ids[new] = topic_id
+        self._fresh.discard(old)
+        self.offline.pop(old, None)
+        with self.checkpoint_lock:
+            self.checkpoint_round += 1
+            for offsets in (
+                self._recovery_points,
+                self._starts,
+                self._last_epochs,
+                self._high_watermarks,
+                self.cleaned,
+            ):
+                if old in offsets:
+                    offsets[new] = offsets.pop(old)
+        self._sync_names()
+        logger.info("moved %s to %s", log_directory(*old), log_directory(*new))
 
-    def _note_stray(self, name: str) -> None:
-        try:
-            topic_id = self._read_topic_id(self._path(name))
-        except CorruptCheckpoint as error:
-            logger.warning("%s: %s", name, error)
-            return
-        if topic_id is not None:
-            self.strays[name] = topic_id
-
-    def set_aside(self, topic: str, partition: int) -> None:
-        """Close a log that this broker no longer serves; its data stays. It may be opened again."""
+    def set_aside(self, topic: str, partition: int, high_watermark: int | None = None) -> bool:
+        """Close a log but keep its data, so that it can be reopened. Return whether all its records are durable."""
         log = self.logs.pop((topic, partition), None)
         if log is None:
-            return
-        try:
-            log.close()
-        except KafkaError as error:
-            logger.warning("%s", error)
+            return True
+        clean = self.close_logs([log])
+        if high_watermark is not None:
+            self._high_watermarks[(topic, partition)] = high_watermark
         self._recovery_points[(topic, partition)] = log.synced_end
         self._starts[(topic, partition)] = log.start_offset
         self._last_epochs[(topic, partition)] = log.last_epoch
+        return clean
 
     @property
     def copy_count(self) -> int:
@@ -425,7 +422,7 @@ class LogManager:
 
     def held(self, topic_ids: Iterable[UUID]) -> list[UUID]:
         """Return those topics of which there is data."""
-        known = {*self._topic_ids.copy().values(), *self.strays.copy().values()}
+        known = set(self._topic_ids.copy().values())
         return [topic_id for topic_id in topic_ids if topic_id in known]
 
     def purge(self, topic_id: UUID) -> bool:
@@ -433,12 +430,10 @@ class LogManager:
 
         A log that cannot be deleted is logged, harms no other, and is tried again by the next call.
         """
-        keys = [key for key, held in self._topic_ids.copy().items() if held == topic_id]
-        strays = [name for name, held in self.strays.copy().items() if held == topic_id]
-        return self.delete(keys, strays)
+        return self.delete([key for key, held in self._topic_ids.copy().items() if held == topic_id])
 
-    def delete(self, keys: Collection[TopicPartition], strays: Collection[str] = ()) -> bool:
-        """Delete logs for good, and directories that were moved aside; return whether nothing of them is left.
+    def delete(self, keys: Collection[TopicPartition]) -> bool:
+        """Delete logs permanently; return whether nothing of them is left.
 
         Errors are logged as `purge` says.
         """
@@ -446,13 +441,8 @@ class LogManager:
             log = self.logs.pop(key, None)
             if log is not None:
                 log.abandon("deleted")
-        renamed = {
-            name: self._rename_to_delete(name) for name in [*(log_directory(*key) for key in keys), *strays]
-        }
-        for name in strays:
-            if renamed[name]:
-                del self.strays[name]
-        self._forget([key for key in keys if renamed[log_directory(*key)]])
+        renamed = {key: self._rename_to_delete(log_directory(*key)) for key in keys}
+        self._forget([key for key in keys if renamed[key]])
         doomed = [name for name in renamed.values() if name]
         try:
             if doomed:

@@ -6,6 +6,10 @@ Source: Kafka `LogFileUtils`, `LocalLog.parseTopicPartitionName`.
 from __future__ import annotations
 
 import re
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from uuid import UUID
 
 LOG_SUFFIX = ".log"
 INDEX_SUFFIX = ".index"
@@ -32,6 +36,7 @@ DELETE_DIR_SUFFIX = "-delete"
 STRAY_DIR_SUFFIX = "-stray"
 MAX_NAME_BYTES = 255
 """What file systems allow."""
+_HIDDEN_PREFIX = "+"  # not legal in a topic name
 _OFFSET_DIGITS = 20
 _RENAMED = re.compile(
     rf"(?P<topic>.+)-(?P<partition>[0-9]+)\.[0-9a-f]{{32}}(?:{DELETE_DIR_SUFFIX}|{STRAY_DIR_SUFFIX})"
@@ -52,8 +57,19 @@ def split_name(name: str) -> tuple[int, str]:
 
 
 def log_directory(topic: str, partition: int) -> str:
-    """Return the directory name of a partition."""
-    return f"{topic}-{partition}"
+    """Return the directory name of a partition, or of a `hidden_log_key`."""
+    return topic.removeprefix(_HIDDEN_PREFIX) if topic.startswith(_HIDDEN_PREFIX) else f"{topic}-{partition}"
+
+
+def hidden_log_key(topic: str, partition: int, topic_id: UUID) -> tuple[str, int]:
+    """Return the key that replaces (topic, partition) for the log of a deleted topic, whose name may be reused."""
+    return _HIDDEN_PREFIX + renamed_directory(topic, partition, topic_id.hex, STRAY_DIR_SUFFIX), partition
+
+
+def parse_hidden_directory(name: str) -> tuple[str, int] | None:
+    """Return the `hidden_log_key` of a directory, or None if the directory does not hold a hidden log."""
+    parsed = parse_renamed_directory(name) if name.endswith(STRAY_DIR_SUFFIX) else None
+    return (_HIDDEN_PREFIX + name, parsed[1]) if parsed is not None else None
 
 
 def renamed_directory(topic: str, partition: int, unique: str, suffix: str) -> str:

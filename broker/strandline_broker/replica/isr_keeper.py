@@ -194,7 +194,7 @@ class IsrKeeper:
         ]
         unusable = self._unusable() if some is None else ()
         for key, partition, epoch in [*unfit, *((key, None, -1) for key in unusable)]:
-            topic = self._view.topic_by_id(key[0])
+            topic = self._view.visible_or_hidden(key[0])
             slice_ = topic.partition_set(key[1]) if topic is not None else None
             if slice_ is None or key in self._writing:
                 continue
@@ -223,7 +223,7 @@ class IsrKeeper:
         self, key: TopicIdPartition, partition: Partition, leadership: Leadership, live: Live
     ) -> tuple[PartitionSet, PartitionState] | None:
         """Return the change that one partition needs now, counted as an attempt, and the slice it was decided from."""
-        topic = self._view.topic_by_id(key[0])
+        topic = self._view.visible_or_hidden(key[0])
         slice_ = topic.partition_set(key[1]) if topic is not None else None
         if slice_ is None:
             return None

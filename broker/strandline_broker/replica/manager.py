@@ -9,6 +9,9 @@ is led only in an epoch that was given to this very incarnation and log generati
 `ClusterState` names the topic id as purged, or a PartitionSet shows that others have taken the partition over
 (`replica.former_copies`): a PartitionSet that is merely absent leaves its data as a stray.
 
+Hidden partitions (design section 6.2) have the same roles as visible ones. They are missing from `by_key`, `find`,
+`partition` and iteration, so no client request reaches them.
+
 A log that cannot be opened harms no other: its partition answers KAFKA_STORAGE_ERROR, and `UnopenedLogs` knows when it is
 tried again.
 """
@@ -17,26 +20,33 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import operator
 from collections import Counter
 from contextlib import suppress
 from functools import partial
+from itertools import takewhile
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias, cast
 from uuid import UUID
 
 from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS, INTERNAL_TOPICS
 from strandline_broker.cluster.leaving import retirement_round, takes_no_role
-from strandline_broker.cluster.model import ReplicaRef, format_partitions
+from strandline_broker.cluster.model import (
+    CLUSTER_STATE,
+    HIDDEN_PARTITIONS_VERSION,
+    ReplicaRef,
+    format_partitions,
+)
 from strandline_broker.cluster.transitions import effective_min_isr
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.manager import NewLog
+from strandline_broker.log.names import hidden_log_key
 from strandline_broker.replica.former_copies import may_delete
 from strandline_broker.replica.partition import Partition, Recovery, recovery_of
 from strandline_broker.seams.threads import quick_switches
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
-    from collections.abc import Set as AbstractSet
 
     from strandline_broker.cluster.model import PartitionState
     from strandline_broker.cluster.view import ClusterCache, ClusterView, TopicView
@@ -52,6 +62,8 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 _LOGS_PER_PASS = 64
 _INTERNAL_LOGS_PER_PASS = 2
+# Deleting and undeleting each increment the topic epoch, so a visible topic with a lower epoch has never been hidden.
+_UNDELETED_TOPIC_EPOCH = 2
 
 
 class TopicReplicas:
@@ -101,10 +113,8 @@ class ReplicaManager:
         """
         self._has_bucket = has_bucket
         self._broker_id = broker_id
-        self._incarnations = {incarnation}
-        if resumable_incarnation is not None:
-            # The last incarnation ended in a clean stop: what it led may be resumed in the same epoch (ADR 0001).
-            self._incarnations.add(resumable_incarnation)
+        # After a clean stop, the last incarnation's leaderships may be resumed in the same epoch (ADR 0001).
+        self._incarnations = {incarnation, resumable_incarnation or incarnation}
         self._own_ref = ReplicaRef(broker_id, generation)
         self._view = view
         self._logs = logs
@@ -121,6 +131,7 @@ class ReplicaManager:
         self._wanted: dict[TopicIdPartition, _Wanted] = {}
         self._closed: dict[TopicIdPartition, None] = {}
         self.by_key: dict[str | bytes, TopicReplicas] = {}
+        self._hidden: dict[str | bytes, TopicReplicas] = {}
         self.on_roles: Callable[[Collection[TopicIdPartition]], None] = _nothing
         """Called whenever partitions may have changed their roles (coordinators load and unload), with these."""
         self.on_recovered: Callable[[Collection[TopicIdPartition]], None] = _nothing
@@ -141,10 +152,11 @@ class ReplicaManager:
         self._lost: set[TopicIdPartition] = set()
         self._reconciling = asyncio.Lock()
         self._has_purged = True
-        self._retired, self._had_retired = 0, False
-        # Deleted topics, and their partitions that have a log here and were not opened since.
-        self._deleted_topics: AbstractSet[UUID] = frozenset()
-        self._deleted: set[TopicIdPartition] = set()
+        self._retired = 0
+        self._scope = _Scope(has_retired=False, serves_hidden=False)
+        # For partitions that are closed only to rename their logs: the epoch in which this broker must not lead again.
+        self._unfit_epochs: dict[TopicIdPartition, int] = {}
+        self._inheriting: dict[TopicIdPartition, None] = {}
 
     # -- lookups -------------------------------------------------------------------------------------------------------
 
@@ -166,6 +178,26 @@ class ReplicaManager:
         topic = self.by_key.get(key)
         return topic.partitions.get(index) if topic is not None else None
 
+    def find_for_broker(self, key: str | bytes, index: int) -> Partition | None:
+        """Return a partition for another broker's request: like `find`, but a topic id also finds hidden partitions."""
+        topic = self.by_key.get(key) or self._hidden.get(key)
+        return topic.partitions.get(index) if topic is not None else None
+
+    @property
+    def hidden_count(self) -> int:
+        """Number of hidden partitions that are open here."""
+        return sum(len(topic.partitions) for topic in self._hidden.values())
+
+    def take_inheriting(self) -> list[Partition]:
+        """Return the partitions that may have `Partition.inherited_transactions`, and stop tracking those without any."""
+        found = {
+            key: partition
+            for key, partition in self.led(self._inheriting)
+            if partition.recovery is Recovery.LOG or partition.inherited_transactions()
+        }
+        self._inheriting = dict.fromkeys(found)
+        return list(found.values())
+
     def led(
         self, keys: Iterable[TopicIdPartition] | None = None
     ) -> Iterator[tuple[TopicIdPartition, Partition]]:
@@ -179,8 +211,7 @@ class ReplicaManager:
         """Yield what the store names this broker the leader of although its log could not be opened, or was given up."""
         given_up = [key for key in self._wanted if key in self._former_copies] if self._former_copies else ()
         for key in (*self._unopened, *given_up):
-            topic = self._view.topic_by_id(key[0])
-            state = topic.partition(key[1]) if topic is not None else None
+            state = self._newest_state(key)
             if state is not None and state.leader == self._broker_id:
                 yield key
 
@@ -198,9 +229,13 @@ class ReplicaManager:
         Not while there is an epoch that is led no more because its log failed, and not by a broker that has retired: the
         next start would not remember.
         """
-        return not self.has_retired and all(
-            partition.unfit_epoch < 0 or partition.unfit_epoch < partition.leader_epoch
-            for partition in self._open.values()
+        return (
+            not self.has_retired
+            and not self._unfit_epochs
+            and all(
+                partition.unfit_epoch < 0 or partition.unfit_epoch < partition.leader_epoch
+                for partition in self._open.values()
+            )
         )
 
     def followed_by(self, broker_id: int) -> int:
@@ -233,7 +268,7 @@ class ReplicaManager:
 
     def high_watermarks(self) -> dict[tuple[str, int], int]:
         """Return the high watermark of every open partition, by topic and index, as a checkpoint keeps them."""
-        return {(partition.topic, partition.index): partition.high_watermark for partition in self}
+        return {_log_key(partition): partition.high_watermark for partition in self._open.values()}
 
     def why_absent(self, key: str | bytes, index: int) -> KafkaError:
         """Return the error for a partition that is not open here: unknown, elsewhere, or not usable."""
@@ -285,6 +320,10 @@ class ReplicaManager:
             self._view.topic_by_name(key) if isinstance(key, str) else self._view.topic_by_id(UUID(bytes=key))
         )
 
+    def _newest_state(self, key: TopicIdPartition) -> PartitionState | None:
+        topic = self._view.visible_or_hidden(key[0])
+        return topic.partition(key[1]) if topic is not None else None
+
     # -- leaving the cluster -------------------------------------------------------------------------------------------
 
     @property
@@ -334,8 +373,7 @@ class ReplicaManager:
         """
         deposed = []
         for key, partition in self._open.items():
-            topic = self._view.topic_by_id(key[0])
-            state = topic.partition(key[1]) if topic is not None else None
+            state = self._newest_state(key)
             if (
                 partition.leadership is not None
                 and state is not None
@@ -364,8 +402,7 @@ class ReplicaManager:
         The next start may find an older state, by which it should have a copy: a note on the disk says that it does not.
         """
         async with self._reconciling:
-            state = self._view.state
-            purged = frozenset(state.purged_topic_ids) if state is not None else frozenset()
+            purged = self._view.purged_ids
             taken_over = {key for key, _, _ in self._taken_over()}
             gone = [key for key in self._open if key[0] in purged or key in taken_over]
             if gone:
@@ -381,9 +418,9 @@ class ReplicaManager:
         missing = self._missing()
         while missing and self._opens_logs:
             # What a client waits for must not wait for fifty logs that nobody uses: internal topics last, a few at a time.
-            users = [
-                entry for entry in missing[:_LOGS_PER_PASS] if entry[0].topic_name not in INTERNAL_TOPICS
-            ]
+            users = list(
+                takewhile(lambda entry: entry[0].topic_name not in INTERNAL_TOPICS, missing[:_LOGS_PER_PASS])
+            )
             next_logs = users or missing[:_INTERNAL_LOGS_PER_PASS]
             await self._open_logs(next_logs)
             del missing[: len(next_logs)]
@@ -395,26 +432,11 @@ class ReplicaManager:
         await self._purge()
         return False
 
-    def _note_deleted(self) -> None:
-        """Take note of what is deleted: whoever brings a topic back finds the transactions that were open then."""
-        deleted, former = self._view.deleted_topics(), self._deleted_topics
-        self._deleted_topics = deleted.keys()
-        if deleted.keys() == former:
-            return
-        for topic_id in deleted.keys() - former:
-            for part in deleted[topic_id]:
-                for index, state in enumerate(part.partitions, part.first_partition):
-                    if self._broker_id in state.replicas:
-                        self._deleted.add((topic_id, index))
-        self._deleted = {
-            key for key in self._deleted if key[0] in deleted or self._view.topic_by_id(key[0]) is not None
-        }
-
     async def _take_state(self) -> None:
         """Keep the newest cluster state on this disk, and take from it what this broker is to have."""
-        version, has_retired = self._view.version, self.has_retired
-        names = self._changed_names(has_retired)
-        found = {name: self._find_topic_here(name, has_retired) for name in names}
+        version = self._view.version
+        scope = _Scope(self.has_retired, self._view.format_version >= HIDDEN_PARTITIONS_VERSION)
+        found = {name: self._find_topic_here(name, scope) for name in self._changed_names(scope)}
         begun_anew = self._former_copies.ended(
             ((key, one[2]) for here in found.values() for key, one in here.partitions.items()), self._own_ref
         )
@@ -426,50 +448,67 @@ class ReplicaManager:
 
         await self._run_blocking(persist)
         # What is applied is what was persisted: in a stream of changes the newest state would never be both.
-        self._persisted_version, self._had_retired = version, has_retired
-        self._note_deleted()
-        absent: list[TopicIdPartition] = []
+        self._persisted_version, self._scope = version, scope
+        to_close: list[TopicIdPartition] = []
         for name, here in found.items():
             former = self._topics_here.pop(name, None)
             if here.partitions:
                 self._topics_here[name] = here
-            if former is not None and former.topic is here.topic and former.partitions == here.partitions:
+            if (
+                former is not None
+                and former.has_same_topics(here.topics)
+                and former.partitions == here.partitions
+            ):
                 continue
             for key in former.partitions if former is not None else ():
                 if key not in here.partitions:
                     self._wanted.pop(key, None)
-                    absent.append(key)
+                    to_close.append(key)
             self._wanted.update(here.partitions)
             changed = here.partitions if begun_anew else here.changed_since(former)
             self._due.update(dict.fromkeys(changed))
-            self._closed.update((key, None) for key in changed if key not in self._open)
-        if absent:
-            self._close(absent)
-            self._due.update(dict.fromkeys(absent))
+            for key in changed:
+                if key not in self._open:
+                    self._closed[key] = None
+                elif self._open[key].hidden != here.partitions[key][0].deleting:
+                    to_close.append(key)  # deleted or undeleted: the log is reopened in its other directory
+        self._close(to_close)
+        self._due.update(dict.fromkeys(to_close))
 
-    def _changed_names(self, has_retired: bool) -> Iterable[str]:
-        """Return the names of the topics that may be others than in the persisted state."""
+    def _changed_names(self, scope: _Scope) -> Iterable[str]:
+        """Return the names of the topics that may differ from the persisted state."""
         changes = self._view.changed_since(self._persisted_version) if self._persisted_version >= 0 else None
-        if changes is None or has_retired != self._had_retired:
-            return dict.fromkeys((*self._view.topics, *self._topics_here))
+        hidden = self._view.hidden_topics
+        if changes is None or scope != self._scope:
+            return dict.fromkeys(
+                (*self._view.topics, *self._topics_here, *(one.topic_name for one in hidden.values()))
+            )
         # The first that changed is the first to be opened.
-        return dict.fromkeys(name for change in reversed(changes) for name in change.topics)
+        names = [name for change in reversed(changes) for name in change.topics]
+        if any(change.kind == CLUSTER_STATE for change in changes):
+            names += (
+                topic.topic_name for topic_id, topic in hidden.items() if topic_id in self._view.purged_ids
+            )
+        return dict.fromkeys(names)
 
-    def _find_topic_here(self, name: str, has_retired: bool) -> _TopicHere:
-        """Return what the newest cluster state gives to this broker of a topic."""
-        topic = self._view.topic_by_name(name)
-        if topic is None or has_retired:
-            return _TopicHere(topic, {})
+    def _find_topic_here(self, name: str, scope: _Scope) -> _TopicHere:
+        """Return the partitions of all topics with this name that the newest cluster state assigns to this broker."""
+        if scope.has_retired:
+            return _TopicHere((), {})
+        visible = self._view.topic_by_name(name)
+        hidden = self._view.hidden_named(name) if scope.serves_hidden else []
+        topics = tuple(hidden) if visible is None else (visible, *hidden)
         former = self._topics_here.get(name)
-        if former is not None and former.topic is topic and not self._former_copies:
+        if former is not None and former.has_same_topics(topics) and not self._former_copies:
             return former
         is_older = self._former_copies.is_older
         partitions = {
             (topic.topic_id, index): (topic, index, state)
+            for topic in topics
             for index, state in topic.partitions()
             if self._broker_id in state.replicas and not is_older((topic.topic_id, index), state)
         }
-        return _TopicHere(topic, partitions)
+        return _TopicHere(topics, partitions)
 
     def _missing(self) -> list[_Wanted]:
         """Return the partitions whose logs are to be opened now, the most urgent ones first."""
@@ -477,10 +516,11 @@ class ReplicaManager:
         missing = [self._wanted[key] for key in self._closed if not self._unopened.waits(key, now)]
         counts = Counter(topic.topic_id for topic, _, _ in missing)
 
-        def urgency(entry: _Wanted) -> tuple[bool, int, bool]:
+        def urgency(entry: _Wanted) -> tuple[bool, bool, int, bool]:
             # A topic of three partitions does not wait for one of a thousand.
             topic, _, state = entry
             return (
+                topic.deleting,
                 topic.topic_name in INTERNAL_TOPICS,
                 counts[topic.topic_id],
                 state.leader != self._broker_id,
@@ -497,7 +537,7 @@ class ReplicaManager:
             if partition is None or entry is None:
                 continue  # whoever opens its log has it looked at again
             topic, index, state = entry
-            newest = self._view.topic_by_id(topic.topic_id)
+            newest = self._view.visible_or_hidden(topic.topic_id)
             if newest is not None and newest is not topic:
                 successor = newest.partition(index)
                 if successor is not None and successor.leader_epoch > state.leader_epoch:
@@ -513,10 +553,12 @@ class ReplicaManager:
     async def _open_logs(self, missing: list[_Wanted]) -> None:
         def open_one(topic: TopicView, index: int) -> _Opened:
             name = topic.topic_name
-            late = (name, index) in self._logs.offline
+            late = not self._logs.offline.keys().isdisjoint(
+                [(name, index), hidden_log_key(name, index, topic.topic_id)]
+            )
             try:
                 config = LogConfig.from_topic_config(topic.config)
-                log = self._logs.open_or_create(name, index, topic.topic_id, config)
+                log = self._logs.open_or_create(name, index, topic.topic_id, config, topic.deleting)
             except (OSError, KafkaError, ValueError) as error:
                 return _Opened(topic, index, late, error)
             if self._has_bucket and config.tierable:
@@ -528,6 +570,8 @@ class ReplicaManager:
         def create_and_open() -> list[_Opened]:
             new = {}
             for topic, index, _ in missing:
+                if topic.deleting:
+                    continue
                 # What is wrong with one of them, or with the disk, is said where each is opened.
                 with suppress(ValueError):
                     config = LogConfig.from_topic_config(topic.config)
@@ -563,20 +607,27 @@ class ReplicaManager:
                     log,
                 )
                 continue
-            name = topic.topic_name
             if self._unopened.opened((topic.topic_id, index)) or late:
                 self._judge_late(topic, index, log)
-            high_watermark = self._logs.high_watermark(name, index)
-            partition = Partition(name, topic.topic_id.bytes, index, log, self._flush, high_watermark)
-            partition.on_recovered = partial(self.on_recovered, ((topic.topic_id, index),))
-            if (topic.topic_id, index) in self._deleted:
-                # The topic is back. Coordinators may have passed it over meanwhile.
-                self._deleted.remove((topic.topic_id, index))
-                partition.abandoned_end = log.end_offset
-            self._partition_of[log] = partition
-            self._open[(topic.topic_id, index)] = partition
-            self._closed.pop((topic.topic_id, index), None)
-            self._due[(topic.topic_id, index)] = None
+            self._add_partition(topic, index, log)
+
+    def _add_partition(self, topic: TopicView, index: int, log: Log) -> None:
+        key, name = (topic.topic_id, index), topic.topic_name
+        log_key = hidden_log_key(name, index, topic.topic_id) if topic.deleting else (name, index)
+        high_watermark = self._logs.high_watermark(*log_key)
+        partition = Partition(
+            name, topic.topic_id.bytes, index, log, self._flush, high_watermark, hidden=topic.deleting
+        )
+        partition.on_recovered = partial(self.on_recovered, (key,))
+        partition.unfit_epoch = self._unfit_epochs.pop(key, -1)
+        vouched = self._vouched.pop(key, 0)
+        if log.end_offset < vouched and self._is_shared(key):
+            self._lost.add(key)
+            log.fail(f"ends at {log.end_offset}, below {vouched}")
+        self._partition_of[log] = partition
+        self._open[key] = partition
+        self._closed.pop(key, None)
+        self._due[key] = None
 
     def _judge_late(self, topic: TopicView, index: int, log: Log) -> None:
         """Look at a log that could not be opened at first: the log generation was decided without it.
@@ -593,10 +644,12 @@ class ReplicaManager:
             )
 
     def _apply(self, partition: Partition, topic: TopicView, index: int, state: PartitionState) -> None:
-        served = self.by_key.get(topic.topic_name)
-        if served is None or served.topic_id != topic.topic_id:
-            served = TopicReplicas(topic.topic_name, topic.topic_id)
-            self.by_key[topic.topic_name] = self.by_key[topic.topic_id.bytes] = served
+        topics = self._hidden if partition.hidden else self.by_key
+        served = topics.get(partition.topic_id)
+        if served is None:
+            served = topics[partition.topic_id] = TopicReplicas(topic.topic_name, topic.topic_id)
+        if not partition.hidden:
+            topics[topic.topic_name] = served
         served.partitions[index] = partition
         self._configure(served, topic, partition)
         if self._has_bucket and partition.tier is None and partition.log.config.tierable:
@@ -623,6 +676,7 @@ class ReplicaManager:
         assert part is not None, "the state came from this topic"
         self._fetchers.unfollow(partition)
         self._waiting.discard((partition.topic_id, index))
+        begins = not partition.is_leader or partition.leader_epoch != state.leader_epoch
         partition.lead(
             self._own_ref,
             state,
@@ -642,8 +696,9 @@ class ReplicaManager:
                 has_group_offsets=topic.topic_name == CONSUMER_OFFSETS,
             ),
         )
-        if partition.recovery is not Recovery.LOG:
-            partition.end_abandoned(self._clock.now_ms())
+        if begins and (topic.deleting or topic.slices[0].topic_epoch >= _UNDELETED_TOPIC_EPOCH):
+            partition.inherit_transactions()
+            self._inheriting[topic.topic_id, index] = None
 
     def _follow(self, partition: Partition, state: PartitionState) -> None:
         """Copy the partition if it has a leader elsewhere; otherwise stand by."""
@@ -695,26 +750,42 @@ class ReplicaManager:
             other.log.config = served.log_config
 
     def _close(self, keys: Iterable[TopicIdPartition]) -> None:
-        """Stop serving what is not this broker's any more; its data stays where it is."""
+        """Stop serving partitions and close their logs, which stay on disk. Those that are still wanted are reopened."""
         for key in keys:
             self._unopened.opened(key)
             self._closed.pop(key, None)
+            self._unfit_epochs.pop(key, None)
             partition = self._open.pop(key, None)
             if partition is None:
+                self._vouched.pop(key, None)
                 continue
-            if key in self._wanted:
-                self._closed[key] = None
+            leadership = partition.leadership
+            vouched = self._vouched.pop(key, partition.replicated_end)
             self._fetchers.unfollow(partition)
             partition.resign(-1, partition.leader_epoch)
-            self._partition_of.pop(partition.log, None)
-            served = self.by_key.get(partition.topic_id)
-            if served is not None:
-                served.partitions.pop(partition.index, None)
-                if not served.partitions:
-                    del self.by_key[partition.topic_id]
-                    if self.by_key.get(partition.topic) is served:
-                        del self.by_key[partition.topic]
-            self._logs.set_aside(partition.topic, partition.index)
+            self._unlist(partition)
+            clean = self._logs.set_aside(*_log_key(partition), partition.high_watermark)
+            if key not in self._wanted:
+                continue
+            self._closed[key] = None
+            self._vouched[key] = vouched
+            # The reopened partition would forget ISR changes in flight, and a failed log may lack what followers copied.
+            if leadership is not None and (leadership.attempts or not clean):
+                self._unfit_epochs[key] = leadership.epoch
+            elif partition.unfit_epoch >= partition.leader_epoch >= 0:
+                self._unfit_epochs[key] = partition.unfit_epoch
+
+    def _unlist(self, partition: Partition) -> None:
+        self._partition_of.pop(partition.log, None)
+        topics = self._hidden if partition.hidden else self.by_key
+        served = topics.get(partition.topic_id)
+        if served is None:
+            return
+        served.partitions.pop(partition.index, None)
+        if not served.partitions:
+            del topics[partition.topic_id]
+            if topics.get(partition.topic) is served:
+                del topics[partition.topic]
 
     async def open_unopened(self) -> None:
         """Try again to open, where it is time, and to delete what could not be. Raises OSError as `reconcile` does."""
@@ -724,6 +795,10 @@ class ReplicaManager:
     def failed(self) -> list[Partition]:
         """Return the open partitions whose logs are out of service."""
         return [partition for partition in self._open.values() if partition.log.failed]
+
+    def lost(self) -> Partition | None:
+        """Return a visible or hidden partition for which `has_lost` holds, if there is one."""
+        return next(filter(self.has_lost, self.failed()), None)
 
     def unopened(self) -> Iterator[tuple[str, int, str]]:
         """Yield (topic, partition, reason) of what should be here and could not be opened."""
@@ -799,8 +874,7 @@ class ReplicaManager:
 
     def _is_shared(self, key: TopicIdPartition) -> bool:
         """Whether other brokers have replicas of a partition, as far as is known."""
-        topic = self._view.topic_by_id(key[0])
-        state = topic.partition(key[1]) if topic is not None else None
+        state = self._newest_state(key)
         return state is not None and len(state.replicas) > 1
 
     async def _purge(self) -> None:
@@ -824,8 +898,7 @@ class ReplicaManager:
     def _taken_over(self) -> Iterator[tuple[TopicIdPartition, TopicPartition, int]]:
         """Yield what others took over, by its topic id and by its name, with the epoch in which this broker gives it up."""
         for name, topic_id, log_epoch in self._logs.copies():
-            topic = self._view.topic_by_id(topic_id)
-            state = topic.partition(name[1]) if topic is not None else None
+            state = self._newest_state((topic_id, name[1]))
             if state is not None and may_delete(state, self._broker_id, log_epoch):
                 yield (topic_id, name[1]), name, state.leader_epoch
 
@@ -843,14 +916,14 @@ class ReplicaManager:
 
 
 class _TopicHere(NamedTuple):
-    """The partitions of one topic that a cluster state gives to this broker; `topic` is None for one that is gone."""
+    """The visible and hidden topics of one name, and their partitions that a cluster state assigns to this broker."""
 
-    topic: TopicView | None
+    topics: tuple[TopicView, ...]
     partitions: dict[TopicIdPartition, _Wanted]
 
     def changed_since(self, former: _TopicHere | None) -> Collection[TopicIdPartition]:
         """Return the partitions that are new or in another state; all of them where the topic itself changed."""
-        if former is None or _settings(former.topic) != _settings(self.topic):
+        if former is None or _settings(former.topics) != _settings(self.topics):
             return self.partitions
         # Equal states are nearly always the same value. One that is not gets a look too many.
         return [
@@ -859,9 +932,29 @@ class _TopicHere(NamedTuple):
             if (before := former.partitions.get(key)) is None or before[2] is not state
         ]
 
+    def has_same_topics(self, topics: tuple[TopicView, ...]) -> bool:
+        """Whether none of these topics has changed in the view."""
+        return len(topics) == len(self.topics) and all(map(operator.is_, topics, self.topics))
 
-def _settings(topic: TopicView | None) -> list[tuple[str, int, dict[str, str]]]:
-    return [(part.uid, part.topic_epoch, part.config) for part in topic.slices] if topic is not None else []
+
+def _settings(topics: Iterable[TopicView]) -> list[tuple[str, int, bool, dict[str, str]]]:
+    return [
+        (part.uid, part.topic_epoch, part.deleting, part.config) for topic in topics for part in topic.slices
+    ]
+
+
+class _Scope(NamedTuple):
+    """Which kinds of partitions this broker serves. All topics are re-evaluated when it changes."""
+
+    has_retired: bool
+    serves_hidden: bool
+
+
+def _log_key(partition: Partition) -> TopicPartition:
+    """Return the key of a partition's log in the `LogManager`."""
+    if partition.hidden:
+        return hidden_log_key(partition.topic, partition.index, UUID(bytes=partition.topic_id))
+    return partition.topic, partition.index
 
 
 class _Opened(NamedTuple):

@@ -115,16 +115,17 @@ class Partition:
         "_deletions",
         "_fsync",
         "_gaps_excused_since_ms",
+        "_inherited_end",
         "_size_at_high_watermark",
         "_size_at_stable_offset",
         "_stable_offset_told",
         "_staged",
         "_until_committed",
         "_until_synced",
-        "abandoned_end",
         "bytes_in",
         "bytes_out",
         "fetch_waiters",
+        "hidden",
         "high_watermark",
         "index",
         "is_leader",
@@ -150,9 +151,18 @@ class Partition:
     )
 
     def __init__(
-        self, topic: str, topic_id: bytes, index: int, log: Log, flush: FlushMode, high_watermark: int
+        self,
+        topic: str,
+        topic_id: bytes,
+        index: int,
+        log: Log,
+        flush: FlushMode,
+        high_watermark: int,
+        *,
+        hidden: bool = False,
     ) -> None:
-        """`high_watermark` is as this broker last knew it."""
+        """`high_watermark` is the last one that this broker knew. `hidden`: the topic is deleted but not yet purged."""
+        self.hidden = hidden
         self.topic = topic
         self.topic_id = topic_id
         self.index = index
@@ -173,8 +183,8 @@ class Partition:
         self.min_isr = 1
         self.recovery = Recovery.NONE
         """What this leader has to do before its partition has recovered."""
-        self.abandoned_end = 0
-        """Transactions that are open below it will be ended by nobody: the topic was deleted, and brought back."""
+        # Transactions that are open below this offset may be unknown to their coordinators.
+        self._inherited_end = 0
         self.on_recovered: Callable[[], None] | None = None
         """Called when that is done and the store may be told: see `has_recovered`."""
         self.unfit_epoch = -1
@@ -284,35 +294,51 @@ class Partition:
         anything that is taken in this epoch, and the partition has not recovered before all in sync hold them. Raises
         KafkaError(KAFKA_STORAGE_ERROR).
         """
-        log = self.log
-        if log.first_unstable_offset >= below:
-            return
-        ended = [entry for entry in log.producers if 0 <= entry.txn_first_offset < below]
-        for entry in ended:
+        for entry in self._open_transactions(below):
             committed = aborted is not None and (entry.producer_id, entry.txn_first_offset) not in aborted
-            logger.warning("%r: the transaction of producer %d that is open since offset %d is %s", self,
-                           entry.producer_id, entry.txn_first_offset, "committed" if committed else "aborted")  # fmt: skip
-            log.stage_marker(
-                self.leader_epoch,
-                now_ms,
-                producer_id=entry.producer_id,
-                # Both as they were: the coordinator may still send a marker of its own, which then does nothing.
-                producer_epoch=entry.epoch,
-                coordinator_epoch=entry.coordinator_epoch,
-                committed=committed,
-                transaction_version=1,
-            )
-        if ended:
-            log.commit()
-            log.sync_soon()
-            self.advance_high_watermark()
+            self._end_without_coordinator(entry, now_ms, committed=committed)
 
-    def end_abandoned(self, now_ms: int) -> None:
-        """Abort what was open when the topic was deleted; a log that fails has it done by a later leader."""
-        try:
-            self.end_transactions(self.abandoned_end, None, now_ms)
-        except KafkaError as error:
-            logger.error("%r: transactions from before its deletion stay open: %s", self, error)
+    def inherit_transactions(self) -> None:
+        """Note that the coordinators of the currently open transactions may have skipped this partition."""
+        self._inherited_end = self.log.end_offset
+
+    def inherited_transactions(self) -> list[ProducerEntry]:
+        """On a serving leader, return the producers whose transactions have been open since `inherit_transactions`."""
+        if not self.is_leader or self.recovery is Recovery.LOG:
+            return []
+        return self._open_transactions(self._inherited_end)
+
+    def abort_orphan(self, entry: ProducerEntry, now_ms: int) -> None:
+        """Abort an inherited transaction that no coordinator knows, unless its producer's state has changed since `entry`.
+
+        Raises KafkaError(KAFKA_STORAGE_ERROR).
+        """
+        if entry in self.inherited_transactions():
+            self._end_without_coordinator(entry, now_ms, committed=False)
+
+    def _open_transactions(self, below: int) -> list[ProducerEntry]:
+        if self.log.first_unstable_offset >= below:
+            return []
+        return [entry for entry in self.log.producers if 0 <= entry.txn_first_offset < below]
+
+    def _end_without_coordinator(self, entry: ProducerEntry, now_ms: int, *, committed: bool) -> None:
+        """Write the marker of a producer's open transaction. Raises KafkaError(KAFKA_STORAGE_ERROR)."""
+        logger.warning("%r: the transaction of producer %d that is open since offset %d is %s", self,
+                       entry.producer_id, entry.txn_first_offset, "committed" if committed else "aborted")  # fmt: skip
+        self.log.stage_marker(
+            self.leader_epoch,
+            now_ms,
+            producer_id=entry.producer_id,
+            # Both epochs stay unchanged, so that a later marker from the coordinator is accepted and has no effect.
+            producer_epoch=entry.epoch,
+            coordinator_epoch=entry.coordinator_epoch,
+            committed=committed,
+            transaction_version=1,
+        )
+        self.log.commit()
+        self.log.sync_soon()
+        self._wake_fetches(0)
+        self.advance_high_watermark()
 
     @property
     def has_recovered(self) -> bool:
@@ -423,8 +449,16 @@ class Partition:
         """Begin to ask a coordinator whether a transaction has this partition; `IS_OPEN` where nothing is to be asked.
 
         `stage` takes the first batch of a transaction only with what this returned *before* the question. If a marker came
-        meanwhile, it refuses. `bumps_epoch`: see `producers.Verification`.
+        meanwhile, it refuses. `bumps_epoch`: see `producers.Verification`. Raises KafkaError(NOT_ENOUGH_REPLICAS), which
+        producers retry, if the batch would continue an inherited transaction of an older producer epoch.
         """
+        if self.log.producers.first_unstable_offset < self._inherited_end and any(
+            entry.producer_id == producer_id and entry.epoch < producer_epoch
+            for entry in self.inherited_transactions()
+        ):
+            raise KafkaError(
+                ErrorCode.NOT_ENOUGH_REPLICAS, "the producer's previous transaction has not ended here yet"
+            )
         return self.log.producers.verify(producer_id, producer_epoch, sequence, bumps_epoch=bumps_epoch)
 
     def write_marker(self, waiter: AppendWaiter, row: list[object], marker: Marker, now_ms: int) -> bool:

@@ -36,6 +36,7 @@ from strandline_broker.api.held_requests import HeldRequests
 from strandline_broker.cluster.model import FORMAT_VERSION, BrokerPhase, ReplicaRef
 from strandline_broker.cluster.view import ClusterView
 from strandline_broker.coordinator import groups
+from strandline_broker.coordinator.orphans import ORPHAN_CHECK_INTERVAL_S
 from strandline_broker.coordinator.producer_ids import ProducerIds
 from strandline_broker.log.cleaner import CleanerConfig, LogCleaner, RemovalLimit
 from strandline_broker.log.cleaner_worker import ChildWorker, InlineWorker, Worker
@@ -81,7 +82,7 @@ if TYPE_CHECKING:
     from strandline_broker.coordinator.transaction_gate import CoordinatorGate
     from strandline_broker.coordinator.transactions import TransactionCoordinator
     from strandline_broker.log.log import Log
-    from strandline_broker.machine import Ticket
+    from strandline_broker.machine import Ticket, TxnPartition
     from strandline_broker.net.peers import Peers
     from strandline_broker.replica.disk_pressure import DiskPressure
     from strandline_broker.replica.isr_keeper import TopicIdPartition
@@ -419,6 +420,7 @@ class Broker:
         upkeep.start(self.tasks)
         self.tasks.every(LOOK_INTERVAL_S, self._pace_copying)
         self.tasks.every(WATCH_INTERVAL_S, self._watch_transactions)
+        self.tasks.every(ORPHAN_CHECK_INTERVAL_S, self.coordinators.orphans.check)
         self.log_failures.start(self.tasks)
         self.tasks.every(RETRY_INTERVAL_S, self._announce_unopened)
         self._endpoints.follow(self.tasks, self._registration.announce_endpoints)
@@ -535,9 +537,9 @@ class Broker:
         """Return a producer id that nobody was given before. Raises KafkaError."""
         return await self._producer_ids.allocate()
 
-    def write_marker(self, topic: str, index: int, marker: Marker, ticket: Ticket) -> None:
+    def write_marker(self, partition: TxnPartition, marker: Marker, ticket: Ticket) -> None:
         """End a transaction in a partition that this broker leads; `ticket` hears when that is committed, or why not."""
-        self.coordinators.marker_writer.write(topic, index, marker, ticket)
+        self.coordinators.marker_writer.write(partition, marker, ticket)
 
     def _expire(self) -> None:
         self.handlers.produce.expire()  # fetches end by timers of their own

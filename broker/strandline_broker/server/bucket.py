@@ -280,7 +280,8 @@ class Tiering:
         return UUID(int=self._rng.getrandbits(128), version=4)
 
     def __iter__(self) -> Iterator[Archiver]:
-        return iter(self._archivers.values())
+        """Yield the archivers of visible partitions, which metrics and conditions report on."""
+        return (archiver for archiver in self._archivers.values() if not archiver.partition.hidden)
 
     # -- roles ---------------------------------------------------------------------------------------------------------
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from strandline_broker.coordinator.groups import GroupCoordinator
 from strandline_broker.coordinator.markers import MarkerWriter
+from strandline_broker.coordinator.orphans import OrphanAborter
 from strandline_broker.coordinator.transaction_gate import CoordinatorGate
 from strandline_broker.coordinator.transactions import TransactionCoordinator
 
@@ -74,6 +75,7 @@ class Coordinators:
             connect=connect,
         )
         self.gate = CoordinatorGate(config.broker_id, self.transactions, connect, loop)
+        self.orphans = OrphanAborter(config.broker_id, view, replicas, self.transactions, connect, clock)
 
     def reconcile(self) -> None:
         """Take over what this broker leads now, and give up the rest; call it after every change of roles."""

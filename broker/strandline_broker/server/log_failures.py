@@ -84,7 +84,7 @@ class LogFailures:
     async def before_stop(self) -> None:
         """Record what was lost and is not recorded yet: the next start would know nothing of it."""
         async with self._retrying:
-            lost = next((p for p in self._replicas if self._replicas.has_lost(p)), None)
+            lost = self._replicas.lost()
             if lost is not None and not self._ended:
                 self._ended = await self._record(lost.topic, lost.index)
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from typing import TYPE_CHECKING, NamedTuple
+from uuid import UUID
 
 from strandline_broker.api.fetch_sessions import FetchSessionCache
 from strandline_broker.api.handlers.fetch_replica import ReplicaFetchHandler
@@ -271,8 +272,8 @@ class Replication:
         self.handler.roles_changed()
 
     def _may_join(self, keys: Iterable[tuple[str | bytes, int]]) -> None:
-        topics = self.replicas.by_key
-        self.keeper.wake([(topics[key].topic_id, index) for key, index in keys])
+        found = (self.replicas.find_for_broker(*key) for key in keys)
+        self.keeper.wake([(UUID(bytes=one.topic_id), one.index) for one in found if one is not None])
 
     def is_awaited(self) -> bool:
         """Whether anything waits for this broker while it starts."""
@@ -304,6 +305,7 @@ class Replication:
         led = sum(
             partition.leadership is not None and not ready.isdisjoint(partition.leadership.state.isr_ids)
             for _, partition in self.replicas.led()
+            if not partition.hidden
         )
         followed = sum(
             own in spared(state, live=live, min_isr=slice_.min_insync_replicas)

@@ -277,7 +277,6 @@ class Archiver:
         logger.info(
             "%r: its log, which ends at %d, is in line with the bucket", partition, partition.log.end_offset
         )
-        partition.end_abandoned(self._clock.now_ms())
         partition.recovered()
 
     def _ask_for_epoch(self, event: Event) -> None:

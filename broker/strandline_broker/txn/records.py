@@ -8,6 +8,9 @@ deletes it.
 | key | type 0; others are passed over | type 0 |
 | value | versions 0 and 1 | version 1 |
 
+Each topic of a value has one tagged field that Kafka lacks, number 10000, with the topic id. Kafka's formatters and older
+brokers ignore it.
+
 The last epoch of a producer (KIP-360) is not among the fields, nor is it in Kafka: after a change of the coordinator, a
 producer whose request is a retry may have to begin anew.
 
@@ -18,8 +21,10 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterable
+from uuid import UUID
 
 from strandline_broker.errors import DecodeError, EncodeError
+from strandline_broker.machine import NO_TOPIC_ID, TxnPartition
 from strandline_broker.txn.transaction import NO_EPOCH, NO_ID, Transaction, TransactionState
 from strandline_broker.wire import primitives as p
 
@@ -29,6 +34,8 @@ _WRITTEN_VERSION = 1
 _HEAD = struct.Struct(">qhib")
 _TWO_INT64 = struct.Struct(">qq")
 _PREVIOUS_ID_TAG, _NEXT_ID_TAG, _CLIENT_VERSION_TAG = 0, 1, 2
+_TOPIC_ID_TAG = 10_000
+_TOPIC_ID_PREFIX = p.encode_uvarint(1) + p.encode_uvarint(_TOPIC_ID_TAG) + p.encode_uvarint(16)
 
 
 def encode_key(transactional_id: str) -> bytes:
@@ -57,11 +64,11 @@ def encode_value(value: Transaction) -> bytes:
     else:
         by_topic = _by_topic(value.partitions)
         parts.append(p.encode_uvarint(len(by_topic) + 1))
-        for topic, indexes in by_topic.items():
+        for (topic, topic_id), indexes in by_topic.items():
             name = topic.encode()
             parts += (p.encode_uvarint(len(name) + 1), name, p.encode_uvarint(len(indexes) + 1))
             parts += (p.INT32.pack(index) for index in indexes)
-            parts.append(b"\x00")
+            parts.append(b"\x00" if topic_id == NO_TOPIC_ID else _TOPIC_ID_PREFIX + topic_id.bytes)
     parts.append(_TWO_INT64.pack(value.updated_ms, value.started_ms))
     tags = [
         (tag, data)
@@ -104,24 +111,26 @@ def decode_value(data: bytes) -> Transaction:
         raise DecodeError(f"broken value in the transactions topic: {error}") from error
 
 
-def _by_topic(partitions: Iterable[tuple[str, int]]) -> dict[str, list[int]]:
-    by_topic: dict[str, list[int]] = {}
-    for topic, index in sorted(partitions):
-        by_topic.setdefault(topic, []).append(index)
+def _by_topic(partitions: Iterable[TxnPartition]) -> dict[tuple[str, UUID], list[int]]:
+    by_topic: dict[tuple[str, UUID], list[int]] = {}
+    for topic, index, topic_id in sorted(partitions):
+        by_topic.setdefault((topic, topic_id), []).append(index)
     return by_topic
 
 
-def _read_partitions(data: bytes, pos: int, *, flexible: bool) -> tuple[list[tuple[str, int]], int]:
-    partitions: list[tuple[str, int]] = []
+def _read_partitions(data: bytes, pos: int, *, flexible: bool) -> tuple[list[TxnPartition], int]:
+    partitions: list[TxnPartition] = []
     topic_count, pos = p.read_compact_length(data, pos) if flexible else p.read_array_length(data, pos, 6)
     for _ in range(topic_count):
         topic, pos = (p.read_compact_string if flexible else p.read_string)(data, pos)
         count, pos = p.read_compact_length(data, pos) if flexible else p.read_array_length(data, pos, 4)
+        indexes = []
         for _ in range(count):
-            partitions.append((topic, p.INT32.unpack_from(data, pos)[0]))
+            indexes.append(p.INT32.unpack_from(data, pos)[0])
             pos += 4
-        if flexible:
-            pos = p.skip_tagged_fields(data, pos)
+        tags, pos = p.read_tagged_fields(data, pos) if flexible else ({}, pos)
+        topic_id = UUID(bytes=bytes(tags[_TOPIC_ID_TAG])) if _TOPIC_ID_TAG in tags else NO_TOPIC_ID
+        partitions += (TxnPartition(topic, index, topic_id) for index in indexes)
     return partitions, pos
 
 

@@ -14,17 +14,26 @@ Source: Kafka 4.2, `TransactionCoordinator`, `TransactionStateManager`.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from typing import Any, NamedTuple, TypeAlias
+from operator import attrgetter
+from typing import Any, NamedTuple
 
 from strandline_broker.errors import ErrorCode, KafkaError, quoted
-from strandline_broker.machine import Body, Decision, Effects, ProducerEpoch, Ticket, TimerKey, TimerTable
+from strandline_broker.machine import (
+    Body,
+    Decision,
+    Effects,
+    ProducerEpoch,
+    Ticket,
+    TimerKey,
+    TimerTable,
+    TxnPartition,
+)
 from strandline_broker.txn.config import TransactionConfig
 from strandline_broker.txn.records import MAX_STRING_BYTES, decode_key, decode_value, encode_key, encode_value
-from strandline_broker.txn.transaction import NO_ID, Transaction, TransactionState
+from strandline_broker.txn.transaction import EPOCH_PER_TRANSACTION, NO_ID, Transaction, TransactionState
 
-Partition: TypeAlias = tuple[str, int]
 EXPIRY: TimerKey = ("expiry",)
 _TIMEOUT = "timeout"
 #: Ids that are looked at in one go.
@@ -66,8 +75,15 @@ class _Entry:
     transactional_id: str
     current: Transaction
     pending: _Step | None = None
-    unmarked: set[Partition] | None = None
+    unmarked: set[TxnPartition] | None = None
     """Partitions whose markers are not confirmed, while the outcome is decided."""
+    next_begun_by: ProducerEpoch | None = None
+    """The producer that tried to add partitions to its next transaction while the previous one was still ending."""
+
+    @property
+    def unfinished_partitions(self) -> Collection[TxnPartition]:
+        """The partitions of the current transaction that have no confirmed marker."""
+        return self.current.partitions if self.unmarked is None else self.unmarked
 
 
 @dataclass(slots=True, eq=False)
@@ -194,7 +210,7 @@ class TransactionShard:
         ticket: Ticket,
         transactional_id: str,
         producer: ProducerEpoch,
-        partitions: Collection[Partition],
+        partitions: Collection[TxnPartition],
         client_version: int,
         now_ms: int,
     ) -> Effects:
@@ -204,6 +220,8 @@ class TransactionShard:
         try:
             entry = self._entry(transactional_id)
             entry.current.check_producer(producer)
+            if entry.current.is_prepared:
+                entry.next_begun_by = producer
             self._check_free(entry)
             if entry.current.state is TransactionState.ONGOING and added <= entry.current.partitions:
                 effects.replies.append((ticket, error_only(ErrorCode.NONE)))
@@ -216,9 +234,9 @@ class TransactionShard:
         return effects
 
     def verify_partitions(
-        self, transactional_id: str, producer: ProducerEpoch, partitions: Iterable[Partition]
-    ) -> Mapping[Partition, ErrorCode]:
-        """Say of each partition whether it belongs to the producer's open transaction (KIP-890)."""
+        self, transactional_id: str, producer: ProducerEpoch, partitions: Iterable[TxnPartition]
+    ) -> Mapping[TxnPartition, ErrorCode]:
+        """Check for each partition whether the producer has added its name to the open transaction (KIP-890)."""
         try:
             current = self._entry(transactional_id).current
             current.check_producer(producer)
@@ -227,9 +245,16 @@ class TransactionShard:
         except KafkaError as error:
             return dict.fromkeys(partitions, error.code)
         return {
-            partition: ErrorCode.NONE if partition in current.partitions else ErrorCode.TRANSACTION_ABORTABLE
+            partition: ErrorCode.NONE
+            if partition in current.partitions or any(one[:2] == partition[:2] for one in current.partitions)
+            else ErrorCode.TRANSACTION_ABORTABLE
             for partition in partitions
         }
+
+    def missing_ids(self, transactional_id: str, partitions: Iterable[TxnPartition]) -> list[TxnPartition]:
+        """Return the verified partitions whose topic ids the transaction lacks, because their topics were recreated."""
+        known = self._entry(transactional_id).current.partitions
+        return [partition for partition in partitions if partition.has_id and partition not in known]
 
     def end_transaction(self, ticket: Ticket, request: EndRequest, new_id: int, now_ms: int) -> Effects:
         """EndTxn: answered when the outcome is committed; the markers follow. `new_id`: -1 for none."""
@@ -237,13 +262,7 @@ class TransactionShard:
         try:
             entry = self._entry(request.transactional_id)
             current = entry.current
-            following = current.ended(
-                request.producer,
-                commit=request.commit,
-                client_version=request.client_version,
-                new_id=new_id,
-                now_ms=now_ms,
-            )
+            following = _after_end(entry, request, new_id, now_ms)
             if following is not None:
                 self._check_free(entry)
         except KafkaError as error:
@@ -271,8 +290,8 @@ class TransactionShard:
 
     # -- markers -------------------------------------------------------------------------------------------------------
 
-    def markers_written(self, decision: Decision, partitions: Iterable[Partition], now_ms: int) -> Effects:
-        """Take the news that partitions have their markers, or were deleted; the last one completes the transaction."""
+    def markers_written(self, decision: Decision, partitions: Iterable[TxnPartition], now_ms: int) -> Effects:
+        """Take the news that partitions have their markers, or were purged; the last one completes the transaction."""
         effects = Effects()
         entry = self._entries.get(decision.transactional_id)
         if entry is None or entry.unmarked is None or entry.current.producer != decision.producer:
@@ -318,6 +337,7 @@ class TransactionShard:
                 self._announce(self._timers.cancel((_TIMEOUT, entry.transactional_id)), effects)
                 self._decide(entry, now_ms, effects)
             elif entry.current.state is TransactionState.ONGOING:
+                entry.next_begun_by = None
                 self._arm_timeout(entry, effects)
         return effects
 
@@ -399,14 +419,20 @@ class TransactionShard:
 
     # -- reading -------------------------------------------------------------------------------------------------------
 
-    def describe(self, transactional_id: str) -> Body:
-        """One entry of DescribeTransactions. Raises KafkaError(TRANSACTIONAL_ID_NOT_FOUND)."""
+    def describe(
+        self, transactional_id: str, name_of: Callable[[TxnPartition], str | None] = attrgetter("topic")
+    ) -> Body:
+        """One entry of DescribeTransactions. Raises KafkaError(TRANSACTIONAL_ID_NOT_FOUND).
+
+        `name_of` returns the topic name to show for a partition, or None to omit the partition.
+        """
         entry = self._entries.get(transactional_id)
         if entry is None or entry.current.epoch < 0:
             raise KafkaError(ErrorCode.TRANSACTIONAL_ID_NOT_FOUND)
         current = entry.current
         topics: dict[str, list[int]] = {}
-        for topic, index in sorted(current.partitions if entry.unmarked is None else entry.unmarked):
+        named = ((name_of(one), one.partition) for one in entry.unfinished_partitions)
+        for topic, index in sorted({(topic, index) for topic, index in named if topic is not None}):
             topics.setdefault(topic, []).append(index)
         return {
             "error_code": ErrorCode.NONE,
@@ -438,6 +464,12 @@ class TransactionShard:
                 or (entry.current.started_ms >= 0 and now_ms - entry.current.started_ms > open_for_ms)
             )
         ]
+
+    def unfinished(self) -> Iterator[tuple[str, Transaction, Collection[TxnPartition]]]:
+        """Yield each open or prepared transaction with its transactional id and the partitions that lack a marker."""
+        for entry in self._entries.values():
+            if not entry.current.is_idle:
+                yield entry.transactional_id, entry.current, entry.unfinished_partitions
 
     @property
     def open_count(self) -> int:
@@ -494,6 +526,29 @@ class TransactionShard:
     def _announce(announcement: tuple[TimerKey, int | None] | None, effects: Effects) -> None:
         if announcement is not None:
             effects.timers.append(announcement)
+
+
+def _after_end(entry: _Entry, request: EndRequest, new_id: int, now_ms: int) -> Transaction | None:
+    """Return the state that follows EndTxn, or None for a retry. Raises KafkaError as `Transaction.ended` does.
+
+    librdkafka aborts without waiting for the response to AddPartitionsToTxn. If that request was rejected, the abort is for
+    the next, empty transaction. Without such a request, an abort contradicts the commit before it and is invalid.
+    """
+    current = entry.current
+    if (
+        not request.commit
+        and request.client_version < EPOCH_PER_TRANSACTION
+        and entry.next_begun_by == request.producer
+        and current.state in (TransactionState.PREPARE_COMMIT, TransactionState.COMPLETE_COMMIT)
+    ):
+        return current.aborted_empty(request.producer, now_ms)
+    return current.ended(
+        request.producer,
+        commit=request.commit,
+        client_version=request.client_version,
+        new_id=new_id,
+        now_ms=now_ms,
+    )
 
 
 def _ended(completed: Transaction) -> Body:

@@ -29,7 +29,7 @@ from enum import IntEnum
 from typing import NamedTuple
 
 from strandline_broker.errors import ErrorCode, KafkaError
-from strandline_broker.machine import ProducerEpoch
+from strandline_broker.machine import ProducerEpoch, TxnPartition
 
 NO_ID = -1
 NO_EPOCH = -1
@@ -59,6 +59,7 @@ class TransactionState(IntEnum):
 
 
 _COMPLETE = (TransactionState.COMPLETE_COMMIT, TransactionState.COMPLETE_ABORT)
+_ABORTED = (TransactionState.PREPARE_ABORT, TransactionState.COMPLETE_ABORT)
 _PREPARED = (TransactionState.PREPARE_COMMIT, TransactionState.PREPARE_ABORT)
 
 
@@ -74,7 +75,7 @@ class Transaction(NamedTuple):
     last_epoch: int = NO_EPOCH
     timeout_ms: int = 0
     state: TransactionState = TransactionState.EMPTY
-    partitions: frozenset[tuple[str, int]] = frozenset()
+    partitions: frozenset[TxnPartition] = frozenset()
     started_ms: int = NO_TIME
     updated_ms: int = NO_TIME
     previous_id: int = NO_ID
@@ -171,7 +172,7 @@ class Transaction(NamedTuple):
             raise KafkaError(ErrorCode.PRODUCER_FENCED)
 
     def with_partitions(
-        self, partitions: frozenset[tuple[str, int]], client_version: int, now_ms: int
+        self, partitions: frozenset[TxnPartition], client_version: int, now_ms: int
     ) -> Transaction:
         """Add partitions; the first ones begin a transaction. Raises KafkaError(CONCURRENT_TRANSACTIONS)."""
         if self.is_prepared:
@@ -207,6 +208,9 @@ class Transaction(NamedTuple):
             raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)
         if self.state is done and is_retry:
             return None
+        if commit and is_retry and client_version >= EPOCH_PER_TRANSACTION and self.state in _ABORTED:
+            # The coordinator aborted the transaction and raised the epoch. Clients recover from this error (KAFKA-20785).
+            raise KafkaError(ErrorCode.PRODUCER_FENCED)
         may_be_empty = (
             client_version >= EPOCH_PER_TRANSACTION and not commit and self.is_idle and not is_retry
         )
@@ -238,6 +242,16 @@ class Transaction(NamedTuple):
             # The end of its next transaction, which no partition has seen yet. Kafka 4.2 fences the producer here.
             raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)
         return is_retry
+
+    def aborted_empty(self, producer: ProducerEpoch, now_ms: int) -> Transaction:
+        """Abort a transaction of a version 1 client that has no partitions yet.
+
+        Raises KafkaError as `check_producer` does, and CONCURRENT_TRANSACTIONS until the previous transaction is complete.
+        """
+        self.check_producer(producer)
+        if not self.is_idle:
+            raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)
+        return self._prepared(TransactionState.PREPARE_ABORT, self.epoch, self.last_epoch, 0, now_ms)
 
     def fenced(self, now_ms: int) -> Transaction:
         """Abort without the client, whose epoch is over by that: it was too slow, or another one took its name."""

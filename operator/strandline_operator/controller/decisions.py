@@ -106,7 +106,7 @@ class Decider:
         # Should anything go wrong on the way, they are looked at again.
         self._restless = names
         looked_at = [sets for name in sorted(names) for sets in world.inventory.sets_named(name)]
-        urgent = decide_urgent(world, _served(world, looked_at))
+        urgent = decide_urgent(world, filter(world.is_replicated, looked_at))
         if urgent:
             return Decision(actions=[*urgent], quiet=False)
         decision = Decision()
@@ -222,9 +222,8 @@ class Decider:
         wanted = names | {topic for topic, _ in goals}
         if world.returning:
             wanted |= self._elsewhere
-        looked_at = _served(
-            world, (sets for name in sorted(wanted) for sets in world.inventory.sets_named(name))
-        )
+        named = (sets for name in sorted(wanted) for sets in world.inventory.sets_named(name))
+        looked_at = list(filter(world.is_replicated, named))
         elections = Elections(world, Reassigner(world, placer, decision.factors, goals, looked_at))
         self._elsewhere -= wanted
         restless = set()
@@ -249,6 +248,7 @@ def _surroundings(world: World) -> object:
         world.awaited,
         world.settled,
         world.known_brokers,
+        world.format_version,
     )
 
 

@@ -109,8 +109,8 @@ class Elections:
 def decide_urgent(world: World, looked_at: Iterable[TopicSets]) -> list[Patch]:
     """Return the first portion of the elections, for which clients wait: leaders or in-sync replicas are gone.
 
-    Internal topics come first, because groups wait for them, then partitions without a leader. What the store has refused
-    holds nobody else up.
+    Internal topics come first, because groups wait for them, then partitions without a leader; hidden partitions come
+    last. A write that the store has rejected does not block the others.
     """
     live = world.live_by_id
     waiting = []
@@ -121,7 +121,8 @@ def decide_urgent(world: World, looked_at: Iterable[TopicSets]) -> list[Patch]:
             hurt = [state for state, _ in slice_.groups if not _in_order(live, state)]
             if hurt:
                 is_led = all(state.leader in live for state in hurt)
-                rank = (sets.topic_name not in INTERNAL_TOPICS, is_led, sets.topic_name, slice_.slice_index)
+                urgency = (sets.deleting, sets.topic_name not in INTERNAL_TOPICS, is_led)
+                rank = (*urgency, sets.topic_name, slice_.slice_index)
                 waiting.append((rank, slice_))
     patches: list[Patch] = []
     # Thousands of partitions are in one of a few states, and their topics have the same few settings.

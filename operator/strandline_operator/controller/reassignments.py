@@ -5,6 +5,9 @@ until there is room: `reassignment.max.partitions` are copied at once, over the 
 kept in the partition (`target`) meanwhile; the other needs no record, it shows in the difference to `spec.replicas`.
 
 Dropping replicas copies nothing and does not wait.
+
+Plans name partitions by topic name, which a hidden topic does not own. Hidden partitions therefore move without a plan, and
+only to leave a broker that is being emptied.
 """
 
 from __future__ import annotations
@@ -60,6 +63,8 @@ class Reassigner:
 
     def rests(self, sets: TopicSets, state: PartitionState) -> bool:
         """Say whether neither this partition nor another one of its topic that differs in epochs only is to move."""
+        if sets.deleting:
+            return self._world.emptied.isdisjoint(state.replicas) and not transitions.is_reassigning(state)
         return sets.topic_name not in self._planned and self._is_in_place(sets, state)
 
     def _is_in_place(self, sets: TopicSets, state: PartitionState) -> bool:
@@ -74,6 +79,8 @@ class Reassigner:
 
     def advance(self, sets: TopicSets, number: int, state: PartitionState) -> PartitionState:
         """Return the partition with its reassignment begun or redirected, if that can be now; else the very same."""
+        if sets.deleting:
+            return self._advance_hidden(state)
         planned = self._goals.get((sets.topic_name, number))
         if planned is not None:
             return self._start(state, planned)
@@ -90,6 +97,17 @@ class Reassigner:
             return self._start(state, self._placer.change_factor(state, factor))
         except placement.NotEnoughBrokers:
             return state  # the topic's status says so
+
+    def _advance_hidden(self, state: PartitionState) -> PartitionState:
+        """Replace the replicas on brokers that are being emptied, with fewer replicas if too few brokers remain."""
+        world, goal = self._world, transitions.target_of(state)
+        kept = tuple(broker_id for broker_id in goal if broker_id not in world.emptied)
+        if len(kept) == len(goal):
+            return self._start(state, goal) if state.target else state
+        factor = min(len(goal), len({*kept, *(broker.broker_id for broker in world.usable)}))
+        if factor == 0 or not world.settled or (factor > len(kept) and not self._has_room()):
+            return state
+        return self._start(state, self._placer.add_replicas(kept, factor))
 
     def _start(self, state: PartitionState, target: tuple[int, ...]) -> PartitionState:
         """Return the partition on its way to other replicas, if there is room and they can take it."""

@@ -30,6 +30,7 @@ from strandline_broker.cluster.json_patch import pointer
 from strandline_broker.cluster.model import (
     ANNOTATION_RETIRED,
     CLUSTER_STATE,
+    HIDDEN_PARTITIONS_VERSION,
     LABEL_CLUSTER,
     LABEL_CREATED_BY,
     LEASE,
@@ -248,9 +249,9 @@ def _change_state(old: ClusterState, new: ClusterState, unless_named: frozenset[
 
 
 def _empty_trash(world: World) -> Iterator[Action]:
-    """Let deleted topics do without their replicas on brokers that leave, while enough others have their records."""
+    """Drop the replicas of deleted topics from leaving brokers while older brokers keep such topics from moving."""
     leaving = world.state.leaving.keys() if world.state is not None else ()
-    if not leaving:
+    if not leaving or world.format_version >= HIDDEN_PARTITIONS_VERSION:
         return
     for sets in world.sets:
         if not sets.deleting or sets.topic_id in world.purged:
@@ -545,19 +546,37 @@ def _leaving_troubles(world: World, named: _Named, current: Rebalance | None) ->
         yield _progress(current)
         return
     waiting = [b for b in leaving if not may_remove(world.state, b)]
-    trash = [b for b in waiting if b in named.by_trash]
-    if trash:
-        until = max(s.purge_at_ms for s in world.sets if s.deleting)
-        message = (
-            f"the last copies of deleted topics are on {_brokers(trash)} until {format_time(until)}; those that are "
-            "brought back (strandline.io/undelete) move away at once"
-        )
-        yield Trouble(Reason.REBALANCING, message, ready=True)
+    if world.emptied and world.emptied & named.by_trash:
+        yield _hidden_progress(world, sorted(world.emptied & named.by_trash))
     elif waiting:
         message = f"nothing is left on {_brokers(waiting)}; waiting for the brokers to confirm it"
         yield Trouble(Reason.REBALANCING, message, ready=True)
     elif leaving:
         yield Trouble(Reason.REBALANCING, f"waiting for the end of {_brokers(leaving)}", ready=True)
+
+
+def _hidden_progress(world: World, brokers: Sequence[int]) -> Trouble:
+    """Report the partitions of deleted topics that are still on brokers that are being emptied, and what blocks them."""
+    left = [
+        (sets, f"{sets.topic_name}-{number}", state)
+        for sets in world.sets
+        if sets.deleting and sets.topic_id not in world.purged
+        for slice_ in sets.slices
+        for number, state in enumerate(slice_.partitions, slice_.first_partition)
+        if not world.emptied.isdisjoint((*state.replicas, *state.target))
+    ]
+    until = format_time(max(sets.purge_at_ms for sets, _, _ in left))
+    if world.format_version < HIDDEN_PARTITIONS_VERSION:
+        message = (
+            f"the last copies of deleted topics are on {_brokers(brokers)} until {until}; they move when every broker has "
+            "been upgraded, or when they are undeleted (strandline.io/undelete)"
+        )
+        return Trouble(Reason.REBALANCING, message, ready=True)
+    message = f"emptying {_brokers(brokers)}: partitions of deleted topics left to move: {len(left)}"
+    rank, cause = min(blocker(world, name, state) for _, name, state in left)
+    if cause:
+        message += f"; waiting for {cause}" + (f", at most until the purge at {until}" if rank == 0 else "")
+    return Trouble(Reason.REBALANCING, message, ready=True)
 
 
 def _shared_machines(world: World) -> Iterator[Trouble]:

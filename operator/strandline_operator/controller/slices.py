@@ -78,6 +78,12 @@ class Placer:
         others = iter(self.place(len(numbers) - len(fixed), factor))
         return [fixed[number] if number in fixed else next(others) for number in numbers]
 
+    def add_replicas(self, replicas: tuple[int, ...], factor: int) -> tuple[int, ...]:
+        """Return `replicas`, extended to `factor` with the least loaded brokers. Raises NotEnoughBrokers."""
+        after = placement.with_factor(replicas, factor, self._world.usable, in_sync=replicas, load=self.load)
+        self.load.count(after)
+        return after
+
     def change_factor(self, state: PartitionState, factor: int) -> tuple[int, ...]:
         """Return the replicas of a partition with another factor. Raises NotEnoughBrokers."""
         before = transitions.target_of(state)

@@ -28,6 +28,7 @@ from strandline_broker.cluster import cluster_settings, internal_topics, topic_c
 from strandline_broker.cluster.model import (
     CLUSTER,
     CLUSTER_STATE,
+    MAX_PURGED_IDS,
     PARTITION_SET,
     TOPIC,
     ClusterState,
@@ -50,8 +51,6 @@ from strandline_operator.controller.world import (
 )
 from strandline_operator.validation.quantity import format_time, parse_duration_ms
 
-# Ids of purged topics kept for brokers that were away. A broker that was away for longer reports a stray instead.
-MAX_PURGED_IDS = 10_000
 # What the annotation `strandline.io/undelete` may say besides a topic id.
 _YES: Final = frozenset({"", "true", "yes", "y", "on", "1"})
 _NO: Final = frozenset({"false", "no", "n", "off", "0"})

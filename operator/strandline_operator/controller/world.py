@@ -14,6 +14,7 @@ from uuid import UUID
 
 from strandline_broker.cluster.cluster_settings import config_defaults, replicas_in
 from strandline_broker.cluster.model import (
+    HIDDEN_PARTITIONS_VERSION,
     BrokerIdentity,
     BrokerLease,
     Cluster,
@@ -351,6 +352,12 @@ class World:
     def purged(self) -> frozenset[UUID]:
         """Ids whose data brokers may delete; nothing that carries one comes back."""
         return frozenset(self.state.purged_topic_ids) if self.state is not None else frozenset()
+
+    def is_replicated(self, sets: TopicSets) -> bool:
+        """Whether the partitions of a visible or hidden topic get elections and reassignments (design section 6.2)."""
+        if sets.topic_id in self.purged:
+            return False
+        return not sets.deleting or self.format_version >= HIDDEN_PARTITIONS_VERSION
 
     def sets_named(self, topic_name: str) -> tuple[TopicSets, ...]:
         """Return the topics of this name that are not purged, oldest first."""

@@ -98,7 +98,7 @@ class Replicas:
         self.partitions: dict[int, Partition] = {}
         self.looked_at: list[int] = []
 
-    def find(self, key: str | bytes, index: int) -> Partition | None:
+    def find_for_broker(self, key: str | bytes, index: int) -> Partition | None:
         assert key == TOPIC_ID
         self.looked_at.append(index)
         return self.partitions.get(index)

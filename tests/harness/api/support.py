@@ -40,7 +40,7 @@ from strandline_broker.cluster.store import ClusterStore
 from strandline_broker.cluster.view import ClusterView
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.producers import ProducerEntry
-from strandline_broker.machine import Ticket
+from strandline_broker.machine import Ticket, TxnPartition
 from strandline_broker.replica.partition import Marker
 from strandline_broker.replica.remote import OffsetAt
 from strandline_broker.seams.clock import ManualClock
@@ -157,8 +157,8 @@ class FakeBroker:
     def replica(self, topic: str, index: int) -> FakePartition:
         return self.partition(topic, index)
 
-    def write_marker(self, topic: str, index: int, marker: Marker, ticket: Ticket) -> None:
-        self.markers.append((topic, index, marker))
+    def write_marker(self, partition: TxnPartition, marker: Marker, ticket: Ticket) -> None:
+        self.markers.append((partition.topic, partition.partition, marker))
         ticket.answer({})
 
     async def describe_log_dirs(self) -> list[LogDir]:

@@ -6,13 +6,13 @@ from collections.abc import Iterable
 from typing import Any
 
 from strandline_broker.errors import ErrorCode
-from strandline_broker.machine import Decision, Effects, ProducerEpoch, TimerKey
+from strandline_broker.machine import Decision, Effects, ProducerEpoch, TimerKey, TxnPartition
 from strandline_broker.txn.config import TransactionConfig
 from strandline_broker.txn.records import encode_key, encode_value
 from strandline_broker.txn.shard import EndRequest, InitRequest, TransactionShard
 from strandline_broker.txn.transaction import Transaction
 
-A, B = ("a", 0), ("b", 1)
+A, B = TxnPartition("a", 0), TxnPartition("b", 1)
 FIRST_MS = 1_700_000_000_000
 
 

@@ -36,7 +36,9 @@ class Gate:
         *,
         add: bool,
     ) -> Mapping[tuple[str, int], ErrorCode]:
-        self.asked.append((transactional_id, producer_id, producer_epoch, list(partitions), add))
+        self.asked.append(
+            (transactional_id, producer_id, producer_epoch, [one[:2] for one in partitions], add)
+        )
         await self.word.wait()
         return dict.fromkeys(partitions, self.code)
 

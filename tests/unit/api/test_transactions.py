@@ -12,8 +12,9 @@ from tests.harness.txn.support import Driver
 
 from strandline_broker.api.handlers.api_versions import features
 from strandline_broker.cluster.model import ANNOTATION_INCARNATION, ANNOTATION_TRANSACTIONS, LEASE
+from strandline_broker.coordinator.transactions import TransactionCoordinator
 from strandline_broker.errors import ErrorCode
-from strandline_broker.machine import Effects, Ticket
+from strandline_broker.machine import Effects, Ticket, TxnPartition
 from strandline_broker.replica.partition import Marker
 from strandline_broker.txn.shard import TransactionShard
 from strandline_broker.wire.apis import ApiKey
@@ -27,6 +28,12 @@ class Coordinator:
     def __init__(self) -> None:
         self.driver = Driver()
         self.is_loading = False
+
+    add_partitions = TransactionCoordinator.add_partitions
+    admit = TransactionCoordinator.admit
+
+    def recordable(self, partition: TxnPartition) -> TxnPartition:
+        return partition.by_name
 
     def shard(self, _name: str) -> TransactionShard:
         return self.driver.shard
@@ -91,7 +98,7 @@ def test_a_client_of_version_1_ends_what_it_began(version: int) -> None:
             answer = await fake.call(ApiKey.END_TXN, version, {**producer, "committed": True})
             assert answer.error_code is NONE
             (decision,) = fake.transactions.driver.decided
-            assert decision.partitions == {("t", 0), ("__consumer_offsets", 7)}
+            assert decision.partitions == {TxnPartition("t", 0), TxnPartition("__consumer_offsets", 7)}
 
     run(main())
 
@@ -164,7 +171,7 @@ def test_transactions_are_shown() -> None:
     async def main() -> None:
         async with broker() as fake:
             fake.transactions = Coordinator()
-            producer = fake.transactions.driver.begun(("t", 1), ("t", 0))
+            producer = fake.transactions.driver.begun(TxnPartition("t", 1), TxnPartition("t", 0))
             answer = await fake.call(ApiKey.DESCRIBE_TRANSACTIONS, 0, {"transactional_ids": ["x", "y"]})
             shown, missing = answer.transaction_states
             assert (shown.transaction_state, shown.producer_id) == ("Ongoing", producer.producer_id)

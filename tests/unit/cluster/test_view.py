@@ -86,9 +86,9 @@ def test_a_topic_that_is_being_deleted_is_hidden_at_once() -> None:
     part = partition_set(partition(1))
     cache.replace(PARTITION_SET, [stored(part.to_object())])
     assert list(cache.topics) == ["orders"]
-    assert (cache.partition_count, cache.replica_count, cache.deleted_topics()) == (1, 1, {})
+    assert (cache.partition_count, cache.replica_count, cache.hidden_topics) == (1, 1, {})
     cache.apply(PARTITION_SET, modified(stored(with_fields(part, deleting=True).to_object(), 2)))
-    assert (cache.partition_count, cache.replica_count, list(cache.deleted_topics())) == (0, 0, [TOPIC_ID])
+    assert (cache.partition_count, cache.replica_count, list(cache.hidden_topics)) == (0, 0, [TOPIC_ID])
     assert cache.topic_by_name("orders") is None
     assert cache.topic_by_id(TOPIC_ID) is None
     assert [found.deleting for found in cache.partition_sets()] == [True]

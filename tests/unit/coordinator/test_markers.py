@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import dataclasses
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, cast
 
@@ -12,13 +11,14 @@ from tests.harness.api.support import lease, led, partition_set
 from tests.harness.coordinator.support import run
 
 from strandline_broker.cluster.model import LEASE, PARTITION_SET, PartitionSet
-from strandline_broker.cluster.view import Change, ClusterCache, ClusterView
+from strandline_broker.cluster.view import ClusterCache, ClusterView
 from strandline_broker.coordinator import markers, transaction_gate
 from strandline_broker.coordinator.markers import Job, MarkerSender
+from strandline_broker.coordinator.purged import PurgedPartitions
 from strandline_broker.coordinator.transaction_gate import CoordinatorGate
 from strandline_broker.coordinator.transactions import TransactionCoordinator
 from strandline_broker.errors import ErrorCode
-from strandline_broker.machine import Decision, ProducerEpoch, Ticket
+from strandline_broker.machine import Decision, ProducerEpoch, Ticket, TxnPartition
 from strandline_broker.net.peers import PeerError
 from strandline_broker.replica.partition import Marker
 from strandline_broker.wire import cold
@@ -50,30 +50,16 @@ class Peer:
         pass
 
 
-class View(ClusterCache):
-    """Tells of changes at once."""
-
-    def __init__(self) -> None:
-        super().__init__("dev")
-        self.listeners: list[Callable[[Change], None]] = []
-
-    def on_change(self, callback: Callable[[Change], None]) -> Callable[[], None]:
-        self.listeners.append(callback)
-        return lambda: self.listeners.remove(callback)
-
-
 class Cluster:
     """A view, and the brokers behind it."""
 
     def __init__(self, **peers: Peer) -> None:
-        self.view = View()
+        self.view = ClusterCache("dev")
         self.peers = {int(name.removeprefix("b")): peer for name, peer in peers.items()}
         self.view.replace(LEASE, [lease(number) for number in range(3)])
 
     def topics(self, *sets: PartitionSet) -> None:
-        for change in self.view.replace(PARTITION_SET, [one.to_object() for one in sets]):
-            for listener in self.view.listeners:
-                listener(change)
+        self.view.replace(PARTITION_SET, [one.to_object() for one in sets])
 
     async def connect(self, broker_id: int) -> Any:
         if broker_id not in self.peers:
@@ -92,14 +78,15 @@ class Bench:
         self.sender = MarkerSender(
             0,
             view=cast("ClusterView", cluster.view),
+            purged=PurgedPartitions(cluster.view, None, asyncio.get_running_loop()),
             write=self._write,
             connect=cluster.connect,
             confirmed=self._confirmed,
             loop=asyncio.get_running_loop(),
         )
 
-    def _write(self, topic: str, index: int, marker: Marker, ticket: Ticket) -> None:
-        self.here.append((topic, index, marker))
+    def _write(self, target: TxnPartition, marker: Marker, ticket: Ticket) -> None:
+        self.here.append((target.topic, target.partition, marker))
         code = self.codes_here.pop(0) if self.codes_here else NONE
         if code is NONE:
             ticket.answer({})
@@ -107,7 +94,7 @@ class Bench:
             ticket.refuse(code)
 
     def _confirmed(self, job: Job, partitions: Iterable[tuple[str, int]]) -> None:
-        self.confirmed.setdefault(job.decision.transactional_id, set()).update(partitions)
+        self.confirmed.setdefault(job.decision.transactional_id, set()).update(one[:2] for one in partitions)
 
     async def until(self, name: str, *partitions: tuple[str, int]) -> None:
         async with asyncio.timeout(10):
@@ -116,7 +103,9 @@ class Bench:
 
 
 def decision(name: str, *partitions: tuple[str, int], producer_id: int = 7) -> Decision:
-    return Decision(name, ProducerEpoch(producer_id, 3), True, 2, frozenset(partitions))
+    return Decision(
+        name, ProducerEpoch(producer_id, 3), True, 2, frozenset(TxnPartition(*one) for one in partitions)
+    )
 
 
 def written(request: Any, code: ErrorCode = NONE) -> dict[str, Any]:
@@ -195,50 +184,6 @@ def test_nothing_is_given_up_while_leaders_fail_and_change() -> None:
     run(scenario())
 
 
-def test_a_partition_is_passed_over_when_its_topic_was_deleted_and_not_when_it_vanished() -> None:
-    """A PartitionSet that is gone may come back from a backup, with records that wait for this marker."""
-
-    async def scenario() -> None:
-        cluster = Cluster()
-        served, gone = partition_set("t", [led(1)]), partition_set("u", [led(1)])
-        cluster.topics(served, gone)
-        bench = Bench(cluster)
-        cluster.topics()
-        bench.sender.send("shard", 9, decision("x", ("t", 0), ("u", 0)))
-        await asyncio.sleep(0.02)
-        assert bench.confirmed == {}
-        cluster.topics(dataclasses.replace(served, deleting=True))
-        await bench.until("x", ("t", 0))
-        cluster.topics(partition_set("u", [led(0)]))
-        await bench.until("x", ("t", 0), ("u", 0))
-        assert len(bench.here) == 1
-        await bench.sender.close()
-
-    run(scenario())
-
-
-def test_a_topic_that_was_purged_meanwhile_holds_nobody_up() -> None:
-    """A test suite deletes its topics and then closes its producers: their transactions have to end."""
-
-    async def scenario() -> None:
-        cluster = Cluster()
-        first, second = partition_set("t", [led(1)]), partition_set("u", [led(1)])
-        cluster.topics(first, dataclasses.replace(second, deleting=True))
-        bench = Bench(cluster)
-        cluster.topics(dataclasses.replace(first, deleting=True))
-        cluster.topics()
-        bench.sender.send("shard", 9, decision("x", ("t", 0), ("u", 0)))
-        await bench.until("x", ("t", 0), ("u", 0))
-        cluster.topics(first)
-        cluster.topics()
-        bench.sender.send("shard", 9, decision("y", ("t", 0)))
-        await asyncio.sleep(0.02)
-        assert "y" not in bench.confirmed, "it came back, and then it was lost"
-        await bench.sender.close()
-
-    run(scenario())
-
-
 def test_a_shard_that_is_unloaded_sends_nothing_more() -> None:
     async def scenario() -> None:
         cluster = Cluster()
@@ -261,6 +206,9 @@ class Elsewhere:
 
     def broker_of(self, _name: str) -> int:
         return 1
+
+    def recordable(self, partition: TxnPartition) -> TxnPartition:
+        return partition
 
 
 def admitted(request: Any) -> dict[str, Any]:
@@ -297,10 +245,15 @@ def test_questions_that_gather_go_out_together() -> None:
         gate = gate_to(peer)
 
         def ask(name: str, index: int, *, add: bool = True) -> Awaitable[Any]:
-            return gate.admit(name, *PRODUCER, [("t", index)], add=add)
+            return gate.admit(name, *PRODUCER, [TxnPartition("t", index)], add=add)
 
         answers = await asyncio.gather(ask("x", 0), ask("x", 1), ask("y", 0, add=False), ask("z", 0))
-        assert answers == [{("t", 0): NONE}, {("t", 1): NONE}, {("t", 0): NONE}, {("t", 0): NONE}]
+        assert answers == [
+            {TxnPartition("t", 0): NONE},
+            {TxnPartition("t", 1): NONE},
+            {TxnPartition("t", 0): NONE},
+            {TxnPartition("t", 0): NONE},
+        ]
         names = [[(one.transactional_id, one.verify_only) for one in r.transactions] for r in peer.requests]
         assert names == [[("x", False), ("y", True), ("z", False)], [("x", False)]]
         await gate.close()
@@ -310,10 +263,10 @@ def test_questions_that_gather_go_out_together() -> None:
 
 def test_who_cannot_be_asked_is_not_available(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario() -> None:
-        away = {("t", 0): ErrorCode.COORDINATOR_NOT_AVAILABLE}
+        away = {TxnPartition("t", 0): ErrorCode.COORDINATOR_NOT_AVAILABLE}
         for peer in (None, Peer(lambda _: None)):
             gate = gate_to(peer)
-            assert await gate.admit("x", *PRODUCER, [("t", 0)], add=True) == away
+            assert await gate.admit("x", *PRODUCER, [TxnPartition("t", 0)], add=True) == away
             await gate.close()
         monkeypatch.setattr(transaction_gate, "ANSWER_S", 0.001)
         silent = Peer(admitted)
@@ -324,9 +277,9 @@ def test_who_cannot_be_asked_is_not_available(monkeypatch: pytest.MonkeyPatch) -
 
         silent.request = never  # type: ignore[method-assign]
         gate = gate_to(silent)
-        assert await gate.admit("x", *PRODUCER, [("t", 0)], add=True) == away
+        assert await gate.admit("x", *PRODUCER, [TxnPartition("t", 0)], add=True) == away
         await gate.close()
         monkeypatch.setattr(transaction_gate, "MAX_WAITING", 0)
-        assert await gate_to(Peer(admitted)).admit("x", *PRODUCER, [("t", 0)], add=True) == away
+        assert await gate_to(Peer(admitted)).admit("x", *PRODUCER, [TxnPartition("t", 0)], add=True) == away
 
     run(scenario())

@@ -205,7 +205,7 @@ class TestManager:
         assert logs.held([T1])
         again = manager(disk)
         assert again.held([T1])
-        (log,) = again
+        log = again.get("t", 0)
         assert (log.end_offset, log.recovery.recovery_point) == (1, 0)
         again.purge(T1)
         assert not again.held([T1])

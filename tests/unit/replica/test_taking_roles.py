@@ -14,7 +14,6 @@ import pytest
 from tests.harness.doubles.sim_disk import SimDisk
 from tests.harness.log.support import NOW_MS
 from tests.harness.replica.support import state_of
-from tests.harness.replica.transactional import end, write
 
 from strandline_broker.cluster.model import (
     CLUSTER_STATE,
@@ -303,48 +302,3 @@ def test_a_broker_that_stops_opens_no_more_logs() -> None:
     assert broker.opened == ["old"]
     assert not broker.is_led("old"), "what is open is handed over"
     assert not broker.replicas.is_coming("new", 0), "nobody waits for what will not come"
-
-
-def open_transactions(broker: Broker) -> list[int]:
-    """Return the producers of partition 0 whose transaction is open."""
-    producers = broker.replicas.partition("t", 0).log.producers
-    return [entry.producer_id for entry in producers if entry.txn_first_offset >= 0]
-
-
-def test_a_topic_that_comes_back_has_no_transaction_open_that_was_when_it_was_deleted() -> None:
-    async def main() -> None:
-        broker = Broker()
-        broker.set("t", LED)
-        await broker.replicas.reconcile()
-        partition = broker.replicas.partition("t", 0)
-        write(partition, [b"a"], (1, 0, 0))
-        write(partition, [b"b"], (2, 0, 0))
-        end(partition, 2, 0, commit=True)
-        broker.delete("t")
-        await broker.replicas.reconcile()
-        assert broker.replicas.find("t", 0) is None
-        broker.delete("t", back=True)
-        await broker.replicas.reconcile()
-        assert open_transactions(broker) == []
-        partition = broker.replicas.partition("t", 0)
-        assert [one.producer_id for one in partition.log.aborted_transactions(0, 9)] == [1]
-        write(partition, [b"c"], (1, 0, 1))
-        broker.set("t", state_of((0, 1), epoch=2))
-        await broker.replicas.reconcile()
-        assert open_transactions(broker) == [1], "it began after that"
-
-    asyncio.run(main())
-
-
-def test_a_broker_that_starts_while_a_topic_is_deleted_ends_its_transactions_too() -> None:
-    async def main() -> None:
-        broker = Broker()
-        broker.set("t", LED)
-        broker.delete("t")
-        await broker.replicas.reconcile()
-        assert broker.replicas._deleted == {(derive_topic_id("u", "t"), 0)}
-        broker.view.replace(PARTITION_SET, [])
-        await broker.replicas.reconcile()
-        assert broker.replicas._deleted == set(), "it is purged"
-
-    asyncio.run(main())

@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from strandline_broker.errors import DecodeError, EncodeError
+from strandline_broker.machine import TxnPartition
 from strandline_broker.txn.records import decode_key, decode_value, encode_key, encode_value
 from strandline_broker.txn.transaction import Transaction, TransactionState
 
@@ -21,7 +22,9 @@ _KAFKA = {
 _IDLE = Transaction(4000, epoch=7, timeout_ms=60_000, updated_ms=1_700_000_000_123)
 _ONGOING = _IDLE._replace(
     state=TransactionState.ONGOING,
-    partitions=frozenset({("__consumer_offsets", 12), ("orders", 0), ("orders", 3)}),
+    partitions=frozenset(
+        {TxnPartition("__consumer_offsets", 12), TxnPartition("orders", 0), TxnPartition("orders", 3)}
+    ),
     started_ms=1_700_000_000_001,
 )
 _WRITTEN = {

@@ -55,9 +55,9 @@ def test_markers_under_way_hold_the_next_transaction_up() -> None:
     driver = Driver()
     producer = driver.begun(A)
     driver.end(producer)
-    assert driver.add(producer, A) is ErrorCode.CONCURRENT_TRANSACTIONS
     assert driver.end(producer)[0] is ErrorCode.CONCURRENT_TRANSACTIONS
     assert driver.end(producer, commit=False)[0] is ErrorCode.INVALID_TXN_STATE
+    assert driver.add(producer, A) is ErrorCode.CONCURRENT_TRANSACTIONS
     driver.confirm()
     assert driver.add(producer, A) is NONE
 
@@ -87,8 +87,7 @@ def test_a_transaction_that_takes_too_long_is_aborted_and_its_producer_fenced(ve
     driver.confirm()
     assert driver.state() == "CompleteAbort"
     assert driver.add(producer, A, version=version) is ErrorCode.PRODUCER_FENCED
-    refusal = ErrorCode.INVALID_TXN_STATE if version == 2 else ErrorCode.PRODUCER_FENCED
-    assert driver.end(producer, version=version)[0] is refusal
+    assert driver.end(producer, version=version)[0] is ErrorCode.PRODUCER_FENCED
 
 
 def test_a_producer_may_not_ask_for_more_time_than_there_is() -> None:

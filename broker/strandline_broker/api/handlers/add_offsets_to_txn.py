@@ -12,10 +12,10 @@ from typing import Any
 
 from strandline_broker.api.authorization import READ_GROUP, WRITE_TRANSACTIONAL_ID
 from strandline_broker.api.context import BrokerApi, Request
-from strandline_broker.api.transactions import AwaitedTicket, known_code
+from strandline_broker.api.transactions import known_code
 from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_broker.errors import ErrorCode, KafkaError
-from strandline_broker.machine import ProducerEpoch
+from strandline_broker.machine import ProducerEpoch, TxnPartition
 from strandline_broker.txn.shard import error_only
 from strandline_broker.wire.apis import ApiKey
 
@@ -34,17 +34,11 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
             raise KafkaError(ErrorCode.INVALID_REQUEST)
         if not body.group_id:
             raise KafkaError(ErrorCode.INVALID_GROUP_ID)
-        partition = (CONSUMER_OFFSETS, broker.groups.partition_of(body.group_id))
+        partition = TxnPartition(CONSUMER_OFFSETS, broker.groups.partition_of(body.group_id))
     except KafkaError as refusal:
         return error_only(refusal.code)
-    ticket = AwaitedTicket(error_only)
     producer = ProducerEpoch(body.producer_id, body.producer_epoch)
-    broker.transactions.run(
-        body.transactional_id,
-        ticket,
-        lambda shard, now_ms: shard.add_partitions(
-            ticket, body.transactional_id, producer, (partition,), 0, now_ms
-        ),
+    code = await broker.transactions.add_partitions(
+        body.transactional_id, producer, [partition], client_version=0
     )
-    answer = await ticket
-    return error_only(known_code(answer["error_code"], request.version, _FIRST_WITH_FENCED))
+    return error_only(known_code(code, request.version, _FIRST_WITH_FENCED))

@@ -1,6 +1,6 @@
 """AddPartitionsToTxn (key 24), versions 0-5.
 
-Differences from Kafka: none known.
+Differences from Kafka: on the inter-broker listener, a topic name may include the topic id (`TxnPartition`).
 
 Version notes: up to v3 clients send it, for one transaction: all partitions are added, or none. From v4 on brokers do, for
 several at once, to add partitions or only to ask whether they belong to the open transaction (KIP-890). v2 PRODUCER_FENCED,
@@ -17,11 +17,10 @@ from strandline_broker.api.authorization import CLUSTER_ACTION, WRITE_TOPIC, WRI
 from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.api.groups import has_partition
 from strandline_broker.api.topics import is_internal
-from strandline_broker.api.transactions import AwaitedTicket, known_code
+from strandline_broker.api.transactions import known_code, partition_named
 from strandline_broker.errors import ErrorCode, KafkaError
-from strandline_broker.machine import ProducerEpoch
+from strandline_broker.machine import ProducerEpoch, TxnPartition
 from strandline_broker.txn.shard import error_only
-from strandline_broker.txn.transaction import EPOCH_PER_TRANSACTION
 from strandline_broker.wire.apis import ApiKey
 
 KEY = ApiKey.ADD_PARTITIONS_TO_TXN
@@ -40,7 +39,7 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     except KafkaError as refusal:
         return error_only(refusal.code)
     results = await asyncio.gather(
-        *(_answer_broker(broker, transaction) for transaction in request.body.transactions)
+        *(_answer_broker(broker, request, transaction) for transaction in request.body.transactions)
     )
     return {"error_code": ErrorCode.NONE, "results_by_transaction": results}
 
@@ -63,7 +62,12 @@ async def _add_for_client(broker: BrokerApi, request: Request) -> Mapping[str, A
     if refused:
         return answer(lambda *partition: refused.get(partition, ErrorCode.OPERATION_NOT_ATTEMPTED))
     producer = ProducerEpoch(body.v3_and_below_producer_id, body.v3_and_below_producer_epoch)
-    added = await _add(broker, transactional_id, producer, topics, client_version=0)
+    partitions = [
+        TxnPartition(topic.name, index, broker.view.topics[topic.name].topic_id)
+        for topic in topics
+        for index in topic.partitions
+    ]
+    added = await broker.transactions.add_partitions(transactional_id, producer, partitions, client_version=0)
     known = known_code(added, request.version, _FIRST_WITH_FENCED)
     return answer(lambda *_: known)
 
@@ -82,48 +86,20 @@ def _refused_partitions(
     return refused
 
 
-async def _answer_broker(broker: BrokerApi, transaction: Any) -> Mapping[str, Any]:
-    transactional_id = transaction.transactional_id
-    producer = ProducerEpoch(transaction.producer_id, transaction.producer_epoch)
-    if transaction.verify_only:
-        try:
-            found = broker.transactions.shard(transactional_id).verify_partitions(
-                transactional_id, producer, _partitions(transaction.topics)
-            )
-            rows = _rows(transaction.topics, lambda *partition: found[partition])
-        except KafkaError as refusal:
-            code = refusal.code
-            rows = _rows(transaction.topics, lambda *_: code)
-    else:
-        added = await _add(
-            broker, transactional_id, producer, transaction.topics, client_version=EPOCH_PER_TRANSACTION
-        )
-        rows = _rows(transaction.topics, lambda *_: added)
-    return {"transactional_id": transactional_id, "topic_results": rows}
-
-
-async def _add(
-    broker: BrokerApi,
-    transactional_id: str,
-    producer: ProducerEpoch,
-    topics: Iterable[Any],
-    *,
-    client_version: int,
-) -> ErrorCode:
-    ticket = AwaitedTicket(error_only)
-    partitions = _partitions(topics)
-    broker.transactions.run(
-        transactional_id,
-        ticket,
-        lambda shard, now_ms: shard.add_partitions(
-            ticket, transactional_id, producer, partitions, client_version, now_ms
-        ),
+async def _answer_broker(broker: BrokerApi, request: Request, transaction: Any) -> Mapping[str, Any]:
+    partitions = {
+        (topic.name, index): partition_named(request, topic.name, index)
+        for topic in transaction.topics
+        for index in topic.partitions
+    }
+    codes = await broker.transactions.admit(
+        transaction.transactional_id,
+        ProducerEpoch(transaction.producer_id, transaction.producer_epoch),
+        list(partitions.values()),
+        add=not transaction.verify_only,
     )
-    return ErrorCode((await ticket)["error_code"])
-
-
-def _partitions(topics: Iterable[Any]) -> list[tuple[str, int]]:
-    return [(topic.name, index) for topic in topics for index in topic.partitions]
+    rows = _rows(transaction.topics, lambda name, index: codes[partitions[name, index]])
+    return {"transactional_id": transaction.transactional_id, "topic_results": rows}
 
 
 def _rows(topics: Iterable[Any], code_of: _CodeOf) -> list[Mapping[str, Any]]:

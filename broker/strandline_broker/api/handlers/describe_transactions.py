@@ -1,17 +1,20 @@
 """DescribeTransactions (key 65), version 0 (KIP-664).
 
-Differences from Kafka: none known.
+Differences from Kafka: partitions of deleted topics are omitted, except on the inter-broker listener, where topic names
+include the topic id (`TxnPartition`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Mapping
+from functools import partial
 from typing import Any
 
 from strandline_broker.api.answer_rows import in_rows
 from strandline_broker.api.authorization import DESCRIBE_TOPIC, DESCRIBE_TRANSACTIONAL_ID
 from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.machine import TxnPartition
 from strandline_broker.wire.apis import ApiKey
 
 KEY = ApiKey.DESCRIBE_TRANSACTIONS
@@ -35,11 +38,19 @@ def _describe(broker: BrokerApi, request: Request, transactional_id: str) -> Map
         access.check(connection, DESCRIBE_TRANSACTIONAL_ID, transactional_id)
         if not transactional_id:
             raise KafkaError(ErrorCode.INVALID_REQUEST)
-        row = broker.transactions.shard(transactional_id).describe(transactional_id)
+        row = broker.transactions.shard(transactional_id).describe(
+            transactional_id, partial(_name_of, broker, request)
+        )
     except KafkaError as error:
         return _refused(transactional_id, error)
     shown = [topic for topic in row["topics"] if access.may(connection, DESCRIBE_TOPIC, topic["topic"])]
     return {**row, "topics": shown}
+
+
+def _name_of(broker: BrokerApi, request: Request, partition: TxnPartition) -> str | None:
+    if request.connection.listener.internal:
+        return partition.qualified_name
+    return None if broker.view.is_deleted(partition.topic_id) else partition.topic
 
 
 def _refused(transactional_id: str, error: KafkaError) -> Mapping[str, Any]:

@@ -1,6 +1,8 @@
 """EndTxn (key 26), versions 0-5.
 
-Differences from Kafka: none known. It answers when the outcome is durable; the markers follow.
+Differences from Kafka 4.2: an abort succeeds if the producer's AddPartitionsToTxn was rejected because its previous commit
+was still completing. A v5 commit after the coordinator's abort gets PRODUCER_FENCED, as in later Kafka versions.
+The response is sent when the outcome is durable; the markers follow.
 
 Version notes: v2 PRODUCER_FENCED, v3 flexible, v4 TRANSACTION_ABORTABLE, v5 raises the producer's epoch and says it (both
 KIP-890).
@@ -13,7 +15,8 @@ from typing import Any
 
 from strandline_broker.api.authorization import WRITE_TRANSACTIONAL_ID
 from strandline_broker.api.context import BrokerApi, Request
-from strandline_broker.api.transactions import AwaitedTicket, known_code
+from strandline_broker.api.transactions import known_code
+from strandline_broker.coordinator.tickets import AwaitedTicket
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.machine import ProducerEpoch
 from strandline_broker.txn.shard import EndRequest, producer_error

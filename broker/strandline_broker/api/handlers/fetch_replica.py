@@ -142,7 +142,7 @@ class ReplicaFeed:
     # -- being told ----------------------------------------------------------------------------------------------------
 
     def _watch(self, key: TargetKey) -> None:
-        partition = self._replicas.find(*key)
+        partition = self._replicas.find_for_broker(*key)
         present = self._watched.get(key)
         if present is partition:
             return
@@ -403,7 +403,7 @@ class ReplicaFetchHandler:
         joining = []
         for target in targets:
             key = (target.key, target.index)
-            partition = self._replicas.find(target.key, target.index)
+            partition = self._replicas.find_for_broker(target.key, target.index)
             try:
                 if partition is None:
                     raise self._replicas.why_absent(target.key, target.index)

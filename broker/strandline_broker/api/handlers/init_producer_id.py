@@ -13,7 +13,8 @@ from typing import Any
 
 from strandline_broker.api.authorization import IDEMPOTENT_WRITE, WRITE_TOPIC, WRITE_TRANSACTIONAL_ID
 from strandline_broker.api.context import BrokerApi, Request
-from strandline_broker.api.transactions import AwaitedTicket, known_code
+from strandline_broker.api.transactions import known_code
+from strandline_broker.coordinator.tickets import AwaitedTicket
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.machine import ProducerEpoch
 from strandline_broker.txn.shard import InitRequest, producer_error

@@ -27,6 +27,7 @@ import struct
 from functools import partial
 from math import ceil
 from typing import TYPE_CHECKING, cast
+from uuid import UUID
 
 from strandline_broker.api.authorization import WRITE_TOPIC, WRITE_TRANSACTIONAL_ID
 from strandline_broker.api.brokers import leader_endpoints
@@ -36,6 +37,7 @@ from strandline_broker.limits import LimitReached, RateLimitedLog
 from strandline_broker.log.inside import in_thread
 from strandline_broker.log.producers import IS_OPEN
 from strandline_broker.log.validate import LongLookError, look_inside
+from strandline_broker.machine import TxnPartition
 from strandline_broker.net.connection import HOLD, Pending
 from strandline_broker.replica.disk_pressure import Pressure
 from strandline_broker.replica.partition import ROW_APPEND_TIME, ROW_BASE_OFFSET, ROW_ERROR, ROW_LEADER
@@ -396,10 +398,13 @@ class ProduceHandler:
             return {}
         assert self._gate is not None, "refused without"
         producer_id, epoch, _ = _PRODUCER(new[0].batch, PRODUCER_ID_OFFSET)
-        names = {(batch.partition.topic, batch.partition.index): batch.partition for batch in new}
+        names = {
+            TxnPartition(one.topic, one.index, UUID(bytes=one.topic_id)): one
+            for one in (batch.partition for batch in new)
+        }
         add, gate = operation.version >= FIRST_THAT_ADDS, self._gate
 
-        async def ask() -> Mapping[tuple[str, int], ErrorCode]:
+        async def ask() -> Mapping[TxnPartition, ErrorCode]:
             for batch in new:
                 batch.verification = _verify(batch.partition, batch.batch, operation.version)
             return await gate.admit(transactional_id, producer_id, epoch, list(names), add=add)

@@ -14,13 +14,14 @@ from typing import Any
 from strandline_broker.api import groups
 from strandline_broker.api.authorization import READ_GROUP, READ_TOPIC, WRITE_TRANSACTIONAL_ID
 from strandline_broker.api.context import BrokerApi, Request
-from strandline_broker.api.transactions import AwaitedTicket, ask_patiently
+from strandline_broker.api.transactions import ask_patiently
 from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
+from strandline_broker.coordinator.tickets import AwaitedTicket
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.group import requests
 from strandline_broker.group.requests import CommitRequest, PartitionCommit, TopicCommit
 from strandline_broker.log.producers import IS_OPEN, Verification
-from strandline_broker.machine import ProducerEpoch
+from strandline_broker.machine import ProducerEpoch, TxnPartition
 from strandline_broker.wire.apis import ApiKey
 
 KEY = ApiKey.TXN_OFFSET_COMMIT
@@ -87,10 +88,10 @@ async def _verify(broker: BrokerApi, request: Request, producer: ProducerEpoch) 
     """Make sure that the transaction has the group's partition. Raises KafkaError."""
     group_id, version = request.body.group_id, request.version
     adds = version >= _FIRST_THAT_ADDS
-    partition = (CONSUMER_OFFSETS, broker.groups.partition_of(group_id))
+    partition = TxnPartition(CONSUMER_OFFSETS, broker.groups.partition_of(group_id))
     verification = IS_OPEN
 
-    async def ask() -> Mapping[tuple[str, int], ErrorCode]:
+    async def ask() -> Mapping[TxnPartition, ErrorCode]:
         nonlocal verification
         verification = broker.groups.verify(group_id, producer, bumps_epoch=adds)
         if verification is IS_OPEN:

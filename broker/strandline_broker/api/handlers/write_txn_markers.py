@@ -1,7 +1,7 @@
 """WriteTxnMarkers (key 27), versions 1-2.
 
 Differences from Kafka: `Cluster.spec.kafkaAdmin: None` refuses requests of clients with POLICY_VIOLATION. It answers when
-the markers are durable.
+the markers are durable. On the inter-broker listener, a topic name may include the topic id (`TxnPartition`).
 
 Version notes: v2 the client's version of transactions, by which the epoch of a marker is judged (KIP-1228).
 
@@ -17,7 +17,8 @@ from typing import Any
 from strandline_broker.api.authorization import ALTER_CLUSTER, CLUSTER_ACTION
 from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.api.topics import check_admin
-from strandline_broker.api.transactions import AwaitedTicket
+from strandline_broker.api.transactions import partition_named
+from strandline_broker.coordinator.tickets import AwaitedTicket
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.replica.partition import Marker
 from strandline_broker.txn.shard import error_only
@@ -49,7 +50,7 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
                     row["error_code"] = refusal.code
                     continue
                 ticket = AwaitedTicket(error_only)
-                broker.write_marker(topic.name, index, marker, ticket)
+                broker.write_marker(partition_named(request, topic.name, index), marker, ticket)
                 written.append((row, ticket))
             topics.append({"name": topic.name, "partitions": partitions})
         rows.append({"producer_id": entry.producer_id, "topics": topics})

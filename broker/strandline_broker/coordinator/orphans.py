@@ -1,0 +1,181 @@
+"""Aborts transactions that are open in a partition although no coordinator knows them (design section 6.2).
+
+Coordinators before format version 3 completed transactions without writing markers to deleted topics. Such an orphan would
+block `read_committed` consumers after undelete, and its producer's next marker would decide its outcome.
+
+A transaction is an orphan only if *every* coordinator reports that it does not have it. A broker that was deposed, or has
+not seen its election yet, would report the same, so each broker must lead its partitions of `__transaction_state` in the
+epochs of a fresh view, both before and after it lists its transactions. Older brokers support all requests used here.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import TYPE_CHECKING, Final, NamedTuple
+from uuid import UUID
+
+from strandline_broker.cluster.internal_topics import TRANSACTION_STATE
+from strandline_broker.cluster.model import PARTITION_SET
+from strandline_broker.coordinator.broker_link import BrokerLink
+from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.machine import ProducerEpoch, TxnPartition
+from strandline_broker.net.peers import PeerError
+from strandline_broker.wire.apis import ApiKey
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Collection, Mapping
+
+    from strandline_broker.cluster.view import ClusterView
+    from strandline_broker.coordinator.transactions import TransactionCoordinator
+    from strandline_broker.log.producers import ProducerEntry
+    from strandline_broker.net.peers import PeerConnection
+    from strandline_broker.replica.manager import ReplicaManager
+    from strandline_broker.replica.partition import Partition
+    from strandline_broker.seams.clock import Clock
+
+logger = logging.getLogger(__name__)
+ORPHAN_CHECK_INTERVAL_S: Final = 2.0
+MAX_SUSPECTS: Final = 1_000
+"""Transactions that one check covers."""
+_TIMEOUT_S: Final = 10.0
+
+
+class _Unfinished(NamedTuple):
+    """A transaction that its coordinator has not completed, and the partitions that lack its marker."""
+
+    producer: ProducerEpoch
+    is_prepared: bool
+    partitions: Collection[TxnPartition]
+
+
+class _Suspect(NamedTuple):
+    """An inherited transaction of a partition that this broker leads."""
+
+    partition: Partition
+    entry: ProducerEntry
+
+    def belongs_to(self, known: _Unfinished) -> bool:
+        """Whether the markers of `known` will end this transaction."""
+        # Preparing may raise the epoch. An open transaction with a higher epoch is a later one.
+        highest_epoch = self.entry.epoch + known.is_prepared
+        if known.producer.producer_id != self.entry.producer_id or known.producer.epoch > highest_epoch:
+            return False
+        here = TxnPartition(self.partition.topic, self.partition.index, UUID(bytes=self.partition.topic_id))
+        return here in known.partitions or here.by_name in known.partitions
+
+
+class OrphanAborter:
+    """Checks the inherited transactions of the partitions that this broker leads."""
+
+    def __init__(
+        self,
+        own_id: int,
+        view: ClusterView,
+        replicas: ReplicaManager,
+        coordinator: TransactionCoordinator,
+        connect: Callable[[int], Awaitable[PeerConnection]],
+        clock: Clock,
+    ) -> None:
+        self._own_id = own_id
+        self._view = view
+        self._replicas = replicas
+        self._coordinator = coordinator
+        self._connect = connect
+        self._clock = clock
+
+    async def check(self) -> None:
+        """Abort the current orphans. If any coordinator is unavailable, they stay until a later check."""
+        suspects = [
+            _Suspect(partition, entry)
+            for partition in self._replicas.take_inheriting()
+            for entry in partition.inherited_transactions()
+        ][:MAX_SUSPECTS]
+        if not suspects:
+            return
+        try:
+            async with asyncio.timeout(_TIMEOUT_S):
+                # Most suspects are ordinary transactions. The first round spares the cluster store a list for those.
+                suspects = await self._unknown(suspects)
+                if not suspects or not await self._view.refresh(PARTITION_SET):
+                    return
+                suspects = await self._unknown(suspects)
+            for partition, entry in suspects:
+                partition.abort_orphan(entry, self._clock.now_ms())
+        except (KafkaError, PeerError, TimeoutError) as error:
+            logger.info(
+                "cannot check %d open transactions with their coordinators yet: %r", len(suspects), error
+            )
+
+    async def _unknown(self, suspects: list[_Suspect]) -> list[_Suspect]:
+        """Return the suspects that no coordinator has. Raises KafkaError, PeerError."""
+        topic = self._view.topic_by_name(TRANSACTION_STATE)
+        if topic is None:
+            raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE)
+        epochs_by_leader: dict[int, dict[int, int]] = {}
+        for index, state in topic.partitions():
+            epochs_by_leader.setdefault(state.leader, {})[index] = state.leader_epoch
+        producer_ids = {suspect.entry.producer_id for suspect in suspects}
+        known: dict[int, list[_Unfinished]] = {}
+        for leader, epochs in epochs_by_leader.items():
+            found = (
+                self._list_here(epochs)
+                if leader == self._own_id
+                else await self._list_at(leader, epochs, producer_ids)
+            )
+            for one in found:
+                known.setdefault(one.producer.producer_id, []).append(one)
+        return [one for one in suspects if not any(map(one.belongs_to, known.get(one.entry.producer_id, ())))]
+
+    def _list_here(self, epochs: Mapping[int, int]) -> list[_Unfinished]:
+        for index, epoch in epochs.items():
+            self._replicas.partition(TRANSACTION_STATE, index).check_leader(epoch)
+        if self._coordinator.is_loading:
+            raise KafkaError(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)
+        return [
+            _Unfinished(transaction.producer, transaction.is_prepared, frozenset(partitions))
+            for shard in self._coordinator.shards()
+            for _, transaction, partitions in shard.unfinished()
+        ]
+
+    async def _list_at(
+        self, leader: int, epochs: Mapping[int, int], producer_ids: Collection[int]
+    ) -> list[_Unfinished]:
+        link = BrokerLink(leader, self._connect)
+        try:
+            await _check_epochs(link, epochs)
+            listed = await link.ask(
+                ApiKey.LIST_TRANSACTIONS, 0, {"producer_id_filters": sorted(producer_ids)}
+            )
+            _raise_for(listed.error_code)
+            names = [one.transactional_id for one in listed.transaction_states]
+            described = await link.ask(ApiKey.DESCRIBE_TRANSACTIONS, 0, {"transactional_ids": names})
+            await _check_epochs(link, epochs)
+        finally:
+            link.close()
+        found = []
+        for one in described.transaction_states:
+            _raise_for(one.error_code)
+            partitions = {
+                TxnPartition.parse(topic.topic, index) for topic in one.topics for index in topic.partitions
+            }
+            producer = ProducerEpoch(one.producer_id, one.producer_epoch)
+            found.append(_Unfinished(producer, one.transaction_state.startswith("Prepare"), partitions))
+        return found
+
+
+async def _check_epochs(link: BrokerLink, epochs: Mapping[int, int]) -> None:
+    """Raise KafkaError unless the broker leads these partitions of `__transaction_state` in exactly these epochs."""
+    partitions = [
+        {"partition": index, "current_leader_epoch": epoch, "leader_epoch": epoch}
+        for index, epoch in epochs.items()
+    ]
+    body = {"topics": [{"topic": TRANSACTION_STATE, "partitions": partitions}]}
+    (topic,) = (await link.ask(ApiKey.OFFSET_FOR_LEADER_EPOCH, 4, body)).topics
+    for partition in topic.partitions:
+        _raise_for(partition.error_code)
+
+
+def _raise_for(code: ErrorCode) -> None:
+    if code is not ErrorCode.NONE:
+        raise KafkaError(code)

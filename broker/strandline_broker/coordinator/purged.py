@@ -1,0 +1,91 @@
+"""Decides whether a partition of a transaction was purged, so that it needs no marker (design section 6.1).
+
+Absence alone is no evidence (invariant 5): the view may lag, and a PartitionSet that vanished may be restored with records
+that wait for the marker. The usual evidence is the topic id in `ClusterState`. It is unavailable for a partition that was
+recorded without a topic id, and for an id that has dropped out of that bounded list. Such a partition counts as purged when
+consistent lists show that neither a PartitionSet nor a Topic has it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import TYPE_CHECKING, Final
+
+from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS
+from strandline_broker.cluster.model import MALFORMED, MAX_PURGED_IDS, PARTITION_SET, TOPIC, Topic
+from strandline_broker.cluster.store import StoreError
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+    from strandline_broker.cluster.store import ClusterStore
+    from strandline_broker.cluster.view import ClusterView
+    from strandline_broker.machine import TxnPartition
+
+logger = logging.getLogger(__name__)
+AUDIT_INTERVAL_S: Final = 10.0
+"""Minimum time between two audits. The result of an audit is valid until the interval ends."""
+
+
+class PurgedPartitions:
+    """The evidence of purges for one broker's coordinators. Its sets are bounded by the markers that wait."""
+
+    def __init__(self, view: ClusterView, store: ClusterStore, loop: asyncio.AbstractEventLoop) -> None:
+        self._view = view
+        self._store = store
+        self._loop = loop
+        self._requested: set[TxnPartition] = set()
+        self._absent: Collection[TxnPartition] = ()
+        self._task: asyncio.Task[None] | None = None
+
+    def __contains__(self, partition: TxnPartition) -> bool:
+        return partition.topic_id in self._view.purged_ids or partition in self._absent
+
+    def request_audit(self, partition: TxnPartition) -> None:
+        """Search the cluster store for a partition that the view lacks, if its purge could have left no other evidence."""
+        enough_purges = MAX_PURGED_IDS if partition.has_id else 1
+        if len(self._view.purged_ids) < enough_purges or partition.topic in INTERNAL_TOPICS:
+            return
+        self._requested.add(partition)
+        if self._task is None or self._task.done():
+            self._task = self._loop.create_task(self._audit())
+
+    async def close(self) -> None:
+        """Cancel a running audit."""
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.gather(self._task, return_exceptions=True)
+
+    async def _audit(self) -> None:
+        partitions, self._requested = self._requested, set()
+        try:
+            objects, _ = await self._store.list(TOPIC)
+            topics = [
+                topic for topic in map(Topic.from_object, objects) if topic.cluster == self._view.cluster_name
+            ]
+            if await self._view.refresh(PARTITION_SET):
+                self._absent = {one for one in partitions if not self._exists(one, topics)}
+        except (StoreError, *MALFORMED) as error:
+            logger.warning(
+                "cannot check whether the partitions of waiting transactions were purged: %r", error
+            )
+        await asyncio.sleep(AUDIT_INTERVAL_S)
+        self._absent = ()
+
+    def _exists(self, partition: TxnPartition, topics: Collection[Topic]) -> bool:
+        """Whether a PartitionSet has the partition, or the status of a Topic shows that one should."""
+        stored = [
+            (part.topic_name, str(part.topic_id), part.first_partition + len(part.partitions))
+            for part in self._view.partition_sets()
+            if part.topic_id not in self._view.purged_ids
+        ]
+        declared = [
+            (one.topic_name, one.status.get("topicId"), one.status.get("partitions", 0)) for one in topics
+        ]
+        return any(
+            topic_id == str(partition.topic_id)
+            if partition.has_id
+            else name == partition.topic and partition.partition < count
+            for name, topic_id, count in (*stored, *declared)
+        )
