@@ -368,9 +368,19 @@ class ClientHolder:
 
 def _client_config(config: S3Config) -> Any:
     from aiobotocore.config import AioConfig
+    from aiobotocore.httpsession import AIOHTTPSession
+
+    class Session(AIOHTTPSession):  # type: ignore[misc]
+        """Accepts an intermediate CA as a trust anchor, whether it comes from `ca_file` or from AWS_CA_BUNDLE."""
+
+        def _get_ssl_context(self) -> ssl.SSLContext:
+            context: ssl.SSLContext = super()._get_ssl_context()
+            context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+            return context
 
     path_style = config.endpoint_url is not None if config.path_style is None else config.path_style
     return AioConfig(
+        http_session_cls=Session,
         connect_timeout=config.connect_timeout_s,
         read_timeout=config.read_timeout_s,
         max_pool_connections=config.max_connections,

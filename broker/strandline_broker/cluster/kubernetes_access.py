@@ -104,6 +104,7 @@ def from_pod(folder: Path = SERVICE_ACCOUNT) -> Access:
         raise AccessError("KUBERNETES_SERVICE_HOST is not set: this process does not run in a pod")
     try:
         tls = ssl.create_default_context(cafile=str(folder / "ca.crt"))
+        tls.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # ca.crt may be an intermediate CA
         namespace = (folder / "namespace").read_text(encoding="utf-8").strip()
     except OSError as error:
         raise AccessError(
@@ -169,6 +170,7 @@ def _tls(folder: Path, cluster: dict[str, Any], user: dict[str, Any]) -> ssl.SSL
     authorities = _content(folder, cluster, "certificate-authority")
     # Without authorities of its own the system's are asked, as kubectl does.
     context = ssl.create_default_context(cadata=authorities.decode("ascii") if authorities else None)
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # kubectl accepts an intermediate CA, too
     if cluster.get("insecure-skip-tls-verify"):
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE

@@ -23,9 +23,9 @@ from strandline_broker.net.tls import (
     TlsScratch,
     TlsSource,
     TlsStream,
-    principal_of,
 )
 from strandline_broker.seams.network import Address, ListenSocket, Network, Stream
+from strandline_broker.security.principals import principal_of
 
 logger = logging.getLogger(__name__)
 
@@ -260,8 +260,13 @@ class Server:
             self._handshakes.pop(stream)[1].cancel()
             newcomers.forget(stream)
             if error is None:
+                try:
+                    principal = principal_of(stream.peer_certificate_bytes, stream.peer_certificate)
+                except (ValueError, OSError) as malformed:
+                    text = f"cannot read the subject of the client certificate: {malformed}"
+                    self._refuse(listener, stream, CloseReason.TLS_FAILED, text)
+                    return
                 self.metrics.tls_handshakes += 1
-                principal = principal_of(stream.peer_certificate)
                 self._serve(entry, Connection(self._hub, stream, listener, principal))
             elif isinstance(error, NotTlsError):
                 if tls.accepts_plain:

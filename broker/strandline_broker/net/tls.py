@@ -27,19 +27,6 @@ _CHUNK_BYTES = 64 * 1024
 _RECEIVE_BYTES = 256 * 1024
 _NOTHING = memoryview(b"")
 
-# RFC 4514, section 3: the short names that Kafka's principals use.
-_ATTRIBUTE_NAMES = {
-    "commonName": "CN",
-    "organizationName": "O",
-    "organizationalUnitName": "OU",
-    "countryName": "C",
-    "stateOrProvinceName": "ST",
-    "localityName": "L",
-    "streetAddress": "STREET",
-    "domainComponent": "DC",
-    "userId": "UID",
-}
-
 
 @dataclass(frozen=True, slots=True)
 class TlsConfig:
@@ -62,6 +49,8 @@ def server_context(config: TlsConfig) -> ssl.SSLContext:
     if config.client_ca_path is not None:
         context.verify_mode = ssl.CERT_REQUIRED if config.client_required else ssl.CERT_OPTIONAL
         context.load_verify_locations(config.client_ca_path)
+        # As in a Java truststore, every certificate in the file is a trust anchor, even an intermediate CA.
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     return context
 
 
@@ -121,24 +110,6 @@ class ReloadingContext:
     def refused(self, error: OSError) -> str:
         """See `TlsSource.refused`."""
         return str(error) if isinstance(error, NotTlsError) else f"TLS handshake failed: {error}"
-
-
-def principal_of(certificate: dict[str, Any] | None) -> str:
-    """Return `User:` and the distinguished name (RFC 4514) of a certificate as `ssl` describes it."""
-    if not certificate:
-        return "User:ANONYMOUS"
-    names = []
-    for relative_name in reversed(certificate.get("subject", ())):
-        pairs = (f"{_ATTRIBUTE_NAMES.get(name, name)}={_escape(value)}" for name, value in relative_name)
-        names.append("+".join(pairs))
-    return "User:" + ",".join(names)
-
-
-def _escape(value: str) -> str:
-    escaped = "".join("\\" + char if char in ',+"\\<>;' else char for char in value)
-    if escaped.endswith(" "):
-        escaped = escaped[:-1] + "\\ "
-    return "\\" + escaped if escaped[:1] in (" ", "#") else escaped
 
 
 class NotTlsError(OSError):

@@ -22,6 +22,8 @@ from enum import IntEnum
 from ipaddress import IPv6Address, ip_address
 from typing import Any, Final, NamedTuple, Self
 
+from strandline_broker.security.principals import deny_spellings, spellings
+
 WILDCARD: Final = "*"
 EVERYBODY: Final = "User:*"
 CLUSTER_NAME: Final = "kafka-cluster"
@@ -309,32 +311,35 @@ class Authorizer:
 
     def is_super_user(self, principal: str) -> bool:
         """Say whether `principal` may do everything."""
-        return principal in self._super_users
+        return not self._super_users.isdisjoint(spellings(principal))
 
     def allows_anything(self, principal: str) -> bool:
         """Say whether there may be something that `principal` may do."""
-        return not self._allowed.isdisjoint((principal, EVERYBODY)) or principal in self._super_users
+        return not self._allowed.isdisjoint((*spellings(principal), EVERYBODY)) or self.is_super_user(
+            principal
+        )
 
     def allows(
         self, principal: str, host: str, operation: Operation, resource_type: ResourceType, name: str
     ) -> bool:
         """Say whether `principal`, connected from the address `host` (`normal_host`), may do it."""
-        if principal in self._super_users:
+        if self.is_super_user(principal):
             return True
         patterns = self._by_type[resource_type].matching(name)
         if not patterns:
             return self._allow_if_no_rule
         allowing = _IMPLIES.get(operation, (operation,))
+        grantees = (*spellings(principal), EVERYBODY)
         allowed = False
         for by_principal in patterns:
-            for who in (principal, EVERYBODY):
+            for who in (*deny_spellings(principal), EVERYBODY):
                 for rule in by_principal.get(who, ()):
                     if rule.host not in (WILDCARD, host):
                         continue
                     if rule.permission is Permission.DENY:
                         if rule.operation in (operation, Operation.ALL):
                             return False
-                    elif rule.operation in allowing or rule.operation is Operation.ALL:
+                    elif who in grantees and (rule.operation in allowing or rule.operation is Operation.ALL):
                         allowed = True
         return allowed
 
@@ -345,12 +350,12 @@ class Authorizer:
 
         That takes a pattern which allows it and is not wholly inside one that denies it.
         """
-        if principal in self._super_users:
+        if self.is_super_user(principal):
             return True
         patterns = self._by_type[resource_type]
         found = [
             rule
-            for who in {principal, EVERYBODY}
+            for who in {*deny_spellings(principal), EVERYBODY}
             for rule in patterns.of(who)
             if rule.host in (WILDCARD, host) and rule.operation in (operation, Operation.ALL)
         ]
@@ -362,7 +367,7 @@ class Authorizer:
         if self._allow_if_no_rule and WILDCARD not in patterns.literal:
             return True
         for rule in found:
-            if rule.permission is Permission.DENY:
+            if rule.permission is Permission.DENY or rule.principal not in (*spellings(principal), EVERYBODY):
                 continue
             if rule.pattern_type is PatternType.LITERAL:
                 if rule.resource_name == WILDCARD:

@@ -50,7 +50,7 @@ RACK_AWARE_REPLICA_SELECTOR = "org.apache.kafka.common.replica.RackAwareReplicaS
 # Kafka's name of the one authorizer that there is; `authorizer_class_name` is it or unset.
 STANDARD_AUTHORIZER = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
 # Certificates' names have commas, so users are separated by semicolons; a YAML list arrives with commas.
-_BETWEEN_USERS = re.compile(r";|,\s*(?=User:)")
+_BETWEEN_USERS = re.compile(r"(?<!\\);|,\s*(?=User:)")
 
 _REQUIRED = ("broker_id", "data_dir", "store")
 _TYPES: dict[str, type] = {"int": int, "bool": bool, "str": str, "str | None": str}

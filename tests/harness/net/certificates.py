@@ -32,14 +32,19 @@ class Authority:
     """A certificate authority that writes PEM files into a folder."""
 
     def __init__(
-        self, folder: Path, name: str = "test authority", hosts: tuple[str, ...] = ("localhost",)
+        self,
+        folder: Path,
+        name: str = "test authority",
+        hosts: tuple[str, ...] = ("localhost",),
+        parent: Authority | None = None,
     ) -> None:
-        """`hosts` are the names of all servers that get a certificate."""
+        """`hosts` are the names of all servers that get a certificate. With `parent`, this is an intermediate CA."""
         self._folder = folder
         self._hosts = hosts
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
-        self.certificate = self._sign(self._name, self._key, authority=True)
+        self._is_intermediate = parent is not None
+        self.certificate = (parent or self)._sign(self._name, self._key, authority=True)
         self.ca_path = folder / f"{name}.pem"
         self.ca_path.write_bytes(self.certificate.public_bytes(serialization.Encoding.PEM))
 
@@ -85,7 +90,8 @@ class Authority:
             names.insert(0, x509.NameAttribute(NameOID.ORGANIZATION_NAME, organization))
         certificate = self._sign(x509.Name(names), key, authority=False)
         cert_path, key_path = self._folder / f"{file_name}.crt", self._folder / f"{file_name}.key"
-        cert_path.write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
+        chain = self.ca_path.read_bytes() if self._is_intermediate else b""
+        cert_path.write_bytes(certificate.public_bytes(serialization.Encoding.PEM) + chain)
         key_path.write_bytes(
             key.private_bytes(
                 serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()

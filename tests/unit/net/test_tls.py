@@ -16,7 +16,7 @@ from tests.harness.net.certificates import Authority
 from tests.harness.net.support import ReadOnlyFile, file_range, frame, run, serving, turns, until
 
 from strandline_broker.net.metrics import CloseReason
-from strandline_broker.net.tls import TlsConfig, TlsScratch, TlsStream, principal_of
+from strandline_broker.net.tls import TlsConfig, TlsScratch, TlsStream
 from strandline_broker.seams.local_network import LocalNetwork
 
 
@@ -227,7 +227,7 @@ def test_client_certificates_give_the_principal(authority: Authority, tmp_path: 
             client = await TlsClient.connect(here.port, authority, own=own)
             assert await client.ask(b"e") == b"e"
             (connection,) = here.handler.connections.values()
-            assert connection.principal == "User:CN=billing\\, west,O=Example #1"
+            assert connection.principal == "User:CN=billing\\, west,O=Example \\#1"
             assert connection.listener.tls
             # Without a certificate, or with a stranger's, there is no connection.
             stranger = Authority(tmp_path, "stranger").issue("stranger-client", "billing")
@@ -370,13 +370,3 @@ def test_log_lines_of_tls_clients_on_plain_listeners(
     with caplog.at_level(logging.WARNING):
         run(scenario)
     assert "check security.protocol" in caplog.text
-
-
-def test_principals() -> None:
-    assert principal_of(None) == "User:ANONYMOUS"
-    subject = (
-        (("countryName", "DE"),),
-        (("organizationName", " a+b "),),
-        (("commonName", "#x"), ("userId", "7")),
-    )
-    assert principal_of({"subject": subject}) == "User:CN=\\#x+UID=7,O=\\ a\\+b\\ ,C=DE"
