@@ -63,9 +63,9 @@ def test_a_producer_over_its_quota_is_told_and_muted_and_others_are_not(tmp_path
                 assert await write(client, SMALL) == 0
                 delay_s = await write(client, LARGE)
                 assert 0.3 < delay_s < 0.6
-                assert await write(other, SMALL) > delay_s, "both have one client id, and so one quota"
                 await is_muted(client, delay_s)
-                assert broker.quotas.delays == {(Limit.PRODUCE, Entity(None, "test")): 2}
+                assert await write(other, SMALL) > delay_s, "both have one client id, and so one quota"
+                assert broker.quotas.delays == {(Limit.PRODUCE, Entity(None, "test")): 3}
                 await limit(await made.connect(broker), "producer_byte_rate", 1e9, "user", "ANONYMOUS")
                 assert await write(client, LARGE) == 0, "a user's quota goes before a client id's"
             await made.stop_controller()

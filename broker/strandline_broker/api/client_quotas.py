@@ -4,25 +4,35 @@ Quotas stand in the AccessRules of the cluster store, which every broker follows
 for how long it has to wait (`throttle_time_ms`), and its connection is muted for that time (KIP-219). Other brokers have no
 quotas.
 
+Muting alone would not limit a client that reconnects. So a fetch that would exceed the quota gets an empty response, as in
+Kafka. For the other limits, a new connection first waits out the pause of the quota that it shares (`holds`).
+
 Where nobody has a quota, a request pays for one look at `on_produce`, `on_fetch` or `on_request`. Each connection keeps its
 meters until the quotas change.
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter
 from collections.abc import Callable
 from datetime import timedelta
 from math import ceil
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from strandline_broker.cluster.model import ACCESS_RULES, AccessRules
 from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.security.principals import spellings
 from strandline_broker.security.quotas import WHOLE_SECONDS, Entity, Limit, Meter, Quota, QuotaBook
+from strandline_broker.wire.apis import ApiKey
 
 if TYPE_CHECKING:
     from strandline_broker.cluster.view import Change, ClusterCache, ClusterView
     from strandline_broker.net.connection import Connection
+
+FIRST_STRICT_VERSION: Final = {ApiKey.CREATE_TOPICS: 6, ApiKey.CREATE_PARTITIONS: 3, ApiKey.DELETE_TOPICS: 5}
+"""The first version of each mutation that is rejected over the quota (KIP-599). Older ones are only delayed."""
+_MAX_REQUEST_PAUSE_S: Final = 1.0
 
 
 def quotas_in(view: ClusterCache) -> list[Quota]:
@@ -35,21 +45,32 @@ def quotas_in(view: ClusterCache) -> list[Quota]:
 class _Metered:
     """The meters of one connection, as long as neither the quotas nor its names change."""
 
-    __slots__ = ("client_id", "edition", "fetch", "mutation", "pause_s", "principal", "produce", "request")
+    __slots__ = (
+        "client_id",
+        "edition",
+        "fetch",
+        "mutation",
+        "pause_s",
+        "principal",
+        "produce",
+        "request",
+        "waited",
+    )
 
     def __init__(self, book: QuotaBook, edition: object, connection: Connection) -> None:
         self.edition = edition
         self.principal = connection.principal
         self.client_id = connection.client_id
-        user = connection.principal.partition(":")[2]
+        user, *aliases = (name.partition(":")[2] for name in spellings(connection.principal))
         client_id = connection.client_id or ""
         if connection.listener.internal:
             book = _NO_QUOTAS
-        self.produce = book.meter(Limit.PRODUCE, user, client_id)
-        self.fetch = book.meter(Limit.FETCH, user, client_id)
-        self.request = book.meter(Limit.REQUEST, user, client_id)
-        self.mutation = book.bucket(user, client_id)
+        self.produce = book.meter(Limit.PRODUCE, user, client_id, aliases)
+        self.fetch = book.meter(Limit.FETCH, user, client_id, aliases)
+        self.request = book.meter(Limit.REQUEST, user, client_id, aliases)
+        self.mutation = book.bucket(user, client_id, aliases)
         self.pause_s = 0.0
+        self.waited: set[Limit] = set()
 
 
 _NO_QUOTAS = QuotaBook()
@@ -113,13 +134,34 @@ class ClientQuotas:
         """Count produce requests of so many bytes; return for how many seconds their connection has to pause."""
         return self._delay_s(Limit.PRODUCE, self._metered(connection).produce, byte_count)
 
-    def fetched(self, connection: Connection, byte_count: int) -> int:
-        """Count records that a consumer gets, and let its connection pause; return for how many milliseconds."""
-        delay_s = self._delay_s(Limit.FETCH, self._metered(connection).fetch, byte_count)
-        if not delay_s:
-            return 0
-        connection.throttle(delay_s)
-        return ceil(1000 * delay_s)
+    def holds(self, connection: Connection, limit: Limit) -> bool:
+        """Return whether a connection's first request under `limit` must wait for a pause that another connection began.
+
+        If so, the caller returns `HOLD`, and the connection resumes when the pause ends.
+        """
+        metered = self._metered(connection)
+        if limit in metered.waited:
+            return False
+        metered.waited.add(limit)
+        shared = {Limit.PRODUCE: metered.produce, Limit.REQUEST: metered.request}.get(limit, metered.mutation)
+        if shared is None or (delay_s := shared.paused_until - self._now()) <= 0:
+            return False
+        if limit is Limit.REQUEST:
+            delay_s = min(delay_s, _MAX_REQUEST_PAUSE_S)
+        self.delays[limit, shared.entity] += 1
+        asyncio.get_running_loop().call_later(delay_s, connection.resume)
+        return True
+
+    def admit_fetch(self, connection: Connection, byte_count: int) -> tuple[bool, int]:
+        """Return whether a consumer may get these bytes, and the milliseconds for which its connection is now muted."""
+        meter = self._metered(connection).fetch
+        if meter is None or not byte_count:
+            return True, 0
+        admitted, delay_s = meter.admit(byte_count, self._now())
+        if delay_s:
+            self.delays[Limit.FETCH, meter.entity] += 1
+            connection.throttle(delay_s)
+        return admitted, ceil(1000 * delay_s)
 
     def most_fetched(self, connection: Connection, wanted: int) -> int:
         """Return how many bytes a consumer may get at once: what it may have in a whole window, as in Kafka."""
@@ -130,7 +172,7 @@ class ClientQuotas:
         """Count the time that requests of a connection took, and let it pause; as in Kafka for a second at most."""
         delay_s = self._delay_s(Limit.REQUEST, self._metered(connection).request, 100 * seconds)
         if delay_s:
-            connection.throttle(min(delay_s, 1.0))
+            connection.throttle(min(delay_s, _MAX_REQUEST_PAUSE_S))
 
     def mutate(self, connection: Connection, partitions: int, *, strict: bool) -> None:
         """Count partitions that a request is about to create or delete; `pause_after` is to end that request.

@@ -45,11 +45,13 @@ from strandline_broker.api.authorization import (
     WRITE_TRANSACTIONAL_ID,
     Right,
 )
+from strandline_broker.api.client_quotas import FIRST_STRICT_VERSION
 from strandline_broker.api.context import Request
 from strandline_broker.api.held_requests import NAMED_BY
 from strandline_broker.errors import ResponseTooLarge
 from strandline_broker.limits import note_reached
 from strandline_broker.net.connection import HOLD, Pending
+from strandline_broker.security.quotas import Limit
 from strandline_broker.wire import cold
 from strandline_broker.wire.apis import ApiKey, Registry, decode_request_header
 
@@ -273,6 +275,8 @@ class Dispatcher:
             return None
         if connection.client_id is None:
             connection.client_id = header.client_id
+            if self._quotas.on_request and self._quotas.holds(connection, Limit.REQUEST):
+                return HOLD
         if api_key == _PRODUCE:
             return self._produce.handle(connection, header, frame)
         if api_key == _FETCH:
@@ -333,6 +337,8 @@ class Dispatcher:
         self, key: ApiKey, connection: Connection, header: RequestHeader, frame: memoryview
     ) -> Response | Pending | None:
         version = header.api_version
+        if version < FIRST_STRICT_VERSION.get(key, 0) and self._quotas.holds(connection, Limit.MUTATION):
+            return HOLD
         body = cold.decode_request(key, version, frame, header.body_offset)
         if key in NAMED_BY and self._held.hold(
             connection, header.correlation_id, self._awaited(key, connection, body), _COLD_TIMEOUT_S

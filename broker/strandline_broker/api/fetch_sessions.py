@@ -210,6 +210,11 @@ class FetchSessionCache:
             self._drop(session)
         return session, session.targets.values()
 
+    def close(self, session: FetchSession) -> None:
+        """Remove a session, unless it has been evicted already."""
+        if self._sessions.get(session.id) is session:
+            self._drop(session)
+
     def _drop(self, session: FetchSession) -> None:
         del self._sessions[session.id]
         self._target_count -= len(session.targets)

@@ -13,6 +13,9 @@ default is no pool, but each user's or client id's own.
 
 What was used is counted over a window of ten whole seconds and the current one. Who used more than the window allows waits
 until the average is right again: at 1 MB/s, 12 MB in the first moment mean a delay of 2 s. Nothing is refused.
+The meter remembers the end of that pause, so that a client cannot escape it by reconnecting.
+
+Fetched bytes are admitted before they are sent: a response that would exceed the quota is withheld and does not count.
 
 Partitions that are created and deleted are counted otherwise (KIP-599), because one request may be about thousands: a
 `Bucket` fills at the rate, up to what eleven seconds bring. Who empties it may do so once, and is refused until it has
@@ -25,7 +28,7 @@ monotonic clock.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from enum import StrEnum
 from typing import Any, Final, NamedTuple, TypeVar
 
@@ -106,7 +109,7 @@ def _plain(value: float) -> int | float:
 class Meter:
     """What one client, or several together, used of a limit within the window. `entity`: whose quota that is."""
 
-    __slots__ = ("_now", "_past", "_samples", "_second", "entity", "limit")
+    __slots__ = ("_now", "_past", "_samples", "_second", "_used_second", "entity", "limit", "paused_until")
 
     def __init__(self) -> None:
         self.limit = math.inf
@@ -115,17 +118,38 @@ class Meter:
         self._past = 0.0
         self._now = 0.0
         self._second = 0
+        self._used_second = 0
+        self.paused_until = 0.0
 
     def use(self, amount: float, now: float) -> float:
         """Count what was used, and return for how many seconds the client has to pause."""
+        delay_s = self._excess_s(amount, now)
+        self._now += amount
+        self._used_second = self._second
+        if delay_s:
+            self.paused_until = max(self.paused_until, now + delay_s)
+        return delay_s
+
+    def admit(self, amount: float, now: float) -> tuple[bool, float]:
+        """Count `amount` only if the quota allows it. Return whether it does, and the client's pause in seconds.
+
+        An amount that exceeds a whole window is admitted when the window is empty. Otherwise a consumer could never get
+        past a large batch.
+        """
+        if now < self.paused_until:
+            return False, self.paused_until - now
+        excess_s = self._excess_s(amount, now)
+        if excess_s and self._past + self._now:
+            return False, min(excess_s, self._used_second + WHOLE_SECONDS + 1 - now)
+        return True, self.use(amount, now)
+
+    def _excess_s(self, amount: float, now: float) -> float:
+        """Advance the window to `now`, and return the pause that using `amount` would cause."""
         second = int(now)
         if second != self._second:
             self._move_to(second)
-        self._now += amount
-        delay_s = (self._past + self._now) / self.limit - (WHOLE_SECONDS + now - second)
-        if delay_s <= 0:
-            return 0.0
-        return min(delay_s, MAX_DELAY_S)
+        delay_s = (self._past + self._now + amount) / self.limit - (WHOLE_SECONDS + now - second)
+        return min(max(delay_s, 0.0), MAX_DELAY_S)
 
     def _move_to(self, second: int) -> None:
         samples = self._samples
@@ -139,13 +163,14 @@ class Meter:
 class Bucket:
     """How many partitions one client, or several together, may still create and delete. `entity`: whose quota that is."""
 
-    __slots__ = ("_filled_at", "_left", "entity", "limit")
+    __slots__ = ("_filled_at", "_left", "entity", "limit", "paused_until")
 
     def __init__(self) -> None:
         self.limit = math.inf
         self.entity = Entity()
         self._left = math.inf
         self._filled_at = 0.0
+        self.paused_until = 0.0
 
     def take(self, amount: float, now: float, *, strict: bool) -> float:
         """Take something out, and return for how many seconds the client has to pause.
@@ -158,7 +183,9 @@ class Bucket:
             self._left -= amount
             if strict:
                 return 0.0
-        return min(max(-self._left / self.limit, 0.0), MAX_DELAY_S)
+        delay_s = min(max(-self._left / self.limit, 0.0), MAX_DELAY_S)
+        self.paused_until = now + delay_s
+        return delay_s
 
 
 _Kept = TypeVar("_Kept", Meter, Bucket)
@@ -190,34 +217,40 @@ class QuotaBook:
         """Return who has such a limit."""
         return self._limits[limit]
 
-    def meter(self, limit: Limit, user: str, client_id: str) -> Meter | None:
-        """Return the meter of a client, None for who has no such limit."""
-        return self._keep(self._meters[limit], Meter, limit, user, client_id)
+    def meter(self, limit: Limit, user: str, client_id: str, aliases: Sequence[str] = ()) -> Meter | None:
+        """Return the meter of a client, or None if it has no such limit. `aliases` are other spellings of `user`."""
+        return self._keep(self._meters[limit], Meter, limit, (user, *aliases), client_id)
 
-    def bucket(self, user: str, client_id: str) -> Bucket | None:
-        """Return the bucket of a client, None for who may create and delete any number of partitions."""
-        return self._keep(self._buckets, Bucket, Limit.MUTATION, user, client_id)
+    def bucket(self, user: str, client_id: str, aliases: Sequence[str] = ()) -> Bucket | None:
+        """Return the bucket of a client, or None if it may create and delete any number of partitions."""
+        return self._keep(self._buckets, Bucket, Limit.MUTATION, (user, *aliases), client_id)
 
     def _keep(
-        self, kept: dict[Entity, _Kept], make: Callable[[], _Kept], limit: Limit, user: str, client_id: str
+        self,
+        kept: dict[Entity, _Kept],
+        make: Callable[[], _Kept],
+        limit: Limit,
+        users: Sequence[str],
+        client_id: str,
     ) -> _Kept | None:
-        """Return what is kept for a client, by the quota that counts for it."""
+        """Return the meter or bucket of a client, with the limit of the most specific quota that names it."""
         limits = self._limits[limit]
         if not limits:
             return None
         # Names that are too long to have quotas are still told apart from those that have.
-        user, client_id = user[: MAX_NAME_BYTES + 1], client_id[: MAX_NAME_BYTES + 1]
-        both, whole_user, any_user = Entity(user, client_id), Entity(user), Entity(None, client_id)
-        for named, sharing in (
-            (both, both),
-            (Entity(user, DEFAULT), both),
-            (whole_user, whole_user),
+        users, client_id = [user[: MAX_NAME_BYTES + 1] for user in users], client_id[: MAX_NAME_BYTES + 1]
+        both, whole_user, any_user = Entity(users[0], client_id), Entity(users[0]), Entity(None, client_id)
+        precedence = (
+            *((Entity(user, client_id), both) for user in users),
+            *((Entity(user, DEFAULT), both) for user in users),
+            *((Entity(user), whole_user) for user in users),
             (Entity(DEFAULT, client_id), both),
             (Entity(DEFAULT, DEFAULT), both),
             (Entity(DEFAULT), whole_user),
             (any_user, any_user),
             (Entity(None, DEFAULT), any_user),
-        ):
+        )
+        for named, sharing in precedence:
             value = limits.get(named)
             if value is not None:
                 found = kept.pop(sharing, None)
@@ -226,6 +259,8 @@ class QuotaBook:
                         del kept[next(iter(kept))]
                     found = make()
                 kept[sharing] = found  # at the end: this one came last
+                if value > found.limit:
+                    found.paused_until = 0.0  # raising a quota ends the pause that the lower one caused
                 found.limit, found.entity = value, named
                 return found
         return None

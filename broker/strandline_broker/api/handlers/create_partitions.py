@@ -19,6 +19,7 @@ from typing import Any
 from strandline_broker.api import topics
 from strandline_broker.api.authorization import ALTER_TOPIC
 from strandline_broker.api.changes import check_topic, find_room, wait_until_done, write_topic
+from strandline_broker.api.client_quotas import FIRST_STRICT_VERSION
 from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.api.topics import check_room
 from strandline_broker.cluster.cluster_settings import PartitionRoom
@@ -90,7 +91,7 @@ async def _grow(broker: BrokerApi, request: Request, wish: Any, room: PartitionR
         await check_topic(broker, topic, decide)
         return
     added = wish.count - topic.partition_count
-    broker.quotas.mutate(request.connection, added, strict=request.version >= 3)
+    broker.quotas.mutate(request.connection, added, strict=request.version >= FIRST_STRICT_VERSION[KEY])
     written = await write_topic(broker, topic, decide)
     await wait_until_done(
         broker,

@@ -24,6 +24,7 @@ from strandline_broker.api.authorization import (
     DESCRIBE_TOPIC_CONFIGS,
 )
 from strandline_broker.api.changes import create_topic, find_room
+from strandline_broker.api.client_quotas import FIRST_STRICT_VERSION
 from strandline_broker.api.configs import topic_entries
 from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.api.topics import NewTopic, check_room, plan_topic
@@ -88,7 +89,9 @@ async def _create(
             check_room(room, plan.partitions, plan.replicas)
         topic_id = None
         if not request.body.validate_only:
-            broker.quotas.mutate(request.connection, plan.partitions, strict=request.version >= 6)
+            broker.quotas.mutate(
+                request.connection, plan.partitions, strict=request.version >= FIRST_STRICT_VERSION[KEY]
+            )
             topic_id = (await create_topic(broker, plan, deadline, gate)).topic_id
     except KafkaError as refusal:
         return _refused(wish.name, refusal)

@@ -18,6 +18,7 @@ from uuid import UUID
 
 from strandline_broker.api.authorization import DELETE_ON_CLUSTER, DELETE_TOPIC, DESCRIBE_TOPIC
 from strandline_broker.api.changes import delete_topic, delete_unserved_topic
+from strandline_broker.api.client_quotas import FIRST_STRICT_VERSION
 from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.api.topics import read_topic
 from strandline_broker.cluster.model import TOPIC
@@ -156,7 +157,9 @@ async def _delete(
         return _refused(wish, KafkaError(ErrorCode.NONE))
     found = _Wish(topic.topic_name, topic.topic_id)
     try:
-        broker.quotas.mutate(request.connection, topic.partition_count, strict=request.version >= 5)
+        broker.quotas.mutate(
+            request.connection, topic.partition_count, strict=request.version >= FIRST_STRICT_VERSION[KEY]
+        )
         await delete_topic(broker, topic, deadline)
     except KafkaError as refusal:
         return _refused(found, refusal)

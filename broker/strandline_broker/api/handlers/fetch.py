@@ -3,8 +3,8 @@
 Differences from Kafka: replicas fetch only on the listener between brokers. Followers send consumers of records that
 are only in the bucket to the leader. Beyond the end of its log a follower answers NOT_LEADER_OR_FOLLOWER; Kafka
 answers OFFSET_OUT_OF_RANGE, at which a client with old metadata starts again from its reset position. Partitions with
-records on the volume do not wait for those that are read from the bucket. Who reads more than its quota gets the records
-and then waits; Kafka lets it wait first.
+records on the volume do not wait for those that are read from the bucket. A batch that exceeds ten seconds of a client's
+quota is served, and the client pauses afterwards; Kafka withholds it forever.
 
 Version notes: v7 sessions (KIP-227), v9 leader epochs (KIP-320), v11 rack (KIP-392), v12 flexible, diverging epochs
 (KIP-595), v13 topic ids (KIP-516), v15 ReplicaState (KIP-903), v16 node endpoints (KIP-951), v17-18 replica fields.
@@ -19,7 +19,7 @@ aborted transactions that overlap the records, and leaves these out itself.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from strandline_broker.api.authorization import READ_TOPIC
 from strandline_broker.api.fetch_sessions import NO_RECORDS, NO_REPLICA, Row, encode_rows, error_row
@@ -30,7 +30,7 @@ from strandline_broker.wire.fetch import decode_fetch, encode_fetch_response
 
 if TYPE_CHECKING:
     import asyncio
-    from collections.abc import Mapping
+    from collections.abc import Mapping, Sized
 
     from strandline_broker.api.authorization import Access
     from strandline_broker.api.client_quotas import ClientQuotas
@@ -50,6 +50,7 @@ if TYPE_CHECKING:
 
 _NO_REFUSALS: Mapping[TopicKey, KafkaError] = {}
 _ROW_START = 4
+_ROW_RECORDS = 7
 _FIRST_WITH_RACK = 11
 _READ_COMMITTED = 1
 
@@ -156,6 +157,11 @@ class FetchHandler:
             )
         if request.session_epoch <= 0 and self._is_early(connection, header, request):
             return HOLD
+        if (
+            self._quotas.on_fetch
+            and (most := self._quotas.most_fetched(connection, request.max_bytes)) < request.max_bytes
+        ):
+            request.max_bytes, request.min_bytes = most, min(request.min_bytes, most)
         try:
             session, targets = self._sessions.open(
                 request, version, self._clock.monotonic(), connection.principal
@@ -171,13 +177,42 @@ class FetchHandler:
             or not targets
             or len(self._parked) >= self._max_parked
         ):
-            pause_ms = self._quotas.fetched(connection, byte_count) if self._quotas.on_fetch else 0
-            return encode_rows(
-                self._view, connection, version, header.correlation_id, session, topics, pause_ms
-            )
+            if self._quotas.on_fetch:
+                return self._metered(
+                    connection, version, header.correlation_id, request, session, topics, byte_count
+                )
+            return encode_rows(self._view, connection, version, header.correlation_id, session, topics)
         operation = FetchOperation(self, connection, header, request, session, targets)
         operation.reads = reads
         return self._park(operation, byte_count)
+
+    def _metered(
+        self,
+        connection: Connection,
+        version: int,
+        correlation_id: int,
+        request: FetchRequest,
+        session: FetchSession | None,
+        topics: dict[TopicKey, list[Row]],
+        byte_count: int,
+    ) -> Response:
+        """Encode the response, or an empty one with a throttle time if the records would exceed the client's quota.
+
+        An existing session advances its epoch but records nothing as sent, so the next response has the same rows.
+        """
+        admitted, throttle_ms = self._quotas.admit_fetch(connection, byte_count)
+        if not admitted:
+            for key, rows in topics.items():
+                for row in rows:
+                    partition = self._replicas.find(key, cast("int", row[0]))
+                    if partition is not None:
+                        partition.bytes_out -= len(cast("Sized", row[_ROW_RECORDS]))
+            topics = {}
+            if session is not None and request.session_epoch <= 0:
+                # Clients repeat a throttled full fetch and expect no session from it.
+                self._sessions.close(session)
+                session = None
+        return encode_rows(self._view, connection, version, correlation_id, session, topics, throttle_ms)
 
     def _is_early(self, connection: Connection, header: RequestHeader, request: FetchRequest) -> bool:
         """Whether to wait until something of what is asked for is here; what is here does not wait for the rest.
@@ -226,28 +261,18 @@ class FetchHandler:
             return
         self._unpark(operation)
         operation.since = self._loop.time()
-        connection, quotas = operation.connection, self._quotas
+        connection, request, session = operation.connection, operation.request, operation.session
+        version, correlation_id = operation.version, operation.correlation_id
         topics, byte_count, _ = self._read(
-            connection,
-            operation.request,
-            operation.session,
-            operation.targets,
-            operation.version,
-            [],
-            final=True,
+            connection, request, session, operation.targets, version, [], final=True
         )
-        pause_ms = quotas.fetched(connection, byte_count) if quotas.on_fetch else 0
-        operation.complete(
-            encode_rows(
-                self._view,
-                connection,
-                operation.version,
-                operation.correlation_id,
-                operation.session,
-                topics,
-                pause_ms,
+        if self._quotas.on_fetch:
+            response = self._metered(
+                connection, version, correlation_id, request, session, topics, byte_count
             )
-        )
+        else:
+            response = encode_rows(self._view, connection, version, correlation_id, session, topics)
+        operation.complete(response)
 
     def _unpark(self, operation: FetchOperation, *, lost: bool = False) -> None:
         del self._parked[operation.connection]
@@ -325,8 +350,6 @@ class FetchHandler:
         `reads` gets the reads from the bucket that are under way; `final`: nobody waits for them after this.
         """
         left = min(request.max_bytes, self._max_bytes)
-        if self._quotas.on_fetch:
-            left = self._quotas.most_fetched(connection, left)
         topics: dict[TopicKey, list[Row]] = {}
         by_key, byte_count, must_answer = self._replicas.by_key, 0, False
         incremental = session is not None and request.session_epoch > 0

@@ -41,6 +41,7 @@ from strandline_broker.machine import TxnPartition
 from strandline_broker.net.connection import HOLD, Pending
 from strandline_broker.replica.disk_pressure import Pressure
 from strandline_broker.replica.partition import ROW_APPEND_TIME, ROW_BASE_OFFSET, ROW_ERROR, ROW_LEADER
+from strandline_broker.security.quotas import Limit
 from strandline_broker.wire.batch import (
     ATTRIBUTES_OFFSET,
     HEADER_SIZE,
@@ -221,13 +222,13 @@ class ProduceHandler:
         not_led = self._not_led(request.topics, refusals)
         if not_led and self._held.hold(connection, header.correlation_id, not_led, timeout_s):
             return HOLD
-        deadline = self._clock.monotonic() + timeout_s
+        deadline, now_ms = self._clock.monotonic() + timeout_s, self._clock.now_ms()
         operation = ProduceOperation(header.api_version, header.correlation_id, acks, deadline)
-        now_ms = self._clock.now_ms()
-        refused = False
         late: list[_LateBatch] = []
-        pressure = self._pressure
+        refused, pressure = False, self._pressure
         if pressure.level is not Pressure.FREE or self._quotas.on_produce:
+            if self._quotas.on_produce and self._quotas.holds(connection, Limit.PRODUCE):
+                return HOLD
             self._paced = connection
             self._paced_bytes += len(frame)
         by_key = self._replicas.by_key
