@@ -348,14 +348,23 @@ async def write_topic(broker: BrokerApi, topic: TopicView, decide: DecideTopic) 
         raise _invalid_topic(error) from error
 
 
+async def current_topic(broker: BrokerApi, topic: TopicView) -> Topic:
+    """Return the Topic object of a topic, or the one that a change would create. Raises KafkaError."""
+    return await _stored_topic(broker, topic) or _unstored_topic(broker, topic)
+
+
 async def check_topic(broker: BrokerApi, topic: TopicView, decide: DecideTopic) -> None:
     """Do every check of `write_topic` and write nothing. Raises KafkaError."""
-    try:
-        found = await find_topic(broker.store, broker.view.cluster_name, topic.topic_name)
-    except Unavailable as error:
-        raise unreachable(error) from error
+    found = await _stored_topic(broker, topic)
     if decide(found if found is not None else _unstored_topic(broker, topic)):
         check_change(broker.view, found)
+
+
+async def _stored_topic(broker: BrokerApi, topic: TopicView) -> Topic | None:
+    try:
+        return await find_topic(broker.store, broker.view.cluster_name, topic.topic_name)
+    except Unavailable as error:
+        raise unreachable(error) from error
 
 
 async def wait_until_done(
@@ -457,12 +466,14 @@ def _unstored_topic(broker: BrokerApi, topic: TopicView) -> Topic:
 
 def _object_of(broker: BrokerApi, topic: TopicView, object_name: str) -> dict[str, object]:
     inherited = config_defaults(broker.view).merged
+    states = [state for _, state in topic.partitions()]
+    overridden = max(state.overrides_factor for state in states)
     return new_topic_object(
         broker.view.cluster_name,
         object_name,
         topic.topic_name,
         partitions=topic.partition_count,
-        replicas=max(len(transitions.target_of(state)) for _, state in topic.partitions()),
+        replicas=overridden or max(len(transitions.target_of(state)) for state in states),
         # What the topic only inherits must go on following the cluster.
         config={name: text for name, text in topic.config.items() if inherited.get(name) != text},
         finalizers=(FINALIZER,),

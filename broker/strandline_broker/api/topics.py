@@ -527,7 +527,7 @@ def _check_new_assignments(
     live = [broker_id for broker_id, lease in view.leases.items() if is_live(lease)]
     current = topic.partition_count
     for brokers in assignments:
-        why = assignment_problem(view, brokers, len(target_of(first)))
+        why = assignment_problem(view, brokers, first.overrides_factor or len(target_of(first)))
         if why:
             raise KafkaError(
                 ErrorCode.INVALID_REPLICA_ASSIGNMENT, f"The manual partition assignment includes {why}"

@@ -555,6 +555,10 @@ class PartitionState:
     restarted leader finds another one and waits. `recovering`: an election may have lost records that the bucket holds, or
     the partition was restored from there, and no leader has said since that its log agrees with the bucket (design
     section 3.3).
+
+    `previous` is the replica list from before a reassignment, to which a cancellation returns. It is empty if that list
+    equals `replicas` without `adding`. `overrides_factor` is the Topic's `spec.replicas` at the time when a Kafka client
+    gave this partition another number of replicas, or 0. The partition keeps that number until `spec.replicas` changes.
     """
 
     replicas: tuple[int, ...]
@@ -568,6 +572,8 @@ class PartitionState:
     elr: tuple[ReplicaRef, ...] = ()
     target: tuple[int, ...] = ()
     recovering: bool = False
+    previous: tuple[int, ...] = ()
+    overrides_factor: int = 0
 
     @property
     def isr_ids(self) -> tuple[int, ...]:
@@ -589,6 +595,8 @@ class PartitionState:
             elr=tuple(_ref(entry) for entry in obj.get("elr", ())),
             target=tuple(obj.get("target", ())),
             recovering=bool(obj.get("recovering", False)),
+            previous=tuple(obj.get("previous", ())),
+            overrides_factor=obj.get("overridesFactor", 0),
         )
 
     def to_object(self) -> dict[str, Any]:
@@ -608,6 +616,8 @@ class PartitionState:
             "elr": [_ref_object(ref) for ref in self.elr],
             **waiting,
             **recovering,
+            **({"previous": list(self.previous)} if self.previous else {}),
+            **({"overridesFactor": self.overrides_factor} if self.overrides_factor else {}),
         }
 
 
@@ -664,7 +674,7 @@ class PartitionSet:
             counted: dict[object, int] = {}
             first: dict[object, PartitionState] = {}
             for one in self.partitions:
-                moves = (one.adding, one.removing, one.target)
+                moves = (one.adding, one.removing, one.target, one.overrides_factor)
                 key = (
                     one.leader,
                     one.leader_incarnation,

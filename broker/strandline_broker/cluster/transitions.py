@@ -637,6 +637,8 @@ def start_reassignment(state: PartitionState, target: Sequence[int]) -> Partitio
     replicas = (*target, *removing)
     if (replicas, adding, removing, ()) == (state.replicas, state.adding, state.removing, state.target):
         return state
+    previous = original_replicas(state)
+    is_implied = not (adding or removing) or previous == tuple(b for b in replicas if b not in adding)
     return replace(
         state,
         replicas=replicas,
@@ -646,18 +648,37 @@ def start_reassignment(state: PartitionState, target: Sequence[int]) -> Partitio
         adding=adding,
         removing=removing,
         target=(),
+        previous=() if is_implied else previous,
         partition_epoch=state.partition_epoch + 1,
     )
 
 
 def cancel_reassignment(state: PartitionState) -> PartitionState:
-    """Go back to the replicas from before.
+    """Return to the original replicas, with the original preferred leader.
 
     What was added and is in sync already leaves through the same steps.
     """
     if state.target:
         return replace(state, target=(), partition_epoch=state.partition_epoch + 1)
-    return start_reassignment(state, [b for b in state.replicas if b not in state.adding])
+    return start_reassignment(state, original_replicas(state))
+
+
+def original_replicas(state: PartitionState) -> tuple[int, ...]:
+    """Return the replicas from before the current reassignment, in their order of preference at that time."""
+    recorded = tuple(b for b in state.previous if b in state.replicas) if is_moving(state) else ()
+    return recorded or tuple(b for b in state.replicas if b not in state.adding)
+
+
+def override_factor(state: PartitionState, factor: int) -> PartitionState:
+    """Exempt a partition from its Topic's `spec.replicas` while that is `factor`. A factor of 0 ends the exemption."""
+    if state.overrides_factor == factor:
+        return state
+    return replace(state, overrides_factor=factor, partition_epoch=state.partition_epoch + 1)
+
+
+def required_factor(state: PartitionState, factor: int | None) -> int | None:
+    """Return the number of replicas that a topic's `factor` requires of a partition, or None if it may keep its own."""
+    return None if state.overrides_factor == factor else factor
 
 
 def may_drop_old_replicas(state: PartitionState, *, live: Live, min_isr: int, rules: Rules = RULES) -> bool:
@@ -690,7 +711,7 @@ def advance_reassignment(
         if not has_valid_leader(state, live, rules):
             return state
         remaining = [ref for ref in state.isr if ref.broker_id in target]
-        dropped = replace(state, replicas=target, adding=(), removing=())
+        dropped = replace(state, replicas=target, adding=(), removing=(), previous=())
         settled = with_isr(dropped, remaining, min_isr=min_isr, rules=rules)
         return replace(settled, partition_epoch=state.partition_epoch + 1)
     # As if the old replicas were on their way out, which they are: their leader hands over to the target.

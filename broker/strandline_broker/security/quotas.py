@@ -238,9 +238,12 @@ class QuotaBook:
         if not limits:
             return None
         # Names that are too long to have quotas are still told apart from those that have.
-        users, client_id = [user[: MAX_NAME_BYTES + 1] for user in users], client_id[: MAX_NAME_BYTES + 1]
-        both, whole_user, any_user = Entity(users[0], client_id), Entity(users[0]), Entity(None, client_id)
-        precedence = (
+        users = [user[: MAX_NAME_BYTES + 1] for user in users]
+        client_id = client_id[: MAX_NAME_BYTES + 1]
+        both = Entity(users[0], client_id)
+        whole_user = Entity(users[0])
+        any_user = Entity(None, client_id)
+        precedence: list[tuple[Entity, Entity]] = [
             *((Entity(user, client_id), both) for user in users),
             *((Entity(user, DEFAULT), both) for user in users),
             *((Entity(user), whole_user) for user in users),
@@ -249,7 +252,7 @@ class QuotaBook:
             (Entity(DEFAULT), whole_user),
             (any_user, any_user),
             (Entity(None, DEFAULT), any_user),
-        )
+        ]
         for named, sharing in precedence:
             value = limits.get(named)
             if value is not None:

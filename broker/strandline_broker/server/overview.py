@@ -103,6 +103,7 @@ NEXT_STEPS: Final[Mapping[str, str]] = {
     "RecordsLost": "Find out who deleted objects from the bucket; DeleteRecords gives the records up.",
     "RequestRefused": "Do what the message says about the API server's refusal.",
     "ResourceConflict": "Rename or delete the object that shows this condition; the other one may be in use.",
+    "ReplicasOverridden": "Reassign the partitions again, or change spec.replicas.",
     "RollingUpdate": "Wait: brokers restart one after the other.",
     "ScaleDownRefused": "Lower the number of replicas of the topics that the message names, or keep the brokers.",
     "SecretNotFound": "Create the Secret that the message names.",

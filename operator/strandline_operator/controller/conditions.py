@@ -25,6 +25,7 @@ class Reason(StrEnum):
     PARTITIONS_UNDER_MIN_ISR = "PartitionsUnderMinIsr"
     PARTITIONS_UNDER_REPLICATED = "PartitionsUnderReplicated"
     REASSIGNING = "Reassigning"
+    REPLICAS_OVERRIDDEN = "ReplicasOverridden"
     REBALANCING = "Rebalancing"
     MACHINES_SHARED = "MachinesShared"
     ACCESS_RULES_IGNORED = "AccessRulesIgnored"

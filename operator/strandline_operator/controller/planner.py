@@ -190,6 +190,7 @@ class _Partition:
     copied: int
     tiered: int
     free: bool
+    overrides_factor: int = 0
     reason: str = ""
 
     def move(self) -> Move:
@@ -250,7 +251,7 @@ class _Draft:
             factor = factors.get(one.topic_id, len(one.after))
             if one.topic in INTERNAL_TOPICS:
                 factor = min(factor, max(len(one.after), len(takers)))
-            if factor == len(one.after):
+            if factor in (len(one.after), one.overrides_factor):
                 continue
             one.free = False
             if factor > len(self._remaining):
@@ -547,4 +548,5 @@ def _read(partition_sets: Iterable[PartitionSet], sizes: Sizes) -> Iterator[_Par
                 copied=sizes.local.get(key, stored),
                 tiered=sizes.tiered.get(key, 0),
                 free=not transitions.is_reassigning(state),
+                overrides_factor=state.overrides_factor,
             )

@@ -3,6 +3,7 @@
 A partition moves because a Kafka client set a target, or because its topic is to have another number of replicas. Both wait
 until there is room: `reassignment.max.partitions` are copied at once, over the whole Cluster. What a client asked for is
 kept in the partition (`target`) meanwhile; the other needs no record, it shows in the difference to `spec.replicas`.
+A partition whose number of replicas a client has chosen keeps that number until `spec.replicas` changes.
 
 Dropping replicas copies nothing and does not wait.
 
@@ -69,7 +70,9 @@ class Reassigner:
 
     def _is_in_place(self, sets: TopicSets, state: PartitionState) -> bool:
         factor = self._factor(sets)
-        return not transitions.is_reassigning(state) and (factor is None or factor == len(state.replicas))
+        if transitions.is_reassigning(state) or _has_stale_override(state, factor):
+            return False
+        return transitions.required_factor(state, factor) in (None, len(state.replicas))
 
     def _factor(self, sets: TopicSets) -> int | None:
         """Return the number of replicas that a topic is to have; it is asked for partition after partition."""
@@ -86,9 +89,10 @@ class Reassigner:
             return self._start(state, planned)
         if self._is_in_place(sets, state):
             return state
-        factor = self._factor(sets)
+        if _has_stale_override(state, self._factor(sets)):
+            return transitions.override_factor(state, 0)
         goal = transitions.target_of(state)
-        factor = factor if factor is not None else len(goal)
+        factor = transitions.required_factor(state, self._factor(sets)) or len(goal)
         if factor == len(goal):
             return self._start(state, goal) if state.target else state
         if state.leader == NO_LEADER or (factor > len(goal) and not self._has_room()):
@@ -131,6 +135,11 @@ class Reassigner:
         return self._room > 0
 
 
+def _has_stale_override(state: PartitionState, factor: int | None) -> bool:
+    """Return whether `spec.replicas` has changed since a client chose the partition's number of replicas."""
+    return factor is not None and state.overrides_factor not in (0, factor)
+
+
 def max_moving(world: World) -> int:
     """Return how many partitions are copied at once."""
     config = world.cluster.config if world.cluster is not None else {}
@@ -161,10 +170,11 @@ def progress(world: World, sets: TopicSets, factor: int | None) -> Trouble:
     blockers = []
     for slice_ in sets.slices:
         for number, state in enumerate(slice_.partitions, slice_.first_partition):
-            has_factor &= factor is None or len(state.replicas) - len(state.adding) == factor
+            required = transitions.required_factor(state, factor)
+            has_factor &= required in (None, len(state.replicas) - len(state.adding))
             if state.adding or state.removing:
                 moving += 1
-            elif state.target or (factor is not None and len(state.replicas) != factor):
+            elif state.target or required not in (None, len(state.replicas)):
                 waiting += 1
             else:
                 continue
@@ -177,6 +187,20 @@ def progress(world: World, sets: TopicSets, factor: int | None) -> Trouble:
     if first:
         message += f"; waiting for {first}"
     return Trouble(Reason.REASSIGNING, message, ready=has_factor)
+
+
+def factor_overrides(sets: TopicSets, factor: int) -> list[Trouble]:
+    """Return a note if Kafka clients have given some partitions another number of replicas than `spec.replicas`."""
+    count = sum(
+        alike for slice_ in sets.slices for state, alike in slice_.groups if state.overrides_factor == factor
+    )
+    if not count:
+        return []
+    message = (
+        f"a Kafka client has reassigned {count} of {sets.partition_count} partitions to another number of replicas than "
+        f"spec.replicas ({factor}); they keep it until they are reassigned again or spec.replicas changes"
+    )
+    return [Trouble(Reason.REPLICAS_OVERRIDDEN, message, ready=True, note=True)]
 
 
 def blocker(world: World, partition: str, state: PartitionState) -> tuple[int, str]:

@@ -25,10 +25,10 @@ from strandline_broker.cluster.model import (
     ReplicaRef,
     Topic,
 )
-from strandline_broker.cluster.transitions import Live, effective_min_isr, is_reassigning
+from strandline_broker.cluster.transitions import Live, effective_min_isr, is_reassigning, required_factor
 from strandline_operator.controller.actions import Notice, Patch, Priority
 from strandline_operator.controller.conditions import Finding, Reason, Trouble, conditions
-from strandline_operator.controller.reassignments import progress
+from strandline_operator.controller.reassignments import factor_overrides, progress
 from strandline_operator.controller.slices import replication_factor
 from strandline_operator.controller.tier_figures import (
     HANGING,
@@ -175,7 +175,7 @@ def count(sets: TopicSets, world: World, factor: int | None = None) -> Counts:
         reassigning += sum(
             alike
             for state, alike in slice_.groups
-            if is_reassigning(state) or (factor is not None and len(state.replicas) != factor)
+            if is_reassigning(state) or required_factor(state, factor) not in (None, len(state.replicas))
         )
         if not unopened and all(_is_well(state, live) for state, _ in slice_.groups):
             continue  # so it is for nearly all of them, nearly always
@@ -262,6 +262,7 @@ def topic_status(
         found += topic_troubles(world.tier_troubles.get(sets.topic_id, ()))
         if counts.reassigning:
             found.append(progress(world, sets, factor))
+        found += factor_overrides(sets, topic.replicas)
         status |= {
             "topicId": str(sets.topic_id),
             "partitions": counts.partitions,

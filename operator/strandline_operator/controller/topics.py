@@ -207,7 +207,9 @@ def _bring_in_line(
 def _needs_brokers(sets: TopicSets, factor: int) -> bool:
     """Say whether some partition has fewer replicas than `factor`, and none on the way."""
     return any(
-        len(state.replicas) - len(state.removing) < factor and len(transitions.target_of(state)) < factor
+        len(state.replicas) - len(state.removing) < factor
+        and len(transitions.target_of(state)) < factor
+        and state.overrides_factor != factor
         for slice_ in sets.slices
         for state, _ in slice_.groups
     )

@@ -1,10 +1,12 @@
 """AlterPartitionReassignments (key 45), versions 0-1 (KIP-455).
 
 Differences from Kafka: the operator copies at most `reassignment.max.partitions` partitions at once; the others are
-listed as in progress and begin later. All partitions of a topic have the same number of replicas, so a request that
-changes the number must name all of them (INVALID_REPLICA_ASSIGNMENT). The same code refuses brokers that leave the
-Cluster, or that it cordons or drains. POLICY_VIOLATION refuses another number for
-internal topics, more replicas than the brokers may hold, and topics that `Cluster.spec.kafkaAdmin` protects.
+listed as in progress and begin later. The Topic's `spec.replicas` follows once all partitions have the same number
+of replicas, unless that number is below the Topic's `min.insync.replicas`. INVALID_REPLICA_ASSIGNMENT rejects brokers that
+leave the Cluster, or that it cordons or drains. While a broker of an older version has a Lease, it also rejects a request
+that would leave partitions with different numbers of replicas, or with fewer than `min.insync.replicas`. POLICY_VIOLATION
+rejects another number for internal topics, more replicas than the brokers may hold, and topics that
+`Cluster.spec.kafkaAdmin` protects. A cancellation restores the original order of the replicas.
 
 Version notes: v1 whether the number of replicas may change (KIP-860).
 """
@@ -12,12 +14,19 @@ Version notes: v1 whether the number of replicas may change (KIP-860).
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Mapping, Sequence
 from typing import Any
 
 from strandline_broker.api import topics
 from strandline_broker.api.authorization import ALTER_CLUSTER
-from strandline_broker.api.changes import DecidePartition, change_partitions, find_room, write_topic
+from strandline_broker.api.changes import (
+    DecidePartition,
+    change_partitions,
+    current_topic,
+    find_room,
+    write_topic,
+)
 from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.api.topics import assignment_problem
 from strandline_broker.cluster import transitions
@@ -32,6 +41,10 @@ Wishes = Mapping[int, Sequence[int] | None]
 Results = dict[int, KafkaError | None]
 
 KEY = ApiKey.ALTER_PARTITION_REASSIGNMENTS
+# Older brokers drop `overridesFactor` when they change the ISR.
+_FORMAT_WITH_OVERRIDES = 3
+
+logger = logging.getLogger(__name__)
 
 
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
@@ -67,18 +80,24 @@ async def _change(broker: BrokerApi, name: str, wishes: Wishes, *, may_change_fa
         return dict.fromkeys(wishes, KafkaError(unknown, f"Unable to find a topic named {name}."))
     results = {number: _refusal(broker, topic, number, target) for number, target in wishes.items()}
     accepted = {number: target for number, target in wishes.items() if results[number] is None}
+    if not may_change_factor:
+        results |= _factor_changes(topic, accepted)
+        accepted = {number: target for number, target in accepted.items() if results[number] is None}
     try:
-        results |= await _change_factor(broker, topic, accepted, may_change=may_change_factor)
+        factor = await _prepare_factor(broker, topic, accepted)
     except KafkaError as refusal:
-        return results | dict.fromkeys(accepted, refusal)
+        results |= dict.fromkeys(_resized(topic, accepted), refusal)
+        factor = None
     for part in topic.slices:
         inside = {
-            number: _decide(target)
+            number: _decide(target, factor)
             for number, target in accepted.items()
             if topic.partition_set(number) is part and results[number] is None
         }
         if inside:
             results |= await change_partitions(broker, part, inside, guarded=True)
+    if factor is not None:
+        await _adopt_uniform_factor(broker, topic, factor)
     return results
 
 
@@ -104,66 +123,115 @@ def _not_in_progress() -> KafkaError:
     return KafkaError(ErrorCode.NO_REASSIGNMENT_IN_PROGRESS, "No partition reassignment is in progress.")
 
 
-def _decide(target: Sequence[int] | None) -> DecidePartition:
+def _decide(target: Sequence[int] | None, factor: int | None) -> DecidePartition:
+    """Return the change of one partition. `factor` is the `spec.replicas` that another number of replicas overrides."""
+
     def decide(part: PartitionSet, number: int) -> PartitionState:
         state = part.partition(number)
         if target is not None:
-            return transitions.request_reassignment(state, target)
-        if not transitions.is_reassigning(state):
+            new = transitions.request_reassignment(state, target)
+        elif transitions.is_reassigning(state):
+            new = transitions.cancel_reassignment(state)
+        else:
             raise _not_in_progress()
-        return transitions.cancel_reassignment(state)
+        if factor is None or _count(new) == _count(state):
+            return new
+        return transitions.override_factor(new, 0 if _count(new) == factor else factor)
 
     return decide
 
 
-async def _change_factor(broker: BrokerApi, topic: TopicView, wishes: Wishes, *, may_change: bool) -> Results:
-    """Write another number of replicas into the Topic's spec, if that is asked for; return what is refused.
+def _count(state: PartitionState) -> int:
+    return len(transitions.target_of(state))
 
-    Raises KafkaError where the Topic cannot be changed.
-    """
-    before = {number: len(transitions.target_of(state)) for number, state in topic.partitions()}
-    after = dict(before)
+
+def _resized(topic: TopicView, wishes: Wishes) -> dict[int, tuple[int, int]]:
+    """Return the old and the new number of replicas of each partition for which they differ."""
+    found = {}
     for number, target in wishes.items():
         state = topic.partition(number)
-        assert state is not None, "it was found before"
-        after[number] = len(
-            transitions.target_of(transitions.cancel_reassignment(state)) if target is None else target
+        assert state is not None, "`_refusal` found it"
+        count = len(transitions.original_replicas(state) if target is None else target)
+        if count != _count(state):
+            found[number] = _count(state), count
+    return found
+
+
+def _factor_changes(topic: TopicView, wishes: Wishes) -> Results:
+    """Return the errors for a client that forbids another number of replicas. As in Kafka, it may always cancel."""
+    return {
+        number: KafkaError(
+            ErrorCode.INVALID_REPLICATION_FACTOR, f"The replication factor is changed from {old} to {new}"
         )
-    changed = [number for number in wishes if after[number] != before[number]]
-    if not changed:
-        return {}
-    if not may_change:
-        return {
-            number: KafkaError(
-                ErrorCode.INVALID_REPLICATION_FACTOR,
-                f"The replication factor is changed from {before[number]} to {after[number]}",
-            )
-            for number in changed
-        }
+        for number, (old, new) in _resized(topic, wishes).items()
+        if wishes[number] is not None
+    }
+
+
+async def _prepare_factor(broker: BrokerApi, topic: TopicView, wishes: Wishes) -> int | None:
+    """Check the changes in the number of replicas, and return the `spec.replicas` that they override, if any.
+
+    Raises KafkaError if these changes are not allowed.
+    """
+    resized = _resized(topic, wishes)
+    if not resized:
+        return None
     if topics.is_internal(topic.topic_name):
         raise KafkaError(
             ErrorCode.POLICY_VIOLATION,
             f"The number of replicas of {topic.topic_name} is the Cluster's (offsets.topic.replication.factor).",
         )
-    if len(set(after.values())) > 1:
-        refusal = KafkaError(
-            ErrorCode.INVALID_REPLICA_ASSIGNMENT,
-            f"All {len(after)} partitions of a topic have the same number of replicas: change it for all of them in one "
-            "request, or in the Topic resource (spec.replicas).",
-        )
-        return dict.fromkeys(changed, refusal)
-    factor = after[changed[0]]
-    more = sum(after.values()) - sum(before.values())
+    more = sum(new - old for number, (old, new) in resized.items() if wishes[number] is not None)
     if more > 0:
-        topics.check_room_for_replicas(await find_room(broker, len(after)), more)
+        topics.check_room_for_replicas(await find_room(broker, topic.partition_count), more)
+    found = await current_topic(broker, topic)
+    if broker.view.format_version >= _FORMAT_WITH_OVERRIDES:
+        return found.replicas
+    counts = {resized[n][1] if n in resized else _count(state) for n, state in topic.partitions()}
+    if len(counts) > 1 or not _meets_min_isr(found, min(counts)):
+        raise KafkaError(
+            ErrorCode.INVALID_REPLICA_ASSIGNMENT,
+            "Until all brokers are upgraded, all partitions of a topic need the same number of replicas, and at least "
+            "min.insync.replicas: change the number for all of them in one request, or in the Topic (spec.replicas).",
+        )
+    await write_topic(broker, topic, lambda newest: _set_replicas(newest, min(counts)))
+    return None
+
+
+async def _adopt_uniform_factor(broker: BrokerApi, topic: TopicView, factor: int) -> None:
+    """Change `spec.replicas` from `factor` to the number of replicas that all partitions now have, if there is one."""
+    newest = broker.view.topic_by_id(topic.topic_id)
+    states = [state for _, state in newest.partitions()] if newest is not None else []
+    counts = {_count(state) for state in states}
+    if len(counts) != 1 or not any(state.overrides_factor == factor for state in states):
+        return
+    (count,) = counts
 
     def decide(found: Topic) -> list[Operation]:
-        if found.replicas == factor:
-            return []
-        return [{"op": "add", "path": "/spec/replicas", "value": factor}]
+        return (
+            _set_replicas(found, count) if found.replicas == factor and _meets_min_isr(found, count) else []
+        )
 
-    await write_topic(broker, topic, decide)
-    return {}
+    try:
+        await write_topic(broker, topic, decide)
+    except KafkaError as error:
+        # The reassignments are stored and proceed. The Topic's condition ReplicasOverridden shows the difference.
+        logger.warning(
+            "cannot set spec.replicas of topic %s to %d: %s", topic.topic_name, count, error.message
+        )
+
+
+def _meets_min_isr(found: Topic, count: int) -> bool:
+    """Return whether the Topic would be valid with `count` as its `spec.replicas`."""
+    try:
+        topics.check_min_isr(found.config, count)
+    except (KafkaError, ValueError):
+        return False
+    return True
+
+
+def _set_replicas(found: Topic, count: int) -> list[Operation]:
+    return [] if found.replicas == count else [{"op": "add", "path": "/spec/replicas", "value": count}]
 
 
 def _row(number: int, refusal: KafkaError | None) -> dict[str, Any]:
