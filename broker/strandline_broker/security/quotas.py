@@ -237,23 +237,7 @@ class QuotaBook:
         limits = self._limits[limit]
         if not limits:
             return None
-        # Names that are too long to have quotas are still told apart from those that have.
-        users = [user[: MAX_NAME_BYTES + 1] for user in users]
-        client_id = client_id[: MAX_NAME_BYTES + 1]
-        both = Entity(users[0], client_id)
-        whole_user = Entity(users[0])
-        any_user = Entity(None, client_id)
-        precedence: list[tuple[Entity, Entity]] = [
-            *((Entity(user, client_id), both) for user in users),
-            *((Entity(user, DEFAULT), both) for user in users),
-            *((Entity(user), whole_user) for user in users),
-            (Entity(DEFAULT, client_id), both),
-            (Entity(DEFAULT, DEFAULT), both),
-            (Entity(DEFAULT), whole_user),
-            (any_user, any_user),
-            (Entity(None, DEFAULT), any_user),
-        ]
-        for named, sharing in precedence:
+        for named, sharing in _precedence(users, client_id):
             value = limits.get(named)
             if value is not None:
                 found = kept.pop(sharing, None)
@@ -267,3 +251,20 @@ class QuotaBook:
                 found.limit, found.entity = value, named
                 return found
         return None
+
+
+def _precedence(users: Sequence[str], client_id: str) -> list[tuple[Entity, Entity]]:
+    """Return the entities that name a client, the most specific first, each with the entity that shares its meter."""
+    # Names that are too long to have quotas are still told apart from those that have.
+    users, client_id = [user[: MAX_NAME_BYTES + 1] for user in users], client_id[: MAX_NAME_BYTES + 1]
+    both, whole_user, any_user = Entity(users[0], client_id), Entity(users[0]), Entity(None, client_id)
+    return [
+        *((Entity(user, client_id), both) for user in users),
+        *((Entity(user, DEFAULT), both) for user in users),
+        *((Entity(user), whole_user) for user in users),
+        (Entity(DEFAULT, client_id), both),
+        (Entity(DEFAULT, DEFAULT), both),
+        (Entity(DEFAULT), whole_user),
+        (any_user, any_user),
+        (Entity(None, DEFAULT), any_user),
+    ]

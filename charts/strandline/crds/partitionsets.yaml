@@ -144,6 +144,24 @@ spec:
                           type: integer
                           format: int32
                           minimum: 0
+                      previous:
+                        description: >-
+                          Replicas from before the reassignment, to which a cancellation returns. Unset means replicas
+                          without adding.
+                        type: array
+                        maxItems: 64
+                        x-kubernetes-list-type: atomic
+                        items:
+                          type: integer
+                          format: int32
+                          minimum: 0
+                      overridesFactor:
+                        description: >-
+                          The Topic's spec.replicas at the time when a Kafka client gave this partition another number of
+                          replicas. The partition keeps that number until spec.replicas changes.
+                        type: integer
+                        format: int32
+                        minimum: 1
                       leader:
                         description: Broker id of the leader, -1 for none.
                         type: integer
