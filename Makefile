@@ -91,11 +91,12 @@ e2e-kind: $(STAMP) ## the same on kind [docker, kind, kubectl, helm]
 	PYTHON=$(BIN)/python e2e/kind/run
 
 .PHONY: lint
-lint: $(STAMP) ## ruff, mypy --strict, import contracts
+lint: $(STAMP) ## ruff, mypy --strict, import contracts, and the rules in tests/lint
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
 	$(BIN)/lint-imports --no-cache
+	$(BIN)/python -m tests.lint
 
 .PHONY: format
 format: $(STAMP) ## let ruff format and fix

@@ -204,12 +204,19 @@ def _allowed(config: TopicConfig) -> str:
     return ""
 
 
+def generated_pages() -> dict[str, str]:
+    """Return the text that each generated page should have, by file name."""
+    return {
+        "compatibility.md": compatibility_page(read_handlers()),
+        "configuration.md": configuration_page(),
+        "topics.md": topics_page((DOCS / "topics.md").read_text(encoding="utf-8")),
+    }
+
+
 def main() -> None:
     """Write the pages."""
-    (DOCS / "compatibility.md").write_text(compatibility_page(read_handlers()), encoding="utf-8")
-    (DOCS / "configuration.md").write_text(configuration_page(), encoding="utf-8")
-    topics = DOCS / "topics.md"
-    topics.write_text(topics_page(topics.read_text(encoding="utf-8")), encoding="utf-8")
+    for name, text in generated_pages().items():
+        (DOCS / name).write_text(text, encoding="utf-8")
 
 
 if __name__ == "__main__":

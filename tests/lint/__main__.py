@@ -1,0 +1,35 @@
+"""Check the repository's own rules. `make lint` runs this as `python -m tests.lint`."""
+
+from __future__ import annotations
+
+import gc
+import sys
+from pathlib import Path
+
+from tests.lint import page_rules, source_rules, tier_rules
+from tests.lint.repository import Repository
+
+RULES = (
+    source_rules.loose_modules,
+    source_rules.long_functions,
+    source_rules.banned_words,
+    source_rules.unused_modules,
+    source_rules.import_cycles,
+    tier_rules.imported_test_modules,
+    tier_rules.processes_and_sleeps,
+    page_rules.broken_links,
+    page_rules.stale_pages,
+)
+
+
+def main() -> int:
+    gc.disable()  # The syntax trees live until the end, so scanning them would free nothing.
+    repository = Repository(Path(__file__).resolve().parents[2])
+    findings = sorted({finding for rule in RULES for finding in rule(repository)})
+    for finding in findings:
+        sys.stdout.write(f"{finding}\n")
+    return 1 if findings else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,74 @@
+"""Rules for the layout and style of the source that ruff and import-linter cannot express."""
+
+from __future__ import annotations
+
+import ast
+import graphlib
+import re
+from collections.abc import Iterator
+
+from tests.lint.repository import PACKAGES, Finding, Repository
+
+MAX_FUNCTION_LINES = 70
+# Words that mark unfinished work, and terms that this field has replaced.
+_BANNED_WORDS = re.compile(r"\b(TODO|FIXME|XXX|HACK|NotImplementedError|master|slave|whitelist|blacklist)\b")
+# An argument of `ip link set`, and the error with which Python reports that its C library lacks a feature.
+_ALLOWED_PHRASES = ('"master", "bridge', "except NotImplementedError", 'NotImplementedError("posix_spawn')
+_FILES_THAT_LIST_BANNED_WORDS = ("tests/lint/source_rules.py", "tests/unit/repository/test_lint.py")
+
+
+def loose_modules(repository: Repository) -> Iterator[Finding]:
+    """Each source folder is on `sys.path`, so a module beside its package could shadow another module."""
+    for folder, package in PACKAGES.items():
+        for entry in (repository.root / folder).glob("*"):
+            if entry.name not in (package, "__pycache__"):
+                yield Finding(f"{folder}/{entry.name}", 1, f"{folder}/ may hold only {package}")
+
+
+def long_functions(repository: Repository) -> Iterator[Finding]:
+    for file in repository.sources:
+        for node in file.statements:
+            if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+                lines = (node.end_lineno or node.lineno) - node.lineno + 1
+                if lines > MAX_FUNCTION_LINES:
+                    message = f"{node.name} has {lines} lines; the limit is {MAX_FUNCTION_LINES}"
+                    yield Finding(file.path, node.lineno, message)
+
+
+def banned_words(repository: Repository) -> Iterator[Finding]:
+    for file in repository.python_files:
+        if file.path in _FILES_THAT_LIST_BANNED_WORDS:
+            continue
+        for match in _BANNED_WORDS.finditer(file.text):
+            line = file.line_at(match.start())
+            if not any(phrase in file.text.split("\n")[line - 1] for phrase in _ALLOWED_PHRASES):
+                yield Finding(file.path, line, f"banned word {match[0]}: finish the work or use another term")
+
+
+def unused_modules(repository: Repository) -> Iterator[Finding]:
+    """Some modules are loaded by name, so any mention in another Python file counts as a use."""
+    imported = {part for file in repository.sources for _, name in file.imports for part in name.split(".")}
+    for file in repository.sources:
+        name = file.location.stem
+        if name in imported or name in ("__init__", "__main__"):
+            continue
+        mention = re.compile(rf"\b{name}\b")
+        if not any(mention.search(other.text) for other in repository.python_files if other is not file):
+            yield Finding(file.path, 1, "no other file uses this module; delete it")
+
+
+def import_cycles(repository: Repository) -> Iterator[Finding]:
+    """Imports inside functions and imports for type checking count too."""
+    paths = {
+        file.path.partition("/")[2].removesuffix(".py").removesuffix("/__init__").replace("/", "."): file.path
+        for file in repository.sources
+    }
+    graph = {}
+    for file in repository.sources:
+        modules = (name if name in paths else name.rpartition(".")[0] for _, name in file.imports)
+        graph[file.path] = sorted({paths[module] for module in modules if module in paths} - {file.path})
+    try:
+        graphlib.TopologicalSorter(graph).prepare()
+    except graphlib.CycleError as error:
+        cycle = error.args[1][::-1]
+        yield Finding(cycle[0], 1, f"import cycle: {' -> '.join(cycle)}")

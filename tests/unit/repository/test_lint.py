@@ -1,0 +1,99 @@
+"""Each rule of `python -m tests.lint` reports a violation and accepts the nearest valid case."""
+
+from __future__ import annotations
+
+import pytest
+from docs.generate import generated_pages
+from tests.lint import page_rules, source_rules, tier_rules
+from tests.lint.repository import Repository
+
+PACKAGE = "broker/strandline_broker"
+
+
+@pytest.fixture
+def check(tmp_path):
+    """Write files and return the places that a rule reports, as `path:line`."""
+
+    def run(rule, files):
+        for name, text in files.items():
+            (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+            (tmp_path / name).write_text(text, encoding="utf-8")
+        return [f"{finding.path}:{finding.line}" for finding in sorted(rule(Repository(tmp_path)))]
+
+    return run
+
+
+def test_loose_modules(check):
+    files = {"operator/__init__.py": "", "operator/strandline_operator/__init__.py": ""}
+    assert check(source_rules.loose_modules, files) == ["operator/__init__.py:1"]
+
+
+def test_long_functions(check):
+    def method(lines):
+        return "class A:\n    async def f(self):\n" + "        pass\n" * (lines - 1)
+
+    files = {f"{PACKAGE}/a.py": method(70), f"{PACKAGE}/b.py": method(71)}
+    assert check(source_rules.long_functions, files) == [f"{PACKAGE}/b.py:2"]
+
+
+def test_banned_words(check):
+    text = "mastery = 1\ntry: pass\nexcept NotImplementedError: pass\n# TODO\n"
+    assert check(source_rules.banned_words, {"tests/a.py": text}) == ["tests/a.py:4"]
+
+
+def test_unused_modules(check):
+    files = {
+        f"{PACKAGE}/__init__.py": "from strandline_broker import imported\nLAZY = 'named'\n",
+        f"{PACKAGE}/imported.py": "",
+        f"{PACKAGE}/named.py": "",
+        f"{PACKAGE}/unused.py": "# unused\n",
+    }
+    assert check(source_rules.unused_modules, files) == [f"{PACKAGE}/unused.py:1"]
+
+
+def test_import_cycles(check):
+    files = {f"{PACKAGE}/a.py": "from strandline_broker.b import f\n", f"{PACKAGE}/b.py": ""}
+    assert check(source_rules.import_cycles, files) == []
+    files[f"{PACKAGE}/b.py"] = "def f():\n    from strandline_broker import a\n"
+    assert check(source_rules.import_cycles, files) == [f"{PACKAGE}/a.py:1"]
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "from tests.unit.test_b import c",
+        "from tests.unit import test_b",
+        "import tests.unit.log.conftest",
+    ],
+)
+def test_imported_test_modules(check, statement):
+    files = {"tests/harness/a.py": f"from tests.harness.b import latest_offset\n{statement}\n"}
+    assert check(tier_rules.imported_test_modules, files) == ["tests/harness/a.py:2"]
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "import subprocess",
+        "from tests.harness.dev_cluster import DevCluster",
+        "asyncio.create_subprocess_exec('strandline')",
+        "time.sleep(1)",
+        "from time import sleep",
+    ],
+)
+def test_processes_and_sleeps(check, statement):
+    text = f"asyncio.sleep(1)\n{statement}\n"
+    files = {"tests/cluster/test_a.py": text, "tests/system/test_a.py": text}
+    assert check(tier_rules.processes_and_sleeps, files) == ["tests/cluster/test_a.py:2"]
+
+
+def test_broken_links(check):
+    readme = "[a](docs/a.md#the-limits)\n```\n[b](code.md)\n```\n[c](docs/a.md#gone)\n[d](gone.md)\n"
+    files = {"README.md": readme, "docs/a.md": "## The `limits`\n[e](https://example.com/)\n"}
+    assert check(page_rules.broken_links, files) == ["README.md:5", "README.md:6"]
+
+
+def test_stale_pages(check):
+    files = {f"docs/{name}": text for name, text in generated_pages().items()}
+    files["docs/configuration.md"] += "An edit by hand.\n"
+    assert check(page_rules.stale_pages, files) == ["docs/configuration.md:1"]
