@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from e2e import installation
+from e2e.names import SYSTEM
 
 if TYPE_CHECKING:
     from e2e.demo import Demo
@@ -22,8 +23,6 @@ if TYPE_CHECKING:
     from e2e.kube import Kube
     from e2e.measured import Measured
 
-SYSTEM = "strandline-system"
-DEPLOYMENT = "strandline-operator"
 NAMESPACE = "strandline-e2e"
 
 

@@ -14,11 +14,11 @@ from typing import Any
 
 import pytest
 
-from e2e.conftest import SYSTEM
 from e2e.demo import Demo
 from e2e.environment import CHART
 from e2e.installation import RELEASE, remove_namespace
 from e2e.kube import Kube, condition, is_ready, wait_for
+from e2e.names import SYSTEM
 
 pytestmark = pytest.mark.e2e
 

@@ -7,12 +7,12 @@ import time
 
 import pytest
 
-from e2e.conftest import DEPLOYMENT, SYSTEM
 from e2e.demo import Demo
 from e2e.environment import Hooks
 from e2e.kube import Kube, wait_for
 from e2e.load import Underway
 from e2e.measured import Measured
+from e2e.names import DEPLOYMENT, SYSTEM
 
 pytestmark = pytest.mark.e2e
 

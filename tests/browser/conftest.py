@@ -13,14 +13,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
+from tests.browser.contents import GROUP, RECORDS, TOPICS
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page
     from tests.harness.dev_cluster import DevCluster
-
-GROUP = "<img src=x onerror=alert(1)>"
-TOPICS = {"orders": 6, "payments": 3, "clicks": 12}
-RECORDS = 50
 
 
 def pytest_configure(config: pytest.Config) -> None:

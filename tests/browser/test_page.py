@@ -7,7 +7,7 @@ import signal
 
 import pytest
 from playwright.sync_api import Page, Route, expect
-from tests.browser.conftest import GROUP, RECORDS, TOPICS
+from tests.browser.contents import GROUP, RECORDS, TOPICS
 from tests.harness.dev_cluster import DevCluster
 
 pytestmark = pytest.mark.browser

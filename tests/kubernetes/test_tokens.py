@@ -7,8 +7,8 @@ import time
 from pathlib import Path
 
 import pytest
+from tests.harness.kubernetes.accounts import as_account
 from tests.kubernetes.api import open_api, post
-from tests.kubernetes.test_users import as_account
 
 from strandline_broker.cluster.kubernetes_api import KubernetesApi
 from strandline_broker.security.oauth import TokenRefused

@@ -5,10 +5,8 @@ from __future__ import annotations
 import asyncio
 import base64
 import contextlib
-import dataclasses
 import logging
 import random
-from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
@@ -16,12 +14,12 @@ import pytest
 import yaml
 from confluent_kafka import KafkaException
 from confluent_kafka.admin import AdminClient
+from tests.harness.kubernetes.accounts import as_account
+from tests.harness.kubernetes.brokers import Processes, controlled
 from tests.harness.operator.kubernetes.builders import cluster_of
 from tests.harness.ports import reserve_ports
 from tests.kubernetes.api import create_namespace, delete_namespace, open_api, post
-from tests.kubernetes.test_brokers import Processes, controlled
 
-from strandline_broker.cluster.kubernetes_access import BearerToken
 from strandline_broker.cluster.kubernetes_api import KubernetesApi
 from strandline_broker.cluster.kubernetes_store import KubernetesStore
 from strandline_broker.cluster.model import (
@@ -54,19 +52,6 @@ pytestmark = pytest.mark.kubernetes
 INSTALL = Path(__file__).resolve().parents[2] / "manifests" / "install.yaml"
 RBAC = "/apis/rbac.authorization.k8s.io/v1"
 LISTENER = {"name": "USERS", "port": 9093, "authentication": {"type": "scram-sha-512"}}
-
-
-@contextlib.asynccontextmanager
-async def as_account(admin: KubernetesApi, namespace: str, name: str) -> AsyncIterator[KubernetesApi]:
-    """Give an API client of a ServiceAccount."""
-    path = f"/api/v1/namespaces/{namespace}/serviceaccounts/{name}/token"
-    answer = await post(admin, path, {"spec": {"expirationSeconds": 600}})
-    token = BearerToken(text=answer["status"]["token"])
-    api = KubernetesApi(dataclasses.replace(admin.access, token=token))
-    try:
-        yield api
-    finally:
-        await api.close()
 
 
 async def install_operator(admin: KubernetesApi, namespace: str, *, users_of: str = "") -> str:
