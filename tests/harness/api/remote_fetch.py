@@ -8,6 +8,7 @@ from collections.abc import Callable, Coroutine
 from types import SimpleNamespace
 from typing import Any, cast
 
+from tests.harness import virtual_run
 from tests.harness.api.replica_fetch import ManualLoop
 from tests.harness.doubles.sim_disk import SimDisk
 from tests.harness.replica.support import lead_alone
@@ -190,4 +191,4 @@ def scenario(test: Callable[[Broker, Consumer], Coroutine[Any, Any, None]]) -> N
             await test(broker, Consumer(broker))
         await broker.handler.close()
 
-    asyncio.run(main())
+    virtual_run.run(main())

@@ -11,6 +11,8 @@ from contextlib import asynccontextmanager
 from typing import Any
 from uuid import UUID
 
+from tests.harness.virtual_run import run as run
+
 from strandline_broker.api.authorization import Access
 from strandline_broker.api.client_quotas import ClientQuotas
 from strandline_broker.api.context import LogDir, Request
@@ -370,13 +372,3 @@ async def broker(
 async def add_topic(fake: FakeBroker, made: PartitionSet) -> None:
     await fake.store.create(PARTITION_SET, made.to_object())
     await fake.view.wait_until(lambda view: view.topic_by_name(made.topic_name) is not None, 10)
-
-
-def run(main: Coroutine[Any, Any, None]) -> None:
-    """Run a test's coroutine, with a limit that only a bug reaches."""
-
-    async def limited() -> None:
-        async with asyncio.timeout(30):
-            await main
-
-    asyncio.run(limited())

@@ -6,11 +6,12 @@ import asyncio
 import heapq
 import itertools
 import random
-from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Hashable, Iterable, Mapping
 from pathlib import Path
 from typing import Any, TypeAlias, cast
 
 from tests.harness.replica.support import lead_alone, state_of
+from tests.harness.virtual_run import run as run
 
 from strandline_broker.cluster.model import ReplicaRef
 from strandline_broker.coordinator.loading import Recoveries
@@ -236,7 +237,7 @@ class Bench:
     async def until(self, condition: Callable[[], bool]) -> None:
         async with asyncio.timeout(10):
             while not condition():
-                await asyncio.sleep(0)
+                await asyncio.sleep(0.001)
 
     async def settle(self) -> None:
         """Let everything happen that is due."""
@@ -255,13 +256,3 @@ class Bench:
 
 async def _blocking(work: Callable[[], object]) -> object:
     return await asyncio.get_running_loop().run_in_executor(None, work)
-
-
-def run(test: Coroutine[Any, Any, None]) -> None:
-    """Run a test's coroutine, with a limit that only a bug reaches."""
-
-    async def limited() -> None:
-        async with asyncio.timeout(30):
-            await test
-
-    asyncio.run(limited())

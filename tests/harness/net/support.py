@@ -10,6 +10,8 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, cast
 
+from tests.harness.net.idle_clock import IdleClockLoop
+
 from strandline_broker.net.buffers import Response
 from strandline_broker.net.connection import HOLD, Connection, Pending
 from strandline_broker.net.limits import Limits
@@ -272,5 +274,6 @@ def run(test: Callable[[], Coroutine[Any, Any, None]] | Callable[[], Awaitable[N
         async with asyncio.timeout(TIMEOUT_S):
             await test()
 
-    asyncio.run(main())
+    with asyncio.Runner(loop_factory=IdleClockLoop) as runner:
+        runner.run(main())
     assert not problems

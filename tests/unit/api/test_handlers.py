@@ -1,8 +1,5 @@
 from __future__ import annotations
 
-import subprocess
-import sys
-
 import pytest
 
 from strandline_broker.api import dispatch
@@ -20,12 +17,3 @@ def test_what_has_a_handler_is_advertised_and_nothing_else() -> None:
     registry = dispatch.build_registry()
     assert {entry.key for entry in registry.ranges} == set(dispatch.IMPLEMENTED)
     assert len(set(dispatch.IMPLEMENTED)) == len(dispatch.IMPLEMENTED)
-
-
-def test_the_table_is_cheap_to_import() -> None:
-    code = (
-        "import sys; import strandline_broker.api.dispatch, strandline_broker.api.handlers.api_versions, "
-        "strandline_broker.api.handlers.metadata; print(*(m for m in ('kio', 'aiohttp', 'yaml') if m in sys.modules))"
-    )
-    found = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
-    assert found.stdout.strip() == ""

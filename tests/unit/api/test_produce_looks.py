@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 
 import pytest
+from tests.harness import virtual_run
 from tests.harness.api.produce_support import Bench
 from tests.harness.log.support import make_batch, many_records
 
@@ -29,7 +30,7 @@ def test_a_large_batch_is_staged_after_a_thread_looked_inside() -> None:
         assert small.done
         assert not small.mute
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 def test_a_batch_without_keys_is_refused_after_the_look() -> None:
@@ -46,7 +47,7 @@ def test_a_batch_without_keys_is_refused_after_the_look() -> None:
         assert unanswered.response is None
         assert "refused" in bench.connection.closed
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 def test_too_many_records_are_refused_at_once() -> None:
@@ -57,7 +58,7 @@ def test_too_many_records_are_refused_at_once() -> None:
         assert pending.done
         assert (await bench.answer(pending))[0].error_code == ErrorCode.MESSAGE_TOO_LARGE
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 def test_batches_that_wait_for_a_look_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -73,7 +74,7 @@ def test_batches_that_wait_for_a_look_are_bounded(monkeypatch: pytest.MonkeyPatc
         assert (await bench.answer(first))[0].error_code == 0
         assert (await bench.answer(bench.send(batch)))[0].base_offset == 20_000
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 def test_who_waited_beyond_his_time_writes_nothing() -> None:
@@ -84,4 +85,4 @@ def test_who_waited_beyond_his_time_writes_nothing() -> None:
         assert (await bench.answer(pending))[0].error_code == ErrorCode.REQUEST_TIMED_OUT
         assert bench.partitions[0].log.end_offset == 0
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())

@@ -8,6 +8,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from tests.harness import virtual_run
 from tests.harness.api.produce_support import Bench
 from tests.harness.log.support import NOW_MS, make_batch
 
@@ -79,7 +80,7 @@ def test_the_coordinator_is_asked_once_for_all_partitions_of_a_new_transaction()
         assert len(gate.asked) == 1
         assert bench.partitions[0].last_stable_offset == 3
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 def test_the_next_transaction_is_asked_for_again() -> None:
@@ -91,7 +92,7 @@ def test_the_next_transaction_is_asked_for_again() -> None:
         assert await outcome(bench, bench.send(batch(1), transactional_id="app")) == [(NONE, 2)]
         assert len(gate.asked) == 2
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -117,7 +118,7 @@ def test_what_clients_hear_of_the_coordinator(code: ErrorCode, version: int, tol
         assert gate.asked[0][-1] is (version >= 12)
         assert bench.partitions[0].log.end_offset == 0
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 def test_a_marker_between_the_question_and_the_append_is_noticed() -> None:
@@ -140,7 +141,7 @@ def test_a_marker_between_the_question_and_the_append_is_noticed() -> None:
         assert late == [(ErrorCode.NOT_LEADER_OR_FOLLOWER, -1)], "to be sent again, behind that one"
         assert await outcome(bench, bench.send(batch(), transactional_id="app")) == [(NONE, 2)]
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 def test_a_client_that_goes_on_at_once_waits_for_the_markers_of_its_last_transaction() -> None:
@@ -154,7 +155,7 @@ def test_a_client_that_goes_on_at_once_waits_for_the_markers_of_its_last_transac
         gate.code = NONE
         assert await outcome(bench, pending) == [(NONE, 1)]
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 def test_a_batch_behind_one_that_was_refused_is_not_the_first() -> None:
@@ -169,7 +170,7 @@ def test_a_batch_behind_one_that_was_refused_is_not_the_first() -> None:
         assert await outcome(bench, bench.send(batch(), transactional_id="app")) == [(NONE, 0)]
         assert await outcome(bench, bench.send(batch(1), transactional_id="app")) == [(NONE, 1)]
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 def test_with_version_2_an_unknown_producer_begins_at_zero() -> None:
@@ -184,7 +185,7 @@ def test_with_version_2_an_unknown_producer_begins_at_zero() -> None:
         assert await outcome(bench, pending) == [(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, -1)]
         assert await outcome(bench, bench.send(batch(5), version=11, transactional_id="app")) == [(NONE, 1)]
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 def test_a_coordinator_that_does_not_answer_costs_no_more_than_the_request() -> None:
@@ -196,7 +197,7 @@ def test_a_coordinator_that_does_not_answer_costs_no_more_than_the_request() -> 
         bench.clock.advance(31)
         assert await outcome(bench, pending) == [(ErrorCode.NOT_ENOUGH_REPLICAS, -1)]
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 def test_requests_that_make_no_sense() -> None:
@@ -212,7 +213,7 @@ def test_requests_that_make_no_sense() -> None:
         assert await outcome(bench, unsequenced) == [(ErrorCode.INVALID_RECORD, -1)]
         assert bench.partitions[0].log.end_offset == 1
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 def test_without_a_gate_or_the_right_nothing_is_taken() -> None:
@@ -229,7 +230,7 @@ def test_without_a_gate_or_the_right_nothing_is_taken() -> None:
         bench = Bench(gate=Gate(), access=access)
         assert await outcome(bench, bench.send(batch(), transactional_id="app")) == [(code, -1)]
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 def test_markers_pass_where_a_filling_disk_refuses_producers() -> None:
@@ -246,4 +247,4 @@ def test_markers_pass_where_a_filling_disk_refuses_producers() -> None:
         end(bench)
         assert bench.partitions[0].last_stable_offset == 2
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())

@@ -4,17 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import itertools
-import sqlite3
-import time
 from collections.abc import Callable, Sequence
-from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.harness.cluster.support import replace, rng, run
+from tests.harness.cluster.lease_holder import NAME, Broker, read
+from tests.harness.cluster.support import replace
+from tests.harness.virtual_run import run
 
-from strandline_broker.cluster.lease_keeper import LeaseKeeper, LeaseLost, LeaseThread, Pulse
+from strandline_broker.cluster.lease_keeper import LeaseKeeper, LeaseLost, Pulse
 from strandline_broker.cluster.model import (
     LEASE,
     BrokerLease,
@@ -26,36 +24,6 @@ from strandline_broker.cluster.model import (
 )
 from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_broker.cluster.store import Conflict, Operation, Subresource, Test, Unavailable
-
-NAME = "dev-broker-1"
-
-
-class Broker:
-    """A keeper with its callback and a clock that always moves."""
-
-    def __init__(
-        self,
-        store: SqliteStore,
-        incarnation: str,
-        generation: int = 5,
-        renew_interval_ms: int = 5,
-        **more: Any,
-    ) -> None:
-        self.lost: list[BrokerLease | None] = []
-        ticks = itertools.count(1)
-        lease = BrokerLease(1, incarnation, generation, {"PLAIN": Endpoint("h", 9092)}, cluster="dev", **more)
-        self.keeper = LeaseKeeper(
-            store,
-            lease,
-            renew_interval_ms=renew_interval_ms,
-            on_lost=self.lost.append,
-            rng=rng(),
-            now=lambda: f"{incarnation}-{next(ticks)}",
-        )
-
-
-async def read(store: SqliteStore) -> BrokerLease:
-    return BrokerLease.from_object(await store.get(LEASE, NAME))
 
 
 async def until(store: SqliteStore, predicate: Callable[[BrokerLease], bool]) -> BrokerLease:
@@ -409,40 +377,3 @@ def test_a_loop_that_waits_for_something_is_given_up_soon() -> None:
     assert loop.look(range(5), works=True, answers=True) == {True}
     assert loop.look(range(5, 8), works=False, answers=False) == {True}
     assert loop.look(range(8, 30), works=False, answers=False) == {False}
-
-
-def _renewed_while_busy(path: Path, still_s: float, limit_s: float) -> int:
-    """Block the event loop until no renewal comes for `still_s`; return how many came before."""
-    renewals, seen, changed_at = 0, "", time.monotonic()
-    deadline = changed_at + limit_s
-    with contextlib.closing(sqlite3.connect(path)) as connection:
-        while time.monotonic() < min(changed_at + still_s, deadline):
-            (renewed,) = connection.execute(
-                "SELECT json_extract(body, '$.spec.renewTime') FROM objects WHERE kind=?", (LEASE,)
-            ).fetchone()
-            if renewed != seen:
-                renewals, seen, changed_at = renewals + 1, renewed, time.monotonic()
-    assert time.monotonic() < deadline, "a loop that stands still is renewed for ever"
-    return renewals - 1
-
-
-def test_the_lease_of_a_busy_loop_is_renewed_in_a_thread_but_not_for_ever(tmp_path: Path) -> None:
-    path = tmp_path / "cluster.db"
-
-    async def open_store() -> SqliteStore:
-        return SqliteStore(path)
-
-    async def body() -> None:
-        store = await open_store()
-        broker = Broker(store, "one", renew_interval_ms=30, lease_duration_ms=200)
-        thread = LeaseThread(open_store)
-        thread.start(broker.keeper)
-        try:
-            await broker.keeper.acquire()
-            assert _renewed_while_busy(path, still_s=0.5, limit_s=20.0) >= 2
-            assert await read(store) != broker.keeper.lease
-        finally:
-            thread.stop()
-            await store.close()
-
-    run(body())

@@ -6,7 +6,8 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from tests.harness.cluster.support import rng, run
+from tests.harness.cluster.support import rng
+from tests.harness.virtual_run import run
 
 from strandline_broker.cluster.backoff import Backoff
 from strandline_broker.cluster.model import CLUSTER_STATE, ClusterState

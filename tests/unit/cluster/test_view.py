@@ -10,7 +10,8 @@ from pathlib import Path
 from uuid import UUID
 
 import pytest
-from tests.harness.cluster.support import TOPIC_ID, partition, partition_set, replace, rng, run, topic_object
+from tests.harness.cluster.support import TOPIC_ID, partition, partition_set, replace, rng, topic_object
+from tests.harness.virtual_run import run
 from tests.simulation.loop import VirtualLoop, no_collections, simulate
 
 from strandline_broker.cluster.model import (

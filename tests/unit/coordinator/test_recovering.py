@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.harness import virtual_run
 from tests.harness.coordinator.support import Bench, FakeShard
 from tests.harness.tiered.virtual_time import virtually
 
@@ -164,7 +165,7 @@ def test_what_the_log_has_is_not_appended_again(tmp_path: Path) -> None:
         await test(bench)
         await bench.runtime.close()
 
-    asyncio.run(scenario())  # the log is read in a thread
+    virtual_run.run(scenario())
 
 
 def test_an_error_that_no_retry_mends_is_a_load_that_failed(tmp_path: Path) -> None:

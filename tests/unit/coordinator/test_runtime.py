@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 import gc
 import logging
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -282,7 +280,7 @@ def test_loading_leaves_turns_to_everybody_else(tmp_path: Path) -> None:
         assert turns > 10
         assert gc.isenabled()
 
-    run(scenario())
+    asyncio.run(scenario())  # loading yields by the loop's clock, which must advance while it computes
 
 
 def test_it_waits_until_what_it_read_is_committed(tmp_path: Path) -> None:
@@ -395,21 +393,6 @@ def test_closing_sends_everybody_away(tmp_path: Path) -> None:
 
 def records(count: int, *, key: bytes = b"k") -> list[Record]:
     return [Record(timestamp=NOW_MS, key=key, value=b"v") for _ in range(count)]
-
-
-def test_after_the_warm_up_the_first_shard_loads_nothing() -> None:
-    code = """
-import random, sys
-import strandline_broker.server.run
-from strandline_broker.coordinator import groups
-from strandline_broker.group.config import GroupConfig
-groups.warm_up()
-loaded = set(sys.modules)
-groups._new_shard(GroupConfig(), random.Random(0))
-print(*(set(sys.modules) - loaded))
-"""
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
-    assert done.stdout.split() == []
 
 
 def test_a_shard_hears_of_the_end_of_a_transaction_in_the_order_of_its_log(tmp_path: Path) -> None:

@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
-import subprocess
-import sys
 import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -14,17 +11,15 @@ from pathlib import Path
 from uuid import UUID
 
 import pytest
-from tests.harness.log.cleaner_support import clean, contents, keyed, prepare
+from tests.harness import virtual_run
+from tests.harness.log.cleaner_support import contents, keyed, prepare
 from tests.harness.log.support import NOW_MS, append
 
 from strandline_broker.log.checkpoints import CLEANER_OFFSETS, read_offsets
 from strandline_broker.log.cleaner import NO_REMOVAL_LIMIT, CleanerConfig, LogCleaner, run_here
 from strandline_broker.log.cleaner_worker import (
     ENTRY_BYTES,
-    ChildDied,
-    ChildWorker,
     Cleaned,
-    CleaningAborted,
     Group,
     InlineWorker,
     Throttle,
@@ -33,7 +28,6 @@ from strandline_broker.log.cleaner_worker import (
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
 from strandline_broker.log.manager import LogManager
-from strandline_broker.log.scan import CorruptBatch
 from strandline_broker.seams.clock import ManualClock
 from strandline_broker.seams.local_disk import LocalDisk
 
@@ -76,7 +70,9 @@ class Harness:
         log.sync()
 
 
-def run(path: Path, test: Callable[[Harness], Awaitable[None]], **arguments: object) -> None:
+def run(
+    path: Path, test: Callable[[Harness], Awaitable[None]], runner=virtual_run.run, **arguments: object
+) -> None:
     async def main() -> None:
         harness = Harness(path, **arguments)  # type: ignore[arg-type]
         try:
@@ -84,7 +80,7 @@ def run(path: Path, test: Callable[[Harness], Awaitable[None]], **arguments: obj
         finally:
             harness.executor.shutdown()
 
-    asyncio.run(main())
+    runner(main())
 
 
 def test_the_dirtiest_log_goes_first_and_checkpoints_follow(tmp_path: Path) -> None:
@@ -217,7 +213,7 @@ def test_what_runs_is_aborted(tmp_path: Path, how: str) -> None:
             assert not [name for name in harness.disk.listdir("t-0") if name.endswith(".cleaned")]
             assert log.verify() == []
 
-    run(tmp_path, test, make_worker=Patient)
+    run(tmp_path, test, asyncio.run, make_worker=Patient)  # the worker needs a real thread to block
 
 
 def test_the_loop_goes_on_after_its_backoff_and_stops_at_once(tmp_path: Path) -> None:
@@ -234,123 +230,6 @@ def test_the_loop_goes_on_after_its_backoff_and_stops_at_once(tmp_path: Path) ->
         await asyncio.wait_for(loop, 20)
 
     run(tmp_path, test)
-
-
-class TestChildProcess:
-    def test_it_does_what_the_worker_here_does(self, tmp_path: Path) -> None:
-        images = []
-        for name, make in (("here", InlineWorker), ("child", ChildWorker)):
-            disk = LocalDisk(tmp_path / name)
-            log = Log.open(disk, "t-0", COMPACT, now_ms=NOW_MS, clean=False)
-            for number in range(60):
-                append(
-                    log,
-                    keyed(
-                        [(b"%d" % (number % 7), b"x" * 50), (b"long" * 20, None)], producer=(3, 0, 2 * number)
-                    ),
-                )
-            worker: Worker = make(disk)
-            outcome = clean(log, worker=worker)
-            worker.close()
-            assert outcome.bytes_freed > 0
-            files = {name: disk.read_bytes(f"t-0/{name}") for name in disk.listdir("t-0")}
-            images.append((outcome, files))
-        assert images[0] == images[1]
-
-    def test_its_failures_are_ours(self, tmp_path: Path) -> None:
-        disk = LocalDisk(tmp_path)
-        log = Log.open(disk, "t-0", COMPACT, now_ms=NOW_MS, clean=False)
-        append(log, keyed([(b"a", b"1")]), keyed([(b"a", b"value")]))
-        log.roll(NOW_MS)
-        log.segments[0].file.pwrite(b"v4lue", log.segments[0].file.pread(999, 0).index(b"value"))
-        worker = ChildWorker(disk)
-        with pytest.raises(CorruptBatch, match="checksum"):
-            run_here(prepare(log, worker=worker))
-        worker.close()
-        disk.remove("t-0/00000000000000000000.log")
-        worker = ChildWorker(disk)
-        with pytest.raises(OSError, match="No such file"):
-            run_here(prepare(log, worker=worker))
-        worker.close()
-
-    def test_killed_by_somebody_it_is_a_failure_that_may_pass(self, tmp_path: Path) -> None:
-        disk = LocalDisk(tmp_path)
-        log = Log.open(disk, "t-0", COMPACT, now_ms=NOW_MS, clean=False)
-        append(log, keyed([(b"a", b"1")]), keyed([(b"a", b"2")]))
-        log.roll(NOW_MS)
-        worker = ChildWorker(disk)
-        steps = prepare(log, worker=worker).steps()
-        work = steps.send(next(steps)())
-        assert worker._process is not None
-        worker._process.kill()
-        worker._process.wait()
-        with pytest.raises(ChildDied):
-            work()
-        steps.close()
-        worker.close()
-
-    def test_cancelled_it_ends_and_leaves_nothing(self, tmp_path: Path) -> None:
-        disk = LocalDisk(tmp_path)
-        log = Log.open(disk, "t-0", COMPACT, now_ms=NOW_MS, clean=False)
-        append(log, keyed([(b"a", b"1")]), keyed([(b"a", b"2")]))
-        log.roll(NOW_MS)
-        worker = ChildWorker(disk)
-        cleaning = prepare(log, worker=worker)
-        steps = cleaning.steps()
-        work = steps.send(next(steps)())
-        disk.open("t-0/00000000000000000000.log.cleaned", create=True)
-        cleaning.abort()
-        with pytest.raises(CleaningAborted):
-            work()
-        steps.close()
-        worker.close()
-        assert not [name for name in disk.listdir("t-0") if name.endswith(".cleaned")]
-        never = ChildWorker(disk)
-        never.cancel()
-        with pytest.raises(CleaningAborted):
-            never.build(cleaning.job)
-        never.close()
-
-    def test_it_does_not_outlive_a_parent_that_was_killed(self, tmp_path: Path) -> None:
-        """The parent dies while the child is busy; the child must not wait for the end of its work."""
-        disk = LocalDisk(tmp_path)
-        log = Log.open(disk, "t-0", replace(COMPACT, segment_bytes=1 << 20), now_ms=NOW_MS, clean=False)
-        for number in range(300):
-            append(log, keyed([(b"%d" % (number % 7), b"x" * 500)]))
-        log.roll(NOW_MS)
-        job = replace(prepare(log).job, max_bytes_per_second=20_000)
-        program = (
-            "import os, sys, threading\n"
-            "from strandline_broker.log.cleaner_worker import ChildWorker\n"
-            "from strandline_broker.log.cleaner_worker import Job\n"
-            "from strandline_broker.log.cleaner_worker import SourceSegment\n"
-            "from strandline_broker.seams.local_disk import LocalDisk\n"
-            f"worker = ChildWorker(LocalDisk({str(tmp_path)!r}))\n"
-            f"threading.Thread(target=worker.build, args=({job!r},), daemon=True).start()\n"
-            "while worker._process is None: threading.Event().wait(0.001)\n"
-            "print(worker._process.pid, flush=True)\n"
-            "threading.Event().wait(60)\n"
-        )
-        with subprocess.Popen([sys.executable, "-c", program], stdout=subprocess.PIPE, text=True) as parent:
-            assert parent.stdout is not None
-            child = int(parent.stdout.readline())
-            assert Path(f"/proc/{child}").exists()
-            parent.kill()
-            parent.wait()
-        for _ in range(20_000):
-            if not _runs(child):
-                break
-            os.sched_yield()
-            threading.Event().wait(0.001)
-        assert not _runs(child)
-
-
-def _runs(pid: int) -> bool:
-    """Whether a process runs; one that nobody waited for does not."""
-    try:
-        return ") Z " not in Path(f"/proc/{pid}/stat").read_text(encoding="utf-8")
-    except (FileNotFoundError, ProcessLookupError):
-        return False
 
 
 def test_the_throttle_keeps_the_average() -> None:

@@ -4,50 +4,21 @@ from __future__ import annotations
 
 import random
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 from tests.harness.log.cleaner_support import COMPACT, Held, batches_of, clean, contents, keyed
 from tests.harness.log.support import NOW_MS, OpenLog, append
-from tests.harness.log.transactions import aborted, end
+from tests.harness.log.transactions import aborted, end, visible, write
 
-from strandline_broker.log.cleaner_worker import ChildWorker, InlineWorker, Worker
 from strandline_broker.log.log import Log
-from strandline_broker.seams.local_disk import LocalDisk
 
 DAY_MS = 24 * 3_600_000
 ROOMY = replace(COMPACT, segment_bytes=1 << 20)
 
 
-def write(log: Log, producer_id: int, sequence: int, key: bytes, value: bytes | None) -> None:
-    """Append one record of a transaction."""
-    verification = log.producers.verify(producer_id, 0, sequence, bumps_epoch=False)
-    batch = keyed([(key, value)], producer=(producer_id, 0, sequence), transactional=True)
-    log.stage(memoryview(batch), 0, NOW_MS, None, verification)
-    log.commit()
-
-
 def seal(log: Log) -> None:
     log.producers.settle_transactions(log.end_offset)
     log.roll(NOW_MS)
-
-
-def visible(log: Log) -> list[tuple[int, bytes | None, bytes | None]]:
-    """Return what a reader of committed records takes, as clients leave out the rest."""
-    ends = log.aborted_transactions(0, log.end_offset)
-    found = []
-    for header, _ in batches_of(log):
-        hidden = any(
-            one.producer_id == header.producer_id and one.first_offset <= header.base_offset < one.last_offset
-            for one in ends
-        )
-        if not header.is_control and not (header.is_transactional and hidden):
-            found += [
-                (record.offset, record.key, record.value)
-                for record in contents(log)
-                if header.base_offset <= record.offset <= header.last_offset
-            ]
-    return found
 
 
 def test_a_deleted_key_does_not_come_back(open_log: OpenLog) -> None:
@@ -167,23 +138,3 @@ def test_readers_of_committed_records_find_the_latest_values(open_log: OpenLog, 
     before = (contents(log), visible(log))
     again = open_log(COMPACT)
     assert (contents(again), visible(again)) == before
-
-
-def test_a_child_process_does_the_same(tmp_path: Path) -> None:
-    images = []
-    for name, make in (("here", InlineWorker), ("child", ChildWorker)):
-        disk = LocalDisk(tmp_path / name)
-        log = Log.open(disk, "t-0", COMPACT, now_ms=NOW_MS, clean=False)
-        write(log, 8, 0, b"k", b"aborted later")
-        for number in range(30):
-            write(log, 7, number, b"%d" % (number % 4), b"x" * 50)
-            end(log, 7, committed=number % 3 > 0)
-        log.roll(NOW_MS)
-        end(log, 8)
-        log.producers.settle_transactions(log.end_offset)
-        worker: Worker = make(disk)
-        clean(log, worker=worker)
-        worker.close()
-        assert b"k" not in {key for _, key, _ in visible(log)}
-        images.append({name: disk.read_bytes(f"t-0/{name}") for name in disk.listdir("t-0")})
-    assert images[0] == images[1]

@@ -9,6 +9,7 @@ from contextlib import suppress
 from uuid import UUID
 
 import pytest
+from tests.harness import virtual_run
 from tests.harness.doubles.sim_disk import PowerLoss, SimDisk
 from tests.harness.log.support import NOW_MS, FailingDisk, append, make_batch, offsets
 
@@ -531,14 +532,14 @@ class TestFlusher:
         return synced, failed, logs, flusher.groups
 
     def test_what_comes_during_a_sync_forms_the_next_group(self, disk: FailingDisk) -> None:
-        synced, failed, logs, groups = asyncio.run(self._run(disk, fail=False))
+        synced, failed, logs, groups = virtual_run.run(self._run(disk, fail=False))
         assert synced == [["t-0"], ["t-0", "t-1", "t-2"]]
         assert failed == []
         assert groups == 2
         assert [log.synced_end for log in logs] == [2, 1, 1]
 
     def test_a_failed_sync_reaches_the_callback_and_is_not_repeated(self, disk: FailingDisk) -> None:
-        synced, failed, logs, _ = asyncio.run(self._run(disk, fail=True))
+        synced, failed, logs, _ = virtual_run.run(self._run(disk, fail=True))
         assert set(failed) == {"t-0", "t-1", "t-2"}
         assert [log.synced_end for log in logs] == [len(synced), 0, 0]
         assert all(log.failed for log in logs)
@@ -586,4 +587,4 @@ class TestFlusher:
                 held.set()
                 assert go_on.wait(10)
 
-        asyncio.run(scenario())
+        asyncio.run(scenario())  # `hold` needs a real thread to block

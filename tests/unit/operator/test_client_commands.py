@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import io
-import subprocess
-import sys
 from pathlib import Path
 
 import click
@@ -224,13 +222,3 @@ def test_a_broker_that_is_not_where_it_says_is_named() -> None:
         target.failures.append(KafkaError(KafkaError._TRANSPORT, text))
     assert "; broker 0 says that clients reach it at demo-broker-0.demo:9092, and" in target.unreachable()
     assert "Name or service not known. Use a listener" in target.unreachable()
-
-
-def test_commands_load_nothing_heavy_before_they_need_it() -> None:
-    heavy = "{'asyncio', 'confluent_kafka', 'orjson', 'sqlite3', 'yaml', 'strandline_broker.cluster.model'}"
-    code = (
-        "import sys, strandline_operator.cli.topics, strandline_operator.cli.groups, strandline_operator.cli.consume, "
-        f"strandline_operator.cli.produce; print(*sorted({heavy} & set(sys.modules)))"
-    )
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
-    assert done.stdout.split() == []

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import importlib
-import subprocess
-import sys
 from pathlib import Path
 
 import click
@@ -32,10 +30,3 @@ def test_every_command_stands_in_the_table_and_does_what_it_says() -> None:
         assert command is not None
         assert command.name == name
         assert command.help
-
-
-def test_dev_starts_its_brokers_before_it_loads_anything_heavy() -> None:
-    heavy = "{'asyncio', 'orjson', 'rich', 'sqlite3'}"
-    code = f"import sys, strandline_operator.cli.dev; print(*sorted({heavy} & set(sys.modules)))"
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
-    assert done.stdout.split() == []

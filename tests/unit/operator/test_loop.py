@@ -9,6 +9,8 @@ from collections.abc import AsyncIterator, Callable
 from dataclasses import replace
 from typing import Any
 
+from tests.harness import virtual_run
+
 from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS, INTERNAL_TOPICS
 from strandline_broker.cluster.model import (
     CLUSTER,
@@ -121,7 +123,7 @@ def test_a_topic_is_served_as_soon_as_its_broker_runs() -> None:
             status = (await b.store.get(TOPIC, "orders"))["status"]
             assert status["conditions"][0]["status"] == "True"
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 def test_the_internal_topic_is_made_once_all_else_is_quiet() -> None:
@@ -138,7 +140,7 @@ def test_the_internal_topic_is_made_once_all_else_is_quiet() -> None:
             assert made.config["cleanup.policy"] == "compact"
             await b.quiet()
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 def test_an_ended_process_costs_no_lease_duration() -> None:
@@ -155,7 +157,7 @@ def test_an_ended_process_costs_no_lease_duration() -> None:
             assert orders.partitions[0].leader_epoch == 2
             assert "ElectionOffline" in [notice.reason for notice in b.notices]
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 def test_a_renewal_brings_back_a_broker_that_was_held_for_dead() -> None:
@@ -172,7 +174,7 @@ def test_a_renewal_brings_back_a_broker_that_was_held_for_dead() -> None:
             await b.lease(0, "a")  # nothing but the time of its renewal is new
             await b.until(lambda sets: sets[0].partitions[0].leader == 0)
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 def test_a_lease_that_does_not_change_for_its_duration_ends_a_leadership() -> None:
@@ -196,7 +198,7 @@ def test_a_lease_that_does_not_change_for_its_duration_ends_a_leadership() -> No
             }
             assert leaders == {0: -1, 1: 1}
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 async def as_leader(b: Bench, change: Callable[[PartitionState], PartitionState]) -> None:
@@ -249,7 +251,7 @@ def test_leaderships_return_a_while_after_a_restart() -> None:
             (orders, *_) = await b.until(lambda sets: at_home(sets) == 50)
             assert {p.leader_incarnation for p in orders.partitions if p.leader == 1} == {"b"}
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 def test_a_controller_that_was_held_up_judges_nobody_for_it() -> None:
@@ -273,7 +275,7 @@ def test_a_controller_that_was_held_up_judges_nobody_for_it() -> None:
             await b.topic("again")
             await b.until(lambda sets: any(part.partitions[0].leader == -1 for part in sets))
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 def test_the_controller_writes_nothing_when_nothing_changes() -> None:
@@ -290,7 +292,7 @@ def test_the_controller_writes_nothing_when_nothing_changes() -> None:
             await b.quiet()
             assert [(await b.store.list(kind))[0] for kind in (TOPIC, CLUSTER, PARTITION_SET)] == before
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 def test_two_controllers_at_once_make_one_topic() -> None:
@@ -317,7 +319,7 @@ def test_two_controllers_at_once_make_one_topic() -> None:
             with contextlib.suppress(asyncio.CancelledError):
                 await task
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 def test_a_deleted_topic_is_erased_when_its_grace_period_is_over() -> None:
@@ -335,7 +337,7 @@ def test_a_deleted_topic_is_erased_when_its_grace_period_is_over() -> None:
             assert state["spec"]["purgedTopicIds"] == [str(orders.topic_id)]
             assert not (await b.store.list(TOPIC))[0]
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 def test_what_belongs_to_a_cluster_has_no_owner_that_would_take_it_along() -> None:
@@ -349,7 +351,7 @@ def test_what_belongs_to_a_cluster_has_no_owner_that_would_take_it_along() -> No
             assert len(objects) >= 2
             assert not [obj for obj in objects if "ownerReferences" in obj["metadata"]]
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 def test_a_cluster_that_is_applied_again_keeps_its_id() -> None:
@@ -376,7 +378,7 @@ def test_a_cluster_that_is_applied_again_keeps_its_id() -> None:
             (state,) = (await b.store.list(CLUSTER_STATE))[0]
             assert state["spec"]["clusterId"] == first
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 def test_a_cluster_state_without_an_id_gets_the_one_that_was_shown() -> None:
@@ -401,7 +403,7 @@ def test_a_cluster_state_without_an_id_gets_the_one_that_was_shown() -> None:
             await task
         await b.store.close()
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 def test_surroundings_are_part_of_the_clusters_status() -> None:
@@ -429,7 +431,7 @@ def test_surroundings_are_part_of_the_clusters_status() -> None:
             assert b.controller.view.cluster.status["bootstrap"] == "demo-bootstrap.shop.svc:9092"
             assert b.controller.view.cluster.status["listeners"] == list(listeners)
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 def test_who_is_present_is_asked_anew_when_other_brokers_leave() -> None:
@@ -448,4 +450,4 @@ def test_who_is_present_is_asked_anew_when_other_brokers_leave() -> None:
             await b.controller.view.wait_until(lambda view: view.state is not None and view.state.leaving)
             assert b.controller._observe().present is None
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())

@@ -10,11 +10,11 @@ import asyncio
 import contextlib
 import dataclasses
 import random
-import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Any
 
 import pytest
+from tests.harness import virtual_run
 
 from strandline_broker.cluster import leaving, transitions
 from strandline_broker.cluster.model import (
@@ -102,7 +102,7 @@ class Fleet:
                 self.store,
                 "demo",
                 monotonic=lambda: self.now,
-                now_ms=lambda: 1_700_000_000_000 + int(time.monotonic() * 1000),
+                now_ms=lambda: 1_700_000_000_000 + int(asyncio.get_running_loop().time() * 1000),
                 notify=lambda _: None,
                 rng=random.Random(seed + index),
                 placement_patience_s=0.1,
@@ -401,7 +401,7 @@ def test_whatever_two_controllers_do_at_once_is_lawful(
             for broker_id in range(BROKERS):
                 await running.start(broker_id)
             while not any(part.topic_name == "orders" for part in running.store.versions):
-                await asyncio.sleep(0)
+                await asyncio.sleep(0.001)
             for _ in range(STEPS):
                 with contextlib.suppress(Conflict, NotFound):
                     await running.step()
@@ -426,7 +426,7 @@ def test_whatever_two_controllers_do_at_once_is_lawful(
                     assert not transitions.is_reassigning(state), "nothing is left half done"
                     assert len(state.isr) == len(state.replicas)
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
     assert "other decisions" not in caplog.text, f"seed {seed}"
 
 

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, cast
 
 import pytest
+from tests.harness import virtual_run
 from tests.harness.operator.kopf_app.fake_api import FakeApi
 from tests.harness.operator.kubernetes.builders import cluster_of
 
@@ -163,7 +164,7 @@ def play(scenario: Callable[[Bench], Awaitable[None]]) -> None:
             await bench.store.close()
             await bench.apps.close()
 
-    asyncio.run(run())
+    virtual_run.run(run())
 
 
 @pytest.fixture(autouse=True)

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from tests.harness import virtual_run
 from tests.harness.search import examples
 
 from strandline_broker.net.peers import PeerError, SocketPeerConnection
@@ -123,7 +124,7 @@ def run(scenario: Coroutine[Any, Any, None]) -> None:
         async with asyncio.timeout(30):
             await scenario
 
-    asyncio.run(main())
+    virtual_run.run(main())
     assert not problems
 
 

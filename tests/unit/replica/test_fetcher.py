@@ -8,6 +8,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 import pytest
+from tests.harness import virtual_run
 from tests.harness.doubles.sim_disk import SimDisk
 from tests.harness.replica.fetcher_bench import (
     NOW_MS,
@@ -37,7 +38,7 @@ def scenario(
             task.cancel()
             await asyncio.gather(task, return_exceptions=True)
 
-    asyncio.run(main())
+    virtual_run.run(main())
 
 
 def test_it_copies_from_the_end_of_its_log_and_says_who_it_is() -> None:

@@ -9,6 +9,7 @@ from dataclasses import replace
 from typing import Any, cast
 from uuid import UUID
 
+from tests.harness import virtual_run
 from tests.harness.doubles.sim_disk import SimDisk
 from tests.harness.replica.support import state_of
 from tests.harness.replica.tiered_support import Waiter
@@ -135,7 +136,7 @@ def scenario(test: Callable[[Bench], Coroutine[Any, Any, None]]) -> None:
         finally:
             await bench.store.close()
 
-    asyncio.run(main())
+    virtual_run.run(main())
 
 
 def test_who_has_caught_up_joins_and_was_on_disk_before() -> None:
@@ -236,7 +237,7 @@ def test_a_disk_or_store_that_fails_is_not_asked_with_every_fetch() -> None:
             bench.fetched(2)
             bench.keeper.wake()
             fetches += 1
-            await asyncio.sleep(0)
+            await asyncio.sleep(0.001)
         assert fetches > 20
         keeping.cancel()
         await asyncio.gather(keeping, return_exceptions=True)

@@ -7,8 +7,9 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
 
-from tests.harness.cluster.support import TOPIC_ID, partition, partition_set, rng, run
+from tests.harness.cluster.support import TOPIC_ID, partition, partition_set, rng
 from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.virtual_run import run
 
 from strandline_broker.cluster.model import LEASE, PARTITION_SET, BrokerLease, BrokerPhase, ReplicaRef
 from strandline_broker.cluster.sqlite_store import SqliteStore

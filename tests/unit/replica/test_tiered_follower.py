@@ -7,6 +7,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 import pytest
+from tests.harness import virtual_run
 from tests.harness.replica.fetcher_bench import NOW_MS, Bench, Row, entry, records
 
 from strandline_broker.errors import ErrorCode
@@ -48,7 +49,7 @@ def scenario(test: Callable[[Bench, Bucket], Coroutine[Any, Any, None]]) -> None
             task.cancel()
             await asyncio.gather(task, return_exceptions=True)
 
-    asyncio.run(main())
+    virtual_run.run(main())
 
 
 def with_news(row: Row, news: TierNews) -> Row:

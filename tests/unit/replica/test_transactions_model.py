@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 import random
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, ClassVar, cast
 
 import pytest
+from tests.harness import virtual_run
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.doubles.sim_disk import SimDisk
 from tests.harness.log.cleaner_support import clean
@@ -213,7 +213,7 @@ class World:
         for segment in sealed(self.partition):
             start = self.manifest.upload_from
             if start < segment.end_offset <= self.partition.last_stable_offset:
-                entry = asyncio.run(up.upload(self.partition, KEYS, Upload(start, segment)))
+                entry = virtual_run.run(up.upload(self.partition, KEYS, Upload(start, segment)))
                 self.manifest = apply(self.manifest, Uploaded(entry, history_of(log.epochs.entries)))
 
     def lose(self) -> None:
@@ -231,7 +231,7 @@ class World:
                 (one.producer_id, one.first_offset) for one in await remote.aborted_transactions(offset - 1)
             }
 
-        tail, aborted = asyncio.run(known())
+        tail, aborted = virtual_run.run(known())
         self.partition.resign(-1, self.epoch)
         self.epoch += 1
         self.partition.lead(ReplicaRef(0, 1), state_of((0, 1), epoch=self.epoch), 1, 0.0)
@@ -295,7 +295,7 @@ class World:
         if self.manifest.parts:
             remote = BucketReader(self.store, MEMORY_BYTES).log_of(KEYS, self.manifest)
             for offset in range(self.manifest.log_start, end_offset):
-                seen = asyncio.run(read_committed_remote(remote, offset))
+                seen = virtual_run.run(read_committed_remote(remote, offset))
                 assert seen == self.expected(offset, end_offset)
         begin = end_offset if end_offset > log.start_offset else log.segments[0].base_offset
         producers = decode(

@@ -7,6 +7,7 @@ from collections.abc import Coroutine
 from typing import Any
 
 import pytest
+from tests.harness import virtual_run
 from tests.harness.doubles.bucket_objects import verify_segment
 from tests.harness.doubles.faulty_store import Fault, FaultyStore, Kind, ScriptedFaults
 from tests.harness.doubles.memory_store import MemoryStore
@@ -23,7 +24,7 @@ from strandline_tiered.protocol_messages import SealedSegment, Upload
 
 
 def run(test: Coroutine[Any, Any, None]) -> None:
-    asyncio.run(test)
+    virtual_run.run(test)
 
 
 def test_an_object_holds_the_segment_and_what_is_known_of_it() -> None:

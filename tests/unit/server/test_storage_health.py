@@ -7,6 +7,7 @@ import errno
 from collections.abc import Callable, Coroutine
 from typing import Any
 
+from tests.harness import virtual_run
 from tests.harness.doubles.sim_disk import SimDisk
 from tests.simulation.loop import VirtualLoop, simulate
 from tests.simulation.seams import SimClock
@@ -173,4 +174,4 @@ def test_too_many_open_files_say_nothing_of_the_disk() -> None:
         watched.watch.write_failed(FULL)
         assert not watched.watch.health.writable
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())

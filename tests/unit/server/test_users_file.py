@@ -7,6 +7,7 @@ import random
 from pathlib import Path
 
 import pytest
+from tests.harness import virtual_run
 from tests.harness.security.support import entry
 from tests.harness.security.users_file import Written
 
@@ -156,12 +157,12 @@ def test_without_the_store_a_start_takes_the_users_that_the_pod_has(
         following = asyncio.create_task(users.follow_cluster())
         async with asyncio.timeout(10):
             while "they cannot be read: away" not in caplog.text:
-                await asyncio.sleep(0)
+                await asyncio.sleep(0.01)
             away.back = store
             while "bob" not in users.current:
-                await asyncio.sleep(0)
+                await asyncio.sleep(0.01)
         following.cancel()
         await asyncio.gather(following, return_exceptions=True)
         await store.close()
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())

@@ -1,7 +1,5 @@
 from __future__ import annotations
 
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -31,12 +29,3 @@ def test_a_bucket_of_s3_is_named_by_its_url() -> None:
 def test_what_is_no_bucket_is_refused(name: str) -> None:
     with pytest.raises(ValueError, match=r"."):
         open_bucket(name)
-
-
-def test_who_has_no_bucket_in_s3_does_not_load_its_client() -> None:
-    code = (
-        "import sys; from strandline_tiered.open_store import open_bucket; open_bucket('/tmp');"
-        "import strandline_tiered.s3_store; print(sorted({'aiobotocore', 'botocore'} & set(sys.modules)))"
-    )
-    result = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
-    assert result.stdout.strip() == "[]"

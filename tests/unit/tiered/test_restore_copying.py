@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 
 import pytest
+from tests.harness import virtual_run
 from tests.harness.doubles.faulty_store import Fault, FaultyStore, Kind, ScriptedFaults
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.tiered.bucket_support import (
@@ -61,7 +61,7 @@ def lost_cluster() -> Watched:
         store.puts.clear()
         return store
 
-    return asyncio.run(fill())
+    return virtual_run.run(fill())
 
 
 async def plans(store: ObjectStore) -> tuple[TopicsPlan, OffsetsPlan]:
@@ -83,11 +83,11 @@ def restore(
         await copying.offsets(offsets)
         return copying.progress
 
-    return asyncio.run(work())
+    return virtual_run.run(work())
 
 
 def verified(store: ObjectStore) -> Totals:
-    return asyncio.run(Verifier(store, lambda _: None, log_check=BatchCheck).run(cluster_id=NEW))
+    return virtual_run.run(Verifier(store, lambda _: None, log_check=BatchCheck).run(cluster_id=NEW))
 
 
 def below(store: MemoryStore, cluster: object) -> dict[str, bytes]:

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Mapping
 from dataclasses import replace
 from uuid import UUID
 
 import pytest
+from tests.harness import virtual_run
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.tiered.bucket_support import (
     NEW,
@@ -37,7 +37,7 @@ NEW_ORDERS = TopicKeys(NEW, ORDERS.topic, ORDERS.topic_id)
 
 
 def read(store: MemoryStore) -> list[FoundTopic]:
-    return asyncio.run(read_cluster(store, OLD))
+    return virtual_run.run(read_cluster(store, OLD))
 
 
 def plan(found: list[FoundTopic], *topics: str, left_out: tuple[str, ...] = ()) -> TopicsPlan:
@@ -61,7 +61,7 @@ def fill(store: MemoryStore, *, paged: int = 0, log_start: int = 0, high_waterma
         )
         await put_topic(store, ORDERS, 3, epoch=12, config={"retention.ms": "-1"})
 
-    asyncio.run(work())
+    virtual_run.run(work())
 
 
 def test_each_partition_gets_copies_a_manifest_and_an_epoch_above_all_names() -> None:
@@ -171,7 +171,7 @@ def bare(
         manifest = await put_topic(store, keys, 1, config=config, deleted_at_ms=deleted_at_ms)
         return FoundTopic(keys, manifest.name.leader_epoch, manifest)
 
-    return asyncio.run(work())
+    return virtual_run.run(work())
 
 
 def test_deleted_and_unwanted_topics_are_skipped() -> None:
@@ -204,7 +204,7 @@ def test_of_compacted_topics_only_the_definition_is_there() -> None:
 def test_records_of_a_topic_whose_tiering_was_switched_off_can_be_read_again() -> None:
     store = MemoryStore()
     fill(store)
-    asyncio.run(
+    virtual_run.run(
         put_topic(store, ORDERS, 2, epoch=20, config={"remote.storage.enable": "false", "segment.ms": "1"})
     )
     result = plan(read(store))
@@ -217,7 +217,7 @@ def test_records_of_a_topic_whose_tiering_was_switched_off_can_be_read_again() -
 def test_what_cannot_be_read_stands_in_the_way_unless_it_is_left_out() -> None:
     store = MemoryStore()
     fill(store)
-    asyncio.run(put_topic(store, named("other"), 1))
+    virtual_run.run(put_topic(store, named("other"), 1))
     key = next(key for key in store.objects if key.startswith(ORDERS.prefix) and key.endswith(".manifest"))
     store.objects[key] = store.objects[key][:-1]
     result = plan(read(store))
@@ -246,9 +246,9 @@ def test_objects_that_nothing_names_raise_the_epoch_and_are_not_copied() -> None
 def test_epochs_of_records_stay(log_start: int) -> None:
     store = MemoryStore()
     history = (EpochStart(2, 0), EpochStart(4, 35), EpochStart(6, 50))
-    asyncio.run(
+    virtual_run.run(
         put_partition(store, ORDERS.partition(0), (0, 40, 80), epoch=6, history=history, log_start=log_start)
     )
-    asyncio.run(put_topic(store, ORDERS, 1))
+    virtual_run.run(put_topic(store, ORDERS, 1))
     manifest = plan(read(store)).topics[0].partitions[0].manifest
     assert manifest.epochs == history[1 if log_start else 0 :]

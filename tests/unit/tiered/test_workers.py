@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 
 import pytest
+from tests.harness import virtual_run
 
 from strandline_tiered.workers import run_workers
 
@@ -17,7 +18,7 @@ def test_workers_share_the_work() -> None:
             await asyncio.sleep(0)
             done.append(number)
 
-    asyncio.run(run_workers(3, worker))
+    virtual_run.run(run_workers(3, worker))
     assert sorted(done) == list(range(20))
 
 
@@ -43,5 +44,5 @@ def test_the_first_failure_ends_the_others_and_is_what_a_timeout_around_lets_thr
         async with asyncio.timeout(10):
             await asyncio.sleep(0)
 
-    asyncio.run(test())
+    virtual_run.run(test())
     assert ended == ["fails", "waits"]

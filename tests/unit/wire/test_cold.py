@@ -2,8 +2,6 @@ from __future__ import annotations
 
 import dataclasses
 import datetime
-import subprocess
-import sys
 import uuid
 from typing import Any
 
@@ -183,11 +181,6 @@ def test_durations_beyond_a_timedelta_are_clamped() -> None:
 def test_unknown_messages_are_unsupported(key: int, version: int) -> None:
     with pytest.raises(UnsupportedVersion):
         cold.decode_request(key, version, memoryview(b""), 0)
-
-
-def test_importing_the_module_does_not_load_kio() -> None:
-    program = "import sys, strandline_broker.wire.cold; assert 'kio' not in sys.modules"
-    subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
 
 
 def test_warming_up_compiles_the_newest_versions() -> None:

@@ -4,6 +4,7 @@ import asyncio
 import random
 from typing import Any, cast
 
+from tests.harness import virtual_run
 from tests.harness.operator.kopf_app.fake_api import FakeApi
 from tests.harness.operator.kopf_app.pods import pod
 
@@ -94,7 +95,7 @@ def test_the_http_port_is_the_pods_own() -> None:
         }
         assert watcher.http_endpoint(lease) == Endpoint("10.0.0.7", 10092)
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 def test_every_end_is_told_once_also_one_that_happened_before() -> None:
@@ -135,4 +136,4 @@ def test_every_end_is_told_once_also_one_that_happened_before() -> None:
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
 
-    asyncio.run(asyncio.wait_for(scenario(), 10))
+    virtual_run.run(asyncio.wait_for(scenario(), 10))

@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 from typing import Any, cast
 
 import pytest
+from tests.harness import virtual_run
 from tests.harness.operator.kopf_app.fake_api import FakeApi
 
 from strandline_broker.cluster.backoff import Backoff
@@ -60,7 +61,7 @@ def test_of_two_operators_one_waits_until_the_other_lets_go() -> None:
         await waiting
         assert api.objects[f"{LEASES}/strandline-operator"]["spec"]["holderIdentity"] == "b"
 
-    asyncio.run(asyncio.wait_for(scenario(), 10))
+    virtual_run.run(asyncio.wait_for(scenario(), 10))
 
 
 def test_a_holder_notices_a_successor(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -77,7 +78,7 @@ def test_a_holder_notices_a_successor(monkeypatch: pytest.MonkeyPatch) -> None:
         await client_of(api).merge("Lease", "shop", "strandline-operator", {"spec": {"holderIdentity": "b"}})
         await holding
 
-    asyncio.run(asyncio.wait_for(scenario(), 10))
+    virtual_run.run(asyncio.wait_for(scenario(), 10))
 
 
 def test_events_name_their_object_and_are_bounded() -> None:
@@ -103,7 +104,7 @@ def test_events_name_their_object_and_are_bounded() -> None:
         assert (event["type"], event["reason"], len(event["message"])) == ("Warning", "Deleted", 1024)
         task.cancel()
 
-    asyncio.run(asyncio.wait_for(scenario(), 10))
+    virtual_run.run(asyncio.wait_for(scenario(), 10))
 
 
 # -- deletion -------------------------------------------------------------------------------------------------------
@@ -139,12 +140,12 @@ def delete(api: FakeApi, cluster: Object) -> list[str]:
         await delete_cluster(client_of(api), cluster, poster)
         return [poster._queue.get_nowait().notice.reason for _ in range(poster._queue.qsize())]
 
-    return asyncio.run(asyncio.wait_for(scenario(), 10))
+    return virtual_run.run(asyncio.wait_for(scenario(), 10))
 
 
 def test_retain_leaves_everything() -> None:
     api = FakeApi()
-    cluster = asyncio.run(cluster_with_parts(api, "Retain"))
+    cluster = virtual_run.run(cluster_with_parts(api, "Retain"))
     before = remaining(api)
     assert delete(api, cluster) == ["Retained"]
     assert remaining(api) == before
@@ -152,7 +153,7 @@ def test_retain_leaves_everything() -> None:
 
 def test_delete_erases_what_is_the_clusters_and_nothing_else() -> None:
     api = FakeApi()
-    cluster = asyncio.run(cluster_with_parts(api, "Delete"))
+    cluster = virtual_run.run(cluster_with_parts(api, "Delete"))
     others = {path for path in api.objects if path.endswith("/other")}
     assert delete(api, cluster) == ["Erased"]
     assert remaining(api) == set()
@@ -164,8 +165,8 @@ def test_credentials_of_users_go_with_an_erased_cluster_and_stay_with_a_retained
     path = "/api/v1/namespaces/shop/secrets/demo-scram-credentials"
     for policy, owners in (("Delete", ["Cluster"]), ("Retain", [])):
         api = FakeApi()
-        cluster = asyncio.run(cluster_with_parts(api, policy))
-        asyncio.run(api.put(path, {"metadata": {"name": "demo-scram-credentials"}}))
+        cluster = virtual_run.run(cluster_with_parts(api, policy))
+        virtual_run.run(api.put(path, {"metadata": {"name": "demo-scram-credentials"}}))
         delete(api, cluster)
         found = api.objects[path]["metadata"].get("ownerReferences", [])
         assert [owner["kind"] for owner in found] == owners
@@ -174,7 +175,7 @@ def test_credentials_of_users_go_with_an_erased_cluster_and_stay_with_a_retained
 
 def test_nothing_is_erased_for_a_cluster_that_is_not_being_deleted() -> None:
     api = FakeApi()
-    cluster = asyncio.run(cluster_with_parts(api, "Delete", deleting=False))
+    cluster = virtual_run.run(cluster_with_parts(api, "Delete", deleting=False))
     before = remaining(api)
     delete(api, cluster)
     assert remaining(api) == before
@@ -184,9 +185,9 @@ def test_an_erasure_that_does_not_end_lets_the_object_go(monkeypatch: pytest.Mon
     monkeypatch.setattr(deletion, "DEADLINE_S", 0.1)
     monkeypatch.setattr(deletion, "_LOOK_INTERVAL_S", 0.01)
     api = FakeApi()
-    cluster = asyncio.run(cluster_with_parts(api, "Delete"))
+    cluster = virtual_run.run(cluster_with_parts(api, "Delete"))
     labels = {"labels": {"strandline.io/cluster": "demo"}, "name": "demo-broker-0"}
-    asyncio.run(api.put("/api/v1/namespaces/shop/pods/demo-broker-0", {"metadata": labels}))
+    virtual_run.run(api.put("/api/v1/namespaces/shop/pods/demo-broker-0", {"metadata": labels}))
     assert delete(api, cluster) == ["ErasedInPart"]
     assert remaining(api) == {f"{LEASES}/demo"}, "a broker that still runs would make it again"
 
@@ -225,7 +226,7 @@ def test_topics_without_a_cluster_say_so_and_can_be_deleted() -> None:
         task.cancel()
         await store.close()
 
-    asyncio.run(asyncio.wait_for(scenario(), 10))
+    virtual_run.run(asyncio.wait_for(scenario(), 10))
 
 
 def test_users_of_a_namespace_that_is_not_allowed_learn_which_line_is_missing() -> None:
@@ -260,7 +261,7 @@ def test_users_of_a_namespace_that_is_not_allowed_learn_which_line_is_missing() 
         task.cancel()
         await store.close()
 
-    asyncio.run(asyncio.wait_for(scenario(), 10))
+    virtual_run.run(asyncio.wait_for(scenario(), 10))
 
 
 # -- the loop around a daemon -----------------------------------------------------------------------------------------
@@ -290,7 +291,7 @@ def test_what_fails_or_ends_begins_anew_until_it_is_told_to_stop() -> None:
         await task
         assert runs == ["run", "run", "run", "cancelled"]
 
-    asyncio.run(asyncio.wait_for(scenario(), 10))
+    virtual_run.run(asyncio.wait_for(scenario(), 10))
 
 
 def test_a_cancelled_daemon_leaves_nothing_running() -> None:
@@ -311,4 +312,4 @@ def test_a_cancelled_daemon_leaves_nothing_running() -> None:
             await task
         assert ended.is_set()
 
-    asyncio.run(asyncio.wait_for(scenario(), 10))
+    virtual_run.run(asyncio.wait_for(scenario(), 10))

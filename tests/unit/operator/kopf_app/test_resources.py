@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Callable
 from typing import Any, cast
 
 import pytest
+from tests.harness import virtual_run
 from tests.harness.operator.kopf_app.fake_api import FakeApi
 from tests.harness.operator.kopf_app.pods import pod
 from tests.harness.operator.kubernetes.builders import SETTINGS
@@ -126,7 +127,7 @@ def test_a_cluster_gets_its_objects_and_after_that_nothing_is_written() -> None:
             await asyncio.sleep(0.05)
             assert b.api.writes == before
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 def test_pods_remember_the_number_of_brokers_when_the_stateful_set_is_gone() -> None:
@@ -134,13 +135,16 @@ def test_pods_remember_the_number_of_brokers_when_the_stateful_set_is_gone() -> 
         async with bench(replicas=1) as b:
             await b.until(lambda: ROOT in b.api.objects)
             await b.api.put(f"{PODS}/demo-broker-4", pod(4))
-            await b.until(lambda: b.loop.pods.pods)
+            # No time may pass, or the controller releases the four empty brokers, and one replica is correct.
+            while not b.loop.pods.pods:
+                await asyncio.sleep(0)
             await b.api.remove(ROOT)
             b.loop._wake.set()
-            await b.until(lambda: ROOT in b.api.objects)
+            while ROOT not in b.api.objects:
+                await asyncio.sleep(0)
             assert b.api.objects[ROOT]["spec"]["replicas"] == 5
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 def test_somebody_elses_object_is_left_alone_and_named() -> None:
@@ -163,7 +167,7 @@ def test_somebody_elses_object_is_left_alone_and_named() -> None:
                 task.cancel()
         await b.store.close()
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 def test_a_pod_is_told_its_rack_as_soon_as_it_has_a_node() -> None:
@@ -186,7 +190,7 @@ def test_a_pod_is_told_its_rack_as_soon_as_it_has_a_node() -> None:
             await b.until(annotation)
             assert annotation() == '{"rack":"z1"}'
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 def test_an_api_server_that_is_away_is_waited_for(caplog: pytest.LogCaptureFixture) -> None:
@@ -208,7 +212,7 @@ def test_an_api_server_that_is_away_is_waited_for(caplog: pytest.LogCaptureFixtu
                 task.cancel()
         await b.store.close()
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 def test_outdated_brokers_are_evicted_one_by_one_and_people_learn_why() -> None:
@@ -243,7 +247,7 @@ def test_outdated_brokers_are_evicted_one_by_one_and_people_learn_why() -> None:
             ]
             assert "image old becomes example.org/strandline:1.2.3" in messages[0]
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 def test_a_spec_at_which_nobody_has_looked_is_not_called_done() -> None:
@@ -265,7 +269,7 @@ def test_a_spec_at_which_nobody_has_looked_is_not_called_done() -> None:
             b.api.away = False
             await b.until_said("Reconciling", "0 of 2 brokers run")
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 def test_a_pass_that_began_before_the_spec_changed_does_not_call_it_done() -> None:
@@ -279,7 +283,7 @@ def test_a_pass_that_began_before_the_spec_changed_does_not_call_it_done() -> No
             b.loop._show(Blueprint(before, "shop", SETTINGS, 2), {}, ())
             assert "Applying" in [trouble.reason for trouble in b.controller._surroundings.outside]
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 def test_a_restart_is_under_way_also_before_the_pod_shows_it() -> None:
@@ -317,7 +321,7 @@ def test_a_restart_is_under_way_also_before_the_pod_shows_it() -> None:
         assert len(b.notices) == 1
         await b.store.close()
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 def test_volumes_grow_one_by_one_claim_and_the_template_stays() -> None:
@@ -350,7 +354,7 @@ def test_volumes_grow_one_by_one_claim_and_the_template_stays() -> None:
             (template,) = b.api.objects[ROOT]["spec"]["volumeClaimTemplates"]
             assert template["spec"]["resources"]["requests"]["storage"] == "10Gi"
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 TLS = [{"name": "SECURE", "port": 9093, "tls": {"secretName": "demo-tls"}}]
@@ -379,7 +383,7 @@ def test_nothing_changes_for_brokers_before_their_secret_is_there() -> None:
             await b.until(lambda: b.api.objects[ROOT] != before[0])
             await b.until(lambda: "SecretNotFound" not in b.conditions())
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 @pytest.mark.usefixtures("hasty")
@@ -402,7 +406,7 @@ def test_where_clients_log_in_there_is_a_secret_for_their_credentials() -> None:
             assert list(secret["data"]) == ["salt-secret"]
             await b.until_said("SecretNotFound", "there is no Secret partners (listener B)")
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 @pytest.mark.usefixtures("hasty")
@@ -414,7 +418,7 @@ def test_a_new_cluster_waits_for_its_secret_too() -> None:
             await b.respec(listeners=[{"name": "PLAIN", "port": 9092}])
             await b.until(lambda: ROOT in b.api.objects)
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 @pytest.mark.usefixtures("hasty")
@@ -440,7 +444,7 @@ def test_what_is_refused_is_named_and_the_rest_is_done() -> None:
                 task.cancel()
         await b.store.close()
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 @pytest.mark.parametrize("path", ["serviceaccounts/demo-broker", "configmaps/demo-broker-config"])
@@ -458,7 +462,7 @@ def test_no_pod_runs_with_what_is_somebody_elses(path: str) -> None:
                 task.cancel()
         await b.store.close()
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 @pytest.mark.usefixtures("hasty")
@@ -485,7 +489,7 @@ def test_events_say_why_there_is_no_pod_and_why_one_does_not_start() -> None:
             await b.api.put("/api/v1/namespaces/shop/events/b", mount)
             await b.until_said("PodsNotRunning", "non-existent secret key: tls.key")
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 def test_a_paused_cluster_is_left_as_it_is() -> None:
@@ -511,7 +515,7 @@ def test_a_paused_cluster_is_left_as_it_is() -> None:
         operations = [{"op": "add", "path": "/metadata/annotations", "value": value}]
         await b.store.patch_if(CLUSTER, "demo", uid=old["metadata"]["uid"], tests=[], operations=operations)
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 def test_clusters_follow_the_operator_a_few_at_a_time() -> None:
@@ -538,7 +542,7 @@ def test_a_claim_that_waits_for_a_class_of_a_former_cluster_is_made_anew() -> No
             await b.until(lambda: f"{claims}/data-demo-broker-0" not in b.api.objects)
             assert f"{claims}/data-demo-broker-1" in b.api.objects, "it may hold records"
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())
 
 
 @pytest.mark.usefixtures("hasty")
@@ -558,4 +562,4 @@ def test_nothing_is_tried_again_in_a_namespace_that_is_being_deleted() -> None:
             await asyncio.sleep(0.05)
             assert not [path for path in b.api.objects if "/secrets/" in path]
 
-    asyncio.run(scenario())
+    virtual_run.run(scenario())

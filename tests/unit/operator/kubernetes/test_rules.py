@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -219,12 +218,6 @@ def test_the_policy_lets_in_whom_the_cluster_names() -> None:
     assert others == brokers, "one asks the others for what its page shows"
     assert operator["podSelector"]["matchLabels"]["app.kubernetes.io/component"] == "operator"
     assert 9092 not in ingress({"networkPolicy": {"clients": []}}), "nobody"
-
-
-def test_the_manual_names_the_ports_that_a_network_policy_has_to_open() -> None:
-    blueprint = blueprint_of_spec({})
-    text = f"Port {blueprint.internal_port} is for brokers, {blueprint.http_port} for HTTP."
-    assert text in (Path(__file__).parents[4] / "docs" / "kubernetes.md").read_text(encoding="utf-8")
 
 
 def test_no_variable_of_the_pod_is_put_into_what_users_write() -> None:

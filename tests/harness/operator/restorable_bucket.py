@@ -1,0 +1,35 @@
+"""A bucket with topics and offsets of a lost cluster."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from uuid import UUID
+
+from tests.harness.tiered.bucket_support import (
+    OFFSETS,
+    OLD,
+    ORDERS,
+    put_offsets,
+    put_partition,
+    put_topic,
+)
+
+from strandline_tiered.directory_store import DirectoryStore
+from strandline_tiered.keys import TopicKeys
+
+KEYS = ORDERS.partition(0)
+
+
+def fill_bucket(tmp_path: Path) -> Path:
+    async def fill() -> None:
+        store = DirectoryStore(tmp_path / "bucket")
+        await put_partition(store, KEYS, (0, 20, 60), high_watermark=71, claims=(4, 5))
+        await put_topic(store, ORDERS, 2, config={"retention.ms": "-1"})
+        await put_topic(store, TopicKeys(OLD, "table", UUID(int=5)), 1, config={"cleanup.policy": "compact"})
+        await put_topic(store, TopicKeys(OLD, "gone", UUID(int=6)), 1, deleted_at_ms=7)
+        await put_offsets(store, 3, {"readers": {("orders", 0): 65, ("orders", 1): 0, ("gone", 0): 1}})
+        await put_topic(store, OFFSETS, 50)
+
+    asyncio.run(fill())
+    return tmp_path / "bucket"

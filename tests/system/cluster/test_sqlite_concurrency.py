@@ -1,0 +1,123 @@
+"""Several processes and threads use one SQLite store at the same time."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+from tests.harness.cluster.store_contract import collect, names
+from tests.harness.cluster.support import run, topic_object
+
+from strandline_broker.cluster.model import (
+    CLUSTER_STATE,
+    TOPIC,
+    ClusterState,
+)
+from strandline_broker.cluster.sqlite_store import SqliteStore
+
+# A process that fights for every epoch: it prints the epochs it won.
+CONTENDER = """
+import asyncio, sys
+from strandline_broker.cluster.sqlite_store import SqliteStore
+from strandline_broker.cluster.store import Conflict
+
+async def main(path, rounds):
+    store = SqliteStore(path)
+    won = []
+    uid = (await store.get("ClusterState", "dev"))["metadata"]["uid"]
+    print("ready", flush=True)
+    sys.stdin.readline()
+    while True:
+        epoch = (await store.get("ClusterState", "dev"))["spec"]["nextProducerIdBlock"]
+        if epoch >= rounds:
+            break
+        try:
+            await store.patch_if("ClusterState", "dev", uid=uid, tests=[("/spec/nextProducerIdBlock", epoch)],
+                operations=[{"op": "replace", "path": "/spec/nextProducerIdBlock", "value": epoch + 1}])
+        except Conflict:
+            continue
+        won.append(epoch)
+    await store.close()
+    print(won, flush=True)
+
+asyncio.run(main(sys.argv[1], int(sys.argv[2])))
+"""
+
+
+def test_of_two_processes_exactly_one_wins_each_epoch(tmp_path: Path) -> None:
+    path, rounds = tmp_path / "cluster.db", 60
+
+    async def prepare() -> None:
+        store = SqliteStore(path)
+        await store.create(CLUSTER_STATE, ClusterState("dev").to_object())
+        await store.close()
+
+    run(prepare())
+    command = [sys.executable, "-c", CONTENDER, str(path), str(rounds)]
+    with contextlib.ExitStack() as stack:
+        contenders = [
+            stack.enter_context(
+                subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+            )
+            for _ in range(2)
+        ]
+        for contender in contenders:
+            assert contender.stdout is not None
+            assert contender.stdout.readline() == "ready\n"
+        results = []
+        for contender in contenders:
+            assert contender.stdin is not None
+            contender.stdin.write("\n")
+            contender.stdin.flush()
+        for contender in contenders:
+            out, _ = contender.communicate(timeout=60)
+            results.append(json.loads(out))
+    assert sorted(results[0] + results[1]) == list(range(rounds))
+
+
+def test_a_watch_sees_what_another_process_writes(tmp_path: Path) -> None:
+    path = tmp_path / "cluster.db"
+    script = (
+        "import asyncio, sys\n"
+        "from strandline_broker.cluster.sqlite_store import SqliteStore\n"
+        "from strandline_broker.cluster.model import ClusterState\n"
+        "async def main():\n"
+        "    store = SqliteStore(sys.argv[1])\n"
+        "    await store.create('ClusterState', ClusterState('dev').to_object())\n"
+        "    await store.close()\n"
+        "asyncio.run(main())\n"
+    )
+
+    async def body() -> None:
+        store = SqliteStore(path)
+        _, version = await store.list(CLUSTER_STATE)
+        watching = asyncio.create_task(collect(store.watch(CLUSTER_STATE, version), 1))
+        process = await asyncio.create_subprocess_exec(sys.executable, "-c", script, str(path))
+        assert names(await watching) == [("ADDED", "dev")]
+        assert await process.wait() == 0
+        await store.close()
+
+    run(body())
+
+
+def test_who_writes_very_much_lets_others_write_meanwhile(tmp_path: Path) -> None:
+    async def body() -> None:
+        path = tmp_path / "cluster.db"
+        # As much work as very large objects make.
+        busy, other = SqliteStore(path, validator=lambda *_: sum(range(400_000))), SqliteStore(path)
+        await busy.list(TOPIC)
+        many = [asyncio.create_task(busy.create(TOPIC, topic_object(f"t{n}"))) for n in range(100)]
+        await many[0]
+        await other.create(TOPIC, topic_object("one"))
+        assert not many[-1].done()
+        await asyncio.gather(*many)
+        versions = [int(task.result()["metadata"]["resourceVersion"]) for task in many]
+        assert versions == sorted(versions)
+        await busy.close()
+        await other.close()
+
+    run(body())
