@@ -26,7 +26,6 @@ from strandline_broker.cluster.model import CLUSTER, TOPIC, Cluster, Object, Top
 from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_broker.cluster.store import AlreadyExists, Conflict, NotFound, Operation, decide_again
 from strandline_operator.cli.layout import ANNOTATION_RESTORED_FROM, CLUSTER_NAME
-from strandline_operator.cli.losses import cluster_losses, config_losses
 from strandline_operator.cli.output import escape_json
 from strandline_operator.cli.scale_check import scale_down_problem
 from strandline_operator.cli.stored_cluster import read_world
@@ -35,6 +34,7 @@ from strandline_operator.controller.adoption import (
     adoption_patch,
     current_replicas,
 )
+from strandline_operator.controller.losses import cluster_losses, config_losses
 from strandline_operator.controller.topics import wanted_back
 from strandline_operator.controller.world import TopicSets, World
 from strandline_operator.validation.manifests import Document, validate

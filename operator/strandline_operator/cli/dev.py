@@ -14,6 +14,7 @@ from pathlib import Path
 import click
 
 from strandline_operator.cli.dev_bucket import choose_bucket
+from strandline_operator.cli.dev_settings import omitted_settings
 from strandline_operator.cli.layout import (
     DEFAULT_DATA_DIR,
     INTERNAL_LISTENER,
@@ -174,7 +175,7 @@ def dev(
             port=port,
             kafka_port=plain_address[1] if plain_address else None,
         )
-        warn_of_strangers(options)
+        _print_warnings(options)
         processes = make_processes(options)
         for process in processes:
             process.start()
@@ -257,6 +258,12 @@ def _take_plaintext(listeners: tuple[str, ...]) -> tuple[tuple[str, int] | None,
         return None, listeners
     host, _, port = moved[0][len(_PLAINTEXT) :].rpartition(":")
     return (host.strip("[]"), int(port)), tuple(listener for listener in listeners if listener != moved[0])
+
+
+def _print_warnings(options: DevOptions) -> None:
+    for warning in omitted_settings(options.data_dir, options.assignments):
+        _note(f"warning: {warning}")
+    warn_of_strangers(options)
 
 
 def warn_of_strangers(options: DevOptions) -> None:

@@ -5,6 +5,7 @@ DIR/cluster.db          the cluster store
 DIR/inter-broker.token  the secret by which the brokers know each other
 DIR/space-reserve       space that is given back at a start, or to a command, that finds the disk full
 DIR/bucket.json         which bucket the cluster uses
+DIR/settings.json       which protective broker settings the last start had
 DIR/bucket/             where sealed segments go, unless another bucket is named
 DIR/broker-<i>/         data/, pid (while the process runs), broker.log; stays when the broker has left, without partitions
 """
@@ -64,6 +65,11 @@ class DataDir:
     def bucket_file(self) -> Path:
         """The record of the cluster's bucket; see `dev_bucket`."""
         return self.path / "bucket.json"
+
+    @property
+    def settings_file(self) -> Path:
+        """The record of the last start's settings; see `dev_settings`."""
+        return self.path / "settings.json"
 
     @property
     def users_dir(self) -> Path:

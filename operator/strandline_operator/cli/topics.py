@@ -361,7 +361,7 @@ def _config_losses(admin: AdminClient, name: str, wanted: Mapping[str, str | Non
     from confluent_kafka.admin import ConfigResource, ConfigSource  # type: ignore[attr-defined]
 
     from strandline_broker.cluster.topic_config import usable
-    from strandline_operator.cli.losses import config_losses
+    from strandline_operator.controller.losses import config_losses
 
     resource = ConfigResource(ConfigResource.Type.TOPIC, name)
     entries = answer(admin.describe_configs([resource], request_timeout=30)[resource])

@@ -39,6 +39,7 @@ from strandline_broker.cluster.placement import ANNOTATION_REPLICA_ASSIGNMENT, p
 from strandline_operator.controller.actions import Action, Delete, Notice, Patch, Priority
 from strandline_operator.controller.adoption import adoption_patch, current_replicas
 from strandline_operator.controller.conditions import Reason, Trouble
+from strandline_operator.controller.losses import config_losses
 from strandline_operator.controller.slices import Placer, patch_slice, place, replication_factor
 from strandline_operator.controller.world import (
     ANNOTATION_GRACE_PERIOD,
@@ -201,7 +202,7 @@ def _bring_in_line(
             outcome.actions += place(world, topic, sets.topic_id, present, chosen, factor, placer, where)
             outcome.troubles.append(_creating())
     elif config is not None:
-        outcome.actions += _reconfigure(sets, config)
+        outcome.actions += _reconfigure(topic, sets, config)
 
 
 def _needs_brokers(sets: TopicSets, factor: int) -> bool:
@@ -233,10 +234,16 @@ def _lost_partitions(topic: Topic, sets: TopicSets | None) -> Trouble | None:
     )
 
 
-def _reconfigure(sets: TopicSets, config: dict[str, str]) -> Iterator[Action]:
+def _reconfigure(topic: Topic, sets: TopicSets, config: dict[str, str]) -> Iterator[Action]:
     for slice_ in sets.slices:
         if slice_.config != config:
-            yield patch_slice(slice_, transitions.change_config(slice_, config))
+            losses = "; ".join(config_losses(slice_.config, config)) if slice_ is sets.head else ""
+            notice = Notice(
+                TOPIC, topic.name, "ProtectionReduced", f"topic {sets.topic_name}: {losses}", warning=True
+            )
+            yield patch_slice(
+                slice_, transitions.change_config(slice_, config), notices=(notice,) if losses else ()
+            )
 
 
 # -- new topics -----------------------------------------------------------------------------------------------------
