@@ -7,6 +7,7 @@ bucket was moved there, or that it is another name for the same bucket.
 
 from __future__ import annotations
 
+import os
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -14,9 +15,12 @@ S3_SCHEME = "s3://"
 DIRECTORY_SCHEME = "dir:"
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False)
 class BucketLocation:
-    """`bucket` is `s3://NAME[/PREFIX]` or `dir:PATH`. Create it with `of`, so that equivalent spellings are equal."""
+    """`bucket` is `s3://NAME[/PREFIX]` or `dir:PATH`. Create it with `of`, so that equivalent spellings are equal.
+
+    A path keeps its symbolic links, because their targets may change while brokers run. Comparisons follow the links.
+    """
 
     bucket: str
     endpoint_url: str | None = None
@@ -26,7 +30,8 @@ class BucketLocation:
         """Return the location of an S3 bucket, or of a directory with or without `dir:`."""
         if bucket.startswith(S3_SCHEME):
             return cls(bucket.rstrip("/"), endpoint_url.rstrip("/") if endpoint_url else None)
-        return cls(f"{DIRECTORY_SCHEME}{Path(bucket.removeprefix(DIRECTORY_SCHEME)).resolve()}")
+        path = Path(bucket.removeprefix(DIRECTORY_SCHEME)).absolute()
+        return cls(f"{DIRECTORY_SCHEME}{os.path.realpath(path) if '..' in path.parts else path}")
 
     @property
     def name(self) -> str:
@@ -37,6 +42,15 @@ class BucketLocation:
     def directory(self) -> Path | None:
         """The directory that is the bucket; None for S3."""
         return None if self.bucket.startswith(S3_SCHEME) else Path(self.name)
+
+    def _identity(self) -> tuple[str, str | None]:
+        return self.bucket if self.directory is None else os.path.realpath(self.directory), self.endpoint_url
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, BucketLocation) and self._identity() == other._identity()
+
+    def __hash__(self) -> int:
+        return hash(self._identity())
 
     def __str__(self) -> str:
         return f"{self.name} at {self.endpoint_url}" if self.endpoint_url else self.name

@@ -58,10 +58,10 @@ def record_bucket(layout: DataDir, location: BucketLocation) -> None:
 
 
 def _relative_to(layout: DataDir, directory: Path) -> Path:
-    if directory == layout.bucket_dir.resolve():  # It may be a link to another disk.
-        return Path(layout.bucket_dir.name)
-    root = layout.path.resolve()
-    return directory.relative_to(root) if directory.is_relative_to(root) else directory
+    for root, path in ((layout.path, directory), (layout.path.resolve(), directory.resolve())):
+        if path.is_relative_to(root):
+            return path.relative_to(root)
+    return directory
 
 
 def choose_bucket(
@@ -74,13 +74,13 @@ def choose_bucket(
     recorded = recorded_bucket(layout)
     default = BucketLocation.of(str(layout.bucket_dir))
     known = recorded or _bucket_in_spec(stored.tiering)
-    if known is not None and given == BucketLocation(known.bucket):
+    if known is not None and known.endpoint_url and given == BucketLocation(known.bucket):
         given = known  # The endpoint need not be repeated.
     chosen = given or known or default
     if stored.cluster_id and not force:
         if chosen != known:
             _check_move(layout, recorded, chosen, stored.cluster_id, access)
-        elif chosen != default and chosen.directory is not None and not chosen.directory.is_dir():
+        elif chosen != default and chosen.directory is not None and not os.path.lexists(chosen.directory):
             raise LayoutError(
                 f"the bucket of {layout.path} is {chosen}, which does not exist. Mount it, or name its new location with "
                 f"--bucket; {_FORCE}"

@@ -23,8 +23,12 @@ _MIN_ISR: Final = "min.insync.replicas"
 
 
 def current_replicas(sets: TopicSets) -> int:
-    """Return the replication factor of a topic; the higher one while it changes."""
-    return max(len(target_of(state)) for slice_ in sets.slices for state, _ in slice_.groups)
+    """Return the replication factor of a topic; the higher one while it changes.
+
+    A partition that a reassignment gave another number of replicas counts with the factor that it overrides.
+    """
+    states = (state for slice_ in sets.slices for state, _ in slice_.groups)
+    return max(state.overrides_factor or len(target_of(state)) for state in states)
 
 
 def adoption_patch(

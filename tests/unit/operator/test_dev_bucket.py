@@ -45,7 +45,16 @@ def bucket(layout, tmp_path):
 @pytest.mark.parametrize("spelling", [None, "b", "./b/", "data/../b", "dir:b", "link"])
 def test_all_spellings_name_the_recorded_bucket(layout, bucket, spelling, capsys):
     bucket.with_name("link").symlink_to(bucket)
-    assert (start(layout, spelling).directory, capsys.readouterr().err) == (bucket, "")
+    assert (start(layout, spelling).directory.resolve(), capsys.readouterr().err) == (bucket, "")
+
+
+def test_brokers_get_a_link_and_start_while_its_target_is_unavailable(layout, bucket):
+    link = bucket.with_name("link")
+    link.symlink_to(bucket)
+    start(layout, "elsewhere", NEW_CLUSTER)
+    start(layout, link, NEW_CLUSTER)
+    shutil.rmtree(bucket)
+    assert start(layout).directory == link
 
 
 @pytest.mark.parametrize("other", ["other", "data/bucket"])
