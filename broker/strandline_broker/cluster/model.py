@@ -96,6 +96,7 @@ ANNOTATION_OBEYS_RULES: Final = f"{GROUP}/obeys-access-rules"
 ANNOTATION_TRANSACTIONS: Final = f"{GROUP}/transaction-version"
 ANNOTATION_CERTIFICATE: Final = f"{GROUP}/certificate"
 ANNOTATION_INCARNATION: Final = f"{GROUP}/incarnation"
+ANNOTATION_STUCK_TRANSACTIONS: Final = f"{GROUP}/stuck-transactions"
 ANNOTATION_FORMAT_VERSION: Final = f"{GROUP}/format-version"
 
 FORMAT_VERSION: Final = 3
@@ -929,6 +930,8 @@ class BrokerLease:
 
     `transaction_version` is the highest that the broker has, 0 for older versions, which have no transactions.
 
+    `stuck_transactions` describes, for people, the transactions that this broker coordinates and cannot complete.
+
     `format_version` is the highest format version that the broker supports. It stays valid while the broker is down.
 
     `certificate` is by what other brokers know this one (DER in base64), empty if it does not encrypt what it sends them.
@@ -952,6 +955,7 @@ class BrokerLease:
     retired: int = 0
     obeys_rules: bool = False
     transaction_version: int = 0
+    stuck_transactions: str = ""
     format_version: int = UNANNOUNCED_FORMAT_VERSION
     certificate: str = ""
     cluster: str = ""
@@ -993,6 +997,7 @@ class BrokerLease:
         listeners = json.loads(annotations.get(ANNOTATION_LISTENERS, "{}"))
         http = annotations.get(ANNOTATION_HTTP)
         incarnation = spec.get("holderIdentity") or ""
+        format_version = _announced_format_version(annotations, spec.get("leaseTransitions", 0))
         up_to_date = not incarnation or annotations.get(ANNOTATION_INCARNATION, incarnation) == incarnation
         return cls(
             broker_id=int(annotations[ANNOTATION_BROKER_ID]),
@@ -1010,7 +1015,10 @@ class BrokerLease:
             retired=int(annotations.get(ANNOTATION_RETIRED) or 0),
             obeys_rules=up_to_date and annotations.get(ANNOTATION_OBEYS_RULES) == "true",
             transaction_version=int(annotations.get(ANNOTATION_TRANSACTIONS) or 0) if up_to_date else 0,
-            format_version=_announced_format_version(annotations, spec.get("leaseTransitions", 0)),
+            format_version=format_version,
+            stuck_transactions=annotations.get(ANNOTATION_STUCK_TRANSACTIONS, "")
+            if format_version > UNANNOUNCED_FORMAT_VERSION
+            else "",
             certificate=(annotations.get(ANNOTATION_CERTIFICATE) or "") if up_to_date else "",
             cluster=(metadata.get("labels") or {}).get(LABEL_CLUSTER, ""),
             lease_duration_ms=1000 * spec.get("leaseDurationSeconds", 10),
@@ -1043,6 +1051,7 @@ class BrokerLease:
             ANNOTATION_OBEYS_RULES: "true" if self.obeys_rules else "",
             ANNOTATION_TRANSACTIONS: str(self.transaction_version) if self.transaction_version else "",
             ANNOTATION_FORMAT_VERSION: f"{self.format_version}/{self.transitions}",
+            ANNOTATION_STUCK_TRANSACTIONS: self.stuck_transactions,
             ANNOTATION_CERTIFICATE: self.certificate,
             ANNOTATION_INCARNATION: self.incarnation,
         }

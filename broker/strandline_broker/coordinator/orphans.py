@@ -1,4 +1,4 @@
-"""Aborts transactions that are open in a partition although no coordinator knows them (design section 6.2).
+"""Aborts transactions that are open in a partition although no coordinator knows them (design section 6.3).
 
 Coordinators before format version 3 completed transactions without writing markers to deleted topics. Such an orphan would
 block `read_committed` consumers after undelete, and its producer's next marker would decide its outcome.

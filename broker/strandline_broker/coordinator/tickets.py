@@ -11,22 +11,22 @@ from strandline_broker.machine import Body
 
 
 class AwaitedTicket:
-    """A `machine.Ticket` whose answer a coroutine waits for."""
+    """A `machine.Ticket` that a coroutine can await."""
 
     __slots__ = ("_answer", "_refusal")
 
     def __init__(self, refusal: Callable[[ErrorCode], Body]) -> None:
-        """`refusal` makes the body that says an error."""
+        """`refusal` builds the response for an error code."""
         self._answer: asyncio.Future[Body] = asyncio.get_running_loop().create_future()
         self._refusal = refusal
 
     def answer(self, body: Body) -> None:
-        """Take the answer; does nothing the second time."""
+        """Complete the ticket with a response. Later calls have no effect."""
         if not self._answer.done():
             self._answer.set_result(body)
 
     def refuse(self, code: ErrorCode) -> None:
-        """Take the answer that says `code`."""
+        """Complete the ticket with the error response for `code`."""
         self.answer(self._refusal(code))
 
     def __await__(self) -> Generator[Any, None, Body]:

@@ -22,9 +22,9 @@ from strandline_broker.coordinator.purged import PurgedPartitions
 from strandline_broker.coordinator.runtime import CoordinatorRuntime
 from strandline_broker.coordinator.slot import Phase, Slot
 from strandline_broker.coordinator.tickets import AwaitedTicket
-from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.errors import ErrorCode, KafkaError, quoted
 from strandline_broker.limits import LimitReached
-from strandline_broker.txn.shard import TransactionShard, error_only
+from strandline_broker.txn.shard import TransactionShard, Unfinished, error_only
 from strandline_broker.txn.transaction import EPOCH_PER_TRANSACTION, NO_ID
 
 if TYPE_CHECKING:
@@ -43,6 +43,8 @@ logger = logging.getLogger(__name__)
 MAX_IDS = 200_000
 """Transactional ids that one broker coordinates."""
 MAX_NAME_CHARACTERS = 64 << 20
+STUCK_AFTER_MS = 60_000
+"""A transaction that has been in a Prepare state for this long is reported. A failover takes less."""
 
 
 class TransactionCoordinator:
@@ -67,6 +69,7 @@ class TransactionCoordinator:
         """`write_marker` ends a transaction in a partition that this broker leads, `connect` reaches the other brokers."""
         self._view = view
         self._store = store
+        self._clock = clock
         self._replicas = replicas
         self._loop = loop
         self._allocate = allocate_producer_id
@@ -241,6 +244,31 @@ class TransactionCoordinator:
             )
 
     # -- upkeep --------------------------------------------------------------------------------------------------------
+
+    def stuck(self) -> list[Unfinished]:
+        """Return the transactions that have been in a Prepare state for `STUCK_AFTER_MS` or longer."""
+        latest_ms = self._clock.now_ms() - STUCK_AFTER_MS
+        prepared = (one for shard in self.shards() for one in shard.unfinished(prepared_only=True))
+        return [one for one in prepared if one.transaction.updated_ms <= latest_ms]
+
+    def stuck_summary(self) -> str:
+        """Describe the oldest stuck transaction and count the others; empty if there is none."""
+        stuck = self.stuck()
+        if not stuck:
+            return ""
+        oldest = min(stuck, key=lambda one: (one.transaction.updated_ms, one.transactional_id))
+        awaited = self._describe(min(oldest.partitions)) if oldest.partitions else TRANSACTION_STATE
+        others = f" ({len(stuck) - 1} more are stuck)" if len(stuck) > 1 else ""
+        state = oldest.transaction.state.text
+        return f"transaction {quoted(oldest.transactional_id)} is in {state} and waits for {awaited}{others}"
+
+    def _describe(self, partition: TxnPartition) -> str:
+        name, view = f"{partition.topic}-{partition.partition}", self._view
+        if partition.topic_id in view.hidden_topics:
+            return f"{name} of the deleted topic {partition.topic_id}"
+        if partition.has_id and view.topic_by_id(partition.topic_id) is None:
+            return f"{name}, whose PartitionSet is missing"
+        return name
 
     def reconcile(self) -> None:
         """Load and unload shards as the roles of their partitions say; call it after every change of roles."""

@@ -292,7 +292,7 @@ class LeaderFetcher:
         self._delayed.pop(followed.key, None)
         self._slow.discard(followed.key)
         self._changed[followed.key] = None
-        partition.on_synced = self._wake.set
+        partition.watch_syncs(self._wake.set)
         if partition.wants_sync:
             self._unsynced[followed.key] = None
             partition.log.sync_soon()
@@ -303,7 +303,7 @@ class LeaderFetcher:
         followed = self._followed.pop(key, None)
         if followed is None:
             return
-        followed.partition.on_synced = None
+        followed.partition.watch_syncs(None)
         self._bootstraps.cancel(key)
         for table in (self._changed, self._delayed, self._unsynced):
             table.pop(key, None)
@@ -542,7 +542,7 @@ class LeaderFetcher:
                     if self._limit is not None:
                         now = self._clock.monotonic()
                         self._limit.passed(partition, self._own.broker_id, len(row.records), now)
-                partition.leader_high_watermark = row.high_watermark
+                partition.note_leader_high_watermark(row.high_watermark)
                 one.leader_log_start = row.log_start_offset
                 if partition.wants_sync:
                     self._unsynced[key] = None

@@ -302,9 +302,8 @@ class IsrKeeper:
             self._refused.update(dict.fromkeys((slice_.topic_id, index) for index in changes))
             for index, (partition, state) in changes.items():
                 doubtful = self._doubtful.get((slice_.topic_id, index), ())
-                if partition is not None and partition.leadership is not None and state not in doubtful:
-                    partition.leadership.give_up(state)
-                    partition.advance_high_watermark()
+                if partition is not None and state not in doubtful:
+                    partition.withdraw_isr_change(state)
             return not isinstance(error, Invalid)
         except (Unavailable, TimeoutError) as error:
             logger.warning("ISR change of %s: the outcome is unknown: %s", slice_.name, error)

@@ -9,7 +9,7 @@ is led only in an epoch that was given to this very incarnation and log generati
 `ClusterState` names the topic id as purged, or a PartitionSet shows that others have taken the partition over
 (`replica.former_copies`): a PartitionSet that is merely absent leaves its data as a stray.
 
-Hidden partitions (design section 6.2) have the same roles as visible ones. They are missing from `by_key`, `find`,
+Hidden partitions (design section 6.3) have the same roles as visible ones. They are missing from `by_key`, `find`,
 `partition` and iteration, so no client request reaches them.
 
 A log that cannot be opened harms no other: its partition answers KAFKA_STORAGE_ERROR, and `UnopenedLogs` knows when it is
@@ -229,14 +229,10 @@ class ReplicaManager:
         Not while there is an epoch that is led no more because its log failed, and not by a broker that has retired: the
         next start would not remember.
         """
-        return (
-            not self.has_retired
-            and not self._unfit_epochs
-            and all(
-                partition.unfit_epoch < 0 or partition.unfit_epoch < partition.leader_epoch
-                for partition in self._open.values()
-            )
+        stepped_down = self._unfit_epochs or any(
+            partition.has_stepped_down for partition in self._open.values()
         )
+        return not self.has_retired and not stepped_down
 
     def followed_by(self, broker_id: int) -> int:
         """Return how many partitions that are led here this broker has to copy."""
@@ -294,7 +290,7 @@ class ReplicaManager:
         return not (
             partition.is_leader
             or partition.log.failed
-            or partition.unfit_epoch >= state.leader_epoch
+            or not partition.may_lead_in(state.leader_epoch)
             or (topic.topic_id, index) in self._lost
             or (topic.topic_id, index) in self._former_copies
         )
@@ -379,9 +375,7 @@ class ReplicaManager:
                 and state is not None
                 and state.leader_epoch > partition.leader_epoch
             ):
-                # For good, also for the next start: what it had attempted in this epoch is forgotten.
-                partition.unfit_epoch = partition.leader_epoch
-                partition.resign(-1, partition.leader_epoch)
+                partition.step_down()  # resigning would not do: it forgets the ISR changes attempted in this epoch
                 logger.info("%r is led no more: epoch %d is over", partition, partition.leader_epoch)
                 deposed.append(key)
         self._tell_roles(deposed)
@@ -616,10 +610,16 @@ class ReplicaManager:
         log_key = hidden_log_key(name, index, topic.topic_id) if topic.deleting else (name, index)
         high_watermark = self._logs.high_watermark(*log_key)
         partition = Partition(
-            name, topic.topic_id.bytes, index, log, self._flush, high_watermark, hidden=topic.deleting
+            name,
+            topic.topic_id.bytes,
+            index,
+            log,
+            self._flush,
+            high_watermark,
+            hidden=topic.deleting,
+            unfit_epoch=self._unfit_epochs.pop(key, -1),
+            on_store_update=partial(self.on_recovered, (key,)),
         )
-        partition.on_recovered = partial(self.on_recovered, (key,))
-        partition.unfit_epoch = self._unfit_epochs.pop(key, -1)
         vouched = self._vouched.pop(key, 0)
         if log.end_offset < vouched and self._is_shared(key):
             self._lost.add(key)
@@ -666,7 +666,7 @@ class ReplicaManager:
             self._say_once(
                 partition, "the cluster state counts on a copy that was given up, from an old backup?"
             )
-        elif self._may_lead(state) and state.leader_epoch > partition.unfit_epoch:
+        elif self._may_lead(state) and partition.may_lead_in(state.leader_epoch):
             self._lead(partition, topic, index, state)
         else:
             self._follow(partition, state)
@@ -772,7 +772,7 @@ class ReplicaManager:
             # The reopened partition would forget ISR changes in flight, and a failed log may lack what followers copied.
             if leadership is not None and (leadership.attempts or not clean):
                 self._unfit_epochs[key] = leadership.epoch
-            elif partition.unfit_epoch >= partition.leader_epoch >= 0:
+            elif partition.has_stepped_down:
                 self._unfit_epochs[key] = partition.unfit_epoch
 
     def _unlist(self, partition: Partition) -> None:
@@ -828,11 +828,8 @@ class ReplicaManager:
     async def _reopen(self, partition: Partition, now_ms: int) -> bool:
         key = (UUID(bytes=partition.topic_id), partition.index)
         self._due[key] = None
-        leadership = partition.leadership
-        if leadership is not None and len(leadership.state.replicas) > 1:
-            partition.unfit_epoch = leadership.epoch
         self._fetchers.unfollow(partition)
-        partition.resign(-1, partition.leader_epoch)
+        partition.suspend_for_recovery()
         # What was said before the first attempt counts: each of them may leave less.
         vouched = self._vouched.setdefault(key, partition.replicated_end)
         if key in self._lost or self.has_lost(partition):

@@ -99,23 +99,32 @@ def recovery_of(
 
 
 NEW_LEADER_MS = 10_000
-"""For so long a gap in a producer's sequence is refused like the requests that it follows from: a client that had
-several under way when this broker was not the leader yet, or refused one for want of replicas or disk space, retries
-them in order. Told of the gap itself, librdkafka gives up its epoch, for all partitions at once, and sends again what
-the last leader, or another partition's, may have written: duplicates."""
+"""Grace period in which a sequence gap gets the retriable NOT_LEADER_OR_FOLLOWER instead of OUT_OF_ORDER_SEQUENCE_NUMBER.
+
+It starts with the first batch of a leader epoch, and with the first batch after a retriable rejection. The batches that a
+client had in flight behind a rejected one have a gap, and the client retries them in order. On a sequence error librdkafka
+would bump its epoch for all partitions and resend batches that may have been written, which creates duplicates."""
+_RETRIED_IN_ORDER = frozenset(
+    {ErrorCode.KAFKA_STORAGE_ERROR, ErrorCode.NOT_ENOUGH_REPLICAS, ErrorCode.REQUEST_TIMED_OUT}
+)
 
 
 class Partition:
     """A partition that has a replica on this broker.
 
     `leader_epoch` is -1 until the cluster store names a leader. `leadership` is there exactly while this broker leads.
+
+    Attributes are public so that the hot paths can read them directly. Only this class assigns them, except for the byte
+    counters.
     """
 
     __slots__ = (
         "_deletions",
         "_fsync",
-        "_gaps_excused_since_ms",
+        "_gap_grace_since_ms",
         "_inherited_end",
+        "_on_store_update",
+        "_on_synced",
         "_size_at_high_watermark",
         "_size_at_stable_offset",
         "_stable_offset_told",
@@ -136,8 +145,6 @@ class Partition:
         "leadership",
         "log",
         "min_isr",
-        "on_recovered",
-        "on_synced",
         "pending_appends",
         "recovery",
         "replica_waiters",
@@ -160,8 +167,13 @@ class Partition:
         high_watermark: int,
         *,
         hidden: bool = False,
+        unfit_epoch: int = -1,
+        on_store_update: Callable[[], None] | None = None,
     ) -> None:
-        """`high_watermark` is the last one that this broker knew. `hidden`: the topic is deleted but not yet purged."""
+        """`high_watermark` is the last one that this broker knew. `hidden`: the topic is deleted but not yet purged.
+
+        `on_store_update` is called when the leader has a change for the cluster store: see `request_store_update`.
+        """
         self.hidden = hidden
         self.topic = topic
         self.topic_id = topic_id
@@ -185,14 +197,12 @@ class Partition:
         """What this leader has to do before its partition has recovered."""
         # Transactions that are open below this offset may be unknown to their coordinators.
         self._inherited_end = 0
-        self.on_recovered: Callable[[], None] | None = None
-        """Called when that is done and the store may be told: see `has_recovered`."""
-        self.unfit_epoch = -1
+        self._on_store_update = on_store_update
+        self.unfit_epoch = unfit_epoch
         """Leader epoch in which this broker must not lead (again): its log lost bytes that followers may have."""
         self.leader_high_watermark = -1
         """While following: what the leader said last of its high watermark; -1 before it said anything."""
-        self.on_synced: Callable[[], None] | None = None
-        """Called, while following, when what was appended is durable."""
+        self._on_synced: Callable[[], None] | None = None
 
         # Appends of the current read burst, which `commit` writes.
         self._staged: list[PendingAppend] = []
@@ -202,7 +212,7 @@ class Partition:
         self._until_synced = self.pending_appends.until_synced
         self._until_committed = self.pending_appends.until_committed
         # See `NEW_LEADER_MS`; -1 while the time has not begun.
-        self._gaps_excused_since_ms = -1
+        self._gap_grace_since_ms = -1
         # In the order of their coming.
         self.fetch_waiters: dict[FetchWaiter, None] = {}
         """Who waits for the high watermark."""
@@ -267,7 +277,7 @@ class Partition:
         self.leader_epoch = epoch
         self.is_leader = True
         self.recovery = recovery
-        self._gaps_excused_since_ms = -1
+        self._gap_grace_since_ms = -1
         self.log.epochs.assign(epoch, self.log.end_offset)
         if recovery is not Recovery.LOG:
             adopt_incomplete_log(self.log, epoch)
@@ -360,6 +370,41 @@ class Partition:
         self.pending_appends.fail(ErrorCode.NOT_LEADER_OR_FOLLOWER)
         self._wake_fetches(0)
 
+    def step_down(self) -> None:
+        """Stop leading, and never lead in the current epoch again, not even after a clean restart."""
+        self.unfit_epoch = self.leader_epoch
+        self.resign(-1, self.leader_epoch)
+
+    def suspend_for_recovery(self) -> None:
+        """Give up the current role before the failed log is truncated to its synced end.
+
+        Followers may have copied what is truncated, so a leader with followers steps down.
+        """
+        if self.leadership is not None and len(self.leadership.state.replicas) > 1:
+            self.step_down()
+        else:
+            self.resign(-1, self.leader_epoch)
+
+    def may_lead_in(self, leader_epoch: int) -> bool:
+        """Whether this broker has not stepped down in this epoch or a later one."""
+        return leader_epoch > self.unfit_epoch
+
+    @property
+    def has_stepped_down(self) -> bool:
+        """Whether this broker has stepped down and has not seen a later epoch since."""
+        return self.unfit_epoch >= max(self.leader_epoch, 0)
+
+    def request_store_update(self) -> None:
+        """Wake the ISR keeper, because the partition has recovered or its leader needs a new epoch."""
+        if self._on_store_update is not None:
+            self._on_store_update()
+
+    def withdraw_isr_change(self, state: PartitionState) -> None:
+        """Stop counting an attempted ISR that the cluster store has rejected."""
+        if self.leadership is not None:
+            self.leadership.give_up(state)
+            self.advance_high_watermark()
+
     def check_leader(self, current_leader_epoch: int = -1) -> None:
         """Refuse a client that asks the wrong broker, or with another epoch in mind (KIP-320).
 
@@ -408,18 +453,17 @@ class Partition:
             or (waiter.acks == -1 and self.isr_size < self.min_isr)
         ):
             self._refuse_append()
-        if self._gaps_excused_since_ms < 0:
-            self._gaps_excused_since_ms = now_ms
+        if self._gap_grace_since_ms < 0:
+            self._gap_grace_since_ms = now_ms
         try:
             staged = self.log.stage(records, self.leader_epoch, now_ms, checked, verification)
         except KafkaError as error:
             if (
                 error.code is ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
-                and now_ms - self._gaps_excused_since_ms < NEW_LEADER_MS
+                and now_ms - self._gap_grace_since_ms < NEW_LEADER_MS
             ):
                 raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER) from error
-            if error.code in (ErrorCode.KAFKA_STORAGE_ERROR, ErrorCode.NOT_ENOUGH_REPLICAS):
-                self._gaps_excused_since_ms = -1
+            self.note_rejected(error.code)
             raise
         self.bytes_in += len(records)
         row[ROW_BASE_OFFSET] = staged.base_offset
@@ -432,7 +476,7 @@ class Partition:
         """Say why nothing is taken now. Raises KafkaError NOT_LEADER_OR_FOLLOWER, NOT_ENOUGH_REPLICAS."""
         if not self.is_leader:
             raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
-        self._gaps_excused_since_ms = -1
+        self._gap_grace_since_ms = -1
         if self.recovery is Recovery.LOG:
             raise KafkaError(
                 ErrorCode.NOT_LEADER_OR_FOLLOWER,
@@ -476,9 +520,10 @@ class Partition:
         self._staged.append((waiter, row, offset + 1))
         return len(self._staged) == 1
 
-    def excuse_gaps(self) -> None:
-        """Take note that a batch was refused before it was looked at, so that those behind it may show a gap."""
-        self._gaps_excused_since_ms = -1
+    def note_rejected(self, code: ErrorCode) -> None:
+        """Record that a batch was rejected, for whatever reason. A retriable rejection restarts `NEW_LEADER_MS`."""
+        if code in _RETRIED_IN_ORDER:
+            self._gap_grace_since_ms = -1
 
     def commit(self) -> bool:
         """Write what was staged with one system call; return whether the log now wants a sync.
@@ -490,7 +535,7 @@ class Partition:
         try:
             self.log.commit()
         except KafkaError as error:
-            self._gaps_excused_since_ms = -1
+            self._gap_grace_since_ms = -1
             settle(staged, error.code)
             return False
         fsync = self._fsync
@@ -525,14 +570,14 @@ class Partition:
             waiter.partition_done(row)
         if self.is_leader:
             self.advance_high_watermark()
-        elif self.on_synced is not None:
-            self.on_synced()
+        elif self._on_synced is not None:
+            self._on_synced()
 
     def sync_failed(self) -> None:
         """Settle everybody who waits: after a failed fsync nothing unsynced may ever be acknowledged."""
         self.pending_appends.fail(ErrorCode.KAFKA_STORAGE_ERROR)
-        if self.on_synced is not None:
-            self.on_synced()
+        if self._on_synced is not None:
+            self._on_synced()
 
     # -- leading: followers, and the high watermark --------------------------------------------------------------------
 
@@ -570,8 +615,7 @@ class Partition:
             end = leadership.committed_end(end)
         if 0 <= leadership.recovered_end <= end:
             leadership.recovered_end = -1
-            if self.on_recovered is not None:
-                self.on_recovered()
+            self.request_store_update()
         if end <= self.high_watermark:
             return
         self.high_watermark = end
@@ -597,6 +641,15 @@ class Partition:
         return self.leadership.epoch_start if self.leadership is not None else self.log.end_offset
 
     # -- following -----------------------------------------------------------------------------------------------------
+
+    def watch_syncs(self, on_synced: Callable[[], None] | None) -> None:
+        """Call `on_synced` whenever a sync of this follower's log completes or fails. None removes the callback."""
+        self._on_synced = on_synced
+
+    def note_leader_high_watermark(self, high_watermark: int) -> None:
+        """Record what the leader reported. It applies here only through `learn_from_leader`, once the log is durable."""
+        assert not self.is_leader, "only followers fetch"
+        self.leader_high_watermark = high_watermark
 
     def append_from_leader(self, records: memoryview, now_ms: int) -> None:
         """Append what the leader sent, as it is. Raises KafkaError as `Log.append_follower` does."""

@@ -423,6 +423,7 @@ class Broker:
         self.tasks.every(ORPHAN_CHECK_INTERVAL_S, self.coordinators.orphans.check)
         self.log_failures.start(self.tasks)
         self.tasks.every(RETRY_INTERVAL_S, self._announce_unopened)
+        self.tasks.every(RETRY_INTERVAL_S, self._announce_stuck_transactions)
         self._endpoints.follow(self.tasks, self._registration.announce_endpoints)
 
     async def _pace_copying(self) -> None:
@@ -469,6 +470,9 @@ class Broker:
 
     async def _retire(self) -> None:
         await self._registration.retire(self.view, self.replicas)
+
+    async def _announce_stuck_transactions(self) -> None:
+        await self._registration.announce_stuck_transactions(self.transactions.stuck_summary())
 
     async def _announce_unopened(self) -> None:
         await self._registration.announce_unopened(self.replicas.unusable_names())

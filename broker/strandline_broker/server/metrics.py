@@ -322,6 +322,18 @@ _SERVICE: Final[tuple[_Row[Broker], ...]] = (
         lambda broker: sum(shard.open_count for shard in broker.transactions.shards()),
     ),
     _Row(
+        "strandline_transactions_stuck",
+        _GAUGE,
+        "Transactions that have been in PrepareCommit or PrepareAbort for more than a minute.",
+        lambda broker: len(broker.transactions.stuck()),
+    ),
+    _Row(
+        "strandline_hidden_partitions",
+        _GAUGE,
+        "Replicas of deleted topics that this broker keeps open until they are purged.",
+        lambda broker: broker.replicas.hidden_count,
+    ),
+    _Row(
         "strandline_transactions_ended",
         _COUNTER,
         "Transactions that this broker, as their coordinator, committed or aborted.",

@@ -113,6 +113,7 @@ NEXT_STEPS: Final[Mapping[str, str]] = {
     "TooManyPartitions": "Ask for fewer partitions, or delete topics.",
     "TopologyKeyRefused": "Allow the node label in the operator's values, or choose another.",
     "TransactionHangs": "Abort the transaction with the command in the message, if its application has ended.",
+    "TransactionsStuck": "Bring back the brokers of the partition that the message names.",
     "VolumesCannotGrow": "Use a storage class that can expand volumes.",
     "VolumesGrowing": "Wait: the volumes are being expanded.",
     "WaitingForBrokers": "Wait for the brokers to start; if it lasts, look at their logs.",

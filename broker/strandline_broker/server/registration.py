@@ -170,6 +170,12 @@ class Registration:
             with contextlib.suppress(LeaseLost):
                 await self.keeper.update(unopened=text)
 
+    async def announce_stuck_transactions(self, summary: str) -> None:
+        """Report the transactions that this broker cannot complete."""
+        if summary != self.keeper.lease.stuck_transactions:
+            with contextlib.suppress(LeaseLost):
+                await self.keeper.update(stuck_transactions=summary)
+
     async def retire(self, view: ClusterView, replicas: ReplicaManager) -> None:
         """Retire whenever this broker leaves the cluster and nothing names it any more; runs until cancelled.
 

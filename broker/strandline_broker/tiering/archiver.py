@@ -293,8 +293,8 @@ class Archiver:
         elif self._wants_epoch and self.state.phase in (ArchiverPhase.READY, ArchiverPhase.STUCK):
             # Only once the bucket answers: until then another epoch would not help.
             self._tier.renewal = Renewal(self.leader_epoch, recovering=False)
-        if self._tier.renewal != former and self.partition.on_recovered is not None:
-            self.partition.on_recovered()  # it is for the keeper of the ISR to ask
+        if self._tier.renewal != former:
+            self.partition.request_store_update()
 
     @property
     def _replaces_log(self) -> bool:

@@ -9,9 +9,8 @@ same order, and a manifest that lands late is not the greatest.
     epoch given to this start ──▶ manifest ──▶ (config, partitions, replicas, deleted or brought back) ──▶ manifest ...
 
 The first manifest of an epoch is always written, not only if something changed: what an earlier leader sent may still
-land, under that leader's epoch. A topic that waits to be purged has no leader that serves it, and no other is
-elected: the broker that had partition 0 last writes its tombstone. If that broker is gone, the final tombstone of the
-sweep is the first one (ADR 12).
+land, under that leader's epoch. The leader of a hidden topic's partition 0 writes the tombstone. If that partition
+has no leader until the purge, the final tombstone of the sweep is the first one (ADR 12).
 
 `TopicSweeper` removes purged topics, whose ids `ClusterState` names for good. So who sweeps is a question of economy,
 not of safety: the running broker with the lowest id does, and two at once do no harm. It looks at once after each

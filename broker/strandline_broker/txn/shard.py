@@ -68,6 +68,14 @@ class EndRequest(NamedTuple):
     client_version: int = 0
 
 
+class Unfinished(NamedTuple):
+    """An open or prepared transaction, and its partitions that have no confirmed marker."""
+
+    transactional_id: str
+    transaction: Transaction
+    partitions: Collection[TxnPartition]
+
+
 @dataclass(slots=True, eq=False)
 class _Entry:
     """One id: what is committed, and the step that is not yet."""
@@ -117,6 +125,7 @@ class TransactionShard:
         self._timers = TimerTable()
         self._steps: dict[_Step, None] = {}
         self._to_sweep: deque[str] = deque()
+        self._prepared: dict[_Entry, None] = {}
 
     def __len__(self) -> int:
         """Return the number of transactional ids."""
@@ -158,6 +167,7 @@ class TransactionShard:
         self._timers.clear()
         self._steps.clear()
         self._to_sweep.clear()
+        self._prepared.clear()
         return tickets
 
     # -- requests ------------------------------------------------------------------------------------------------------
@@ -303,6 +313,7 @@ class TransactionShard:
     def _decide(self, entry: _Entry, now_ms: int, effects: Effects) -> None:
         """Send the markers of a transaction whose outcome is committed."""
         current = entry.current
+        self._prepared[entry] = None
         entry.unmarked = set(current.partitions)
         if entry.unmarked:
             effects.decided.append(
@@ -333,6 +344,7 @@ class TransactionShard:
                 continue
             entry.current = step.following
             entry.unmarked = None
+            self._prepared.pop(entry, None)
             if entry.current.is_prepared:
                 self._announce(self._timers.cancel((_TIMEOUT, entry.transactional_id)), effects)
                 self._decide(entry, now_ms, effects)
@@ -465,11 +477,11 @@ class TransactionShard:
             )
         ]
 
-    def unfinished(self) -> Iterator[tuple[str, Transaction, Collection[TxnPartition]]]:
-        """Yield each open or prepared transaction with its transactional id and the partitions that lack a marker."""
-        for entry in self._entries.values():
+    def unfinished(self, *, prepared_only: bool = False) -> Iterator[Unfinished]:
+        """Yield the open and the prepared transactions."""
+        for entry in self._prepared if prepared_only else self._entries.values():
             if not entry.current.is_idle:
-                yield entry.transactional_id, entry.current, entry.unfinished_partitions
+                yield Unfinished(entry.transactional_id, entry.current, entry.unfinished_partitions)
 
     @property
     def open_count(self) -> int:

@@ -92,6 +92,15 @@ groups:
           summary: "A transaction holds back partition {{ $labels.partition }} of {{ $labels.topic }}"
           description: "Producer {{ $labels.producer_id }} began it {{ $value | humanizeDuration }} ago. Readers of committed records wait."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#transactionhangs
+      - alert: StrandlineTransactionsStuck
+        expr: sum by (namespace) (strandline_transactions_stuck) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} transactions cannot complete"
+          description: "A partition does not accept their markers. Their producers cannot start new transactions."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#transactionsstuck
       - alert: StrandlineUploadsLate
         expr: max by (namespace, topic) (strandline_tier_unprotected_age_seconds) > 1200
         for: 5m

@@ -310,9 +310,17 @@ class Seen:
         if missing := wanted - self.runs:
             why = summary.condition(cluster.status, Reason.WAITING_FOR_BROKERS).get("message", "")
             return f"waiting for {summary.brokers_text(missing)} to serve{f'; {why}' if why else ''}"
-        holders = {b for _, _, one in summary.partitions(self.slices) for b in transitions.target_of(one)}
-        if full := self.emptied & holders:
+        visible = summary.partitions(one for one in self.slices if not one.deleting)
+        if full := self.emptied & {b for _, _, one in visible for b in transitions.target_of(one)}:
             return f"planning how to empty {summary.brokers_text(full)}"
+        hidden = summary.partitions(one for one in self.slices if one.deleting)
+        if full := self.emptied & {b for _, _, one in hidden for b in one.replicas}:
+            reported = summary.condition(cluster.status, Reason.REBALANCING).get("message", "")
+            return (
+                reported
+                if "deleted topics" in reported
+                else f"moving deleted topics off {summary.brokers_text(full)}"
+            )
         if leaving := self.emptied - cluster.drained:
             return f"waiting for the end of {summary.brokers_text(leaving)}"
         spread_over = self.state.spread_over if self.state is not None else None

@@ -230,7 +230,11 @@ def rebalance_line(one: Rebalance, slices: Iterable[PartitionSet]) -> str:
     what = f"emptying {brokers_text(one.leaving)}" if one.leaving else "spreading partitions over all brokers"
     if one.plan is None:
         return f"{what}: a plan is being made"
-    found = {(slice_.topic_name, number): state for slice_, number, state in partitions(slices)}
+    found = {
+        (slice_.topic_name, number): state
+        for slice_, number, state in partitions(slices)
+        if not slice_.deleting
+    }
     states = [(move, found.get((move.topic, move.partition))) for move in one.plan]
     there = sum(
         state is None or (state.replicas == move.after and not transitions.is_reassigning(state))

@@ -52,6 +52,7 @@ class Reason(StrEnum):
     RECORDS_LOST = "RecordsLost"
     TIERING_STUCK = "TieringStuck"
     TRANSACTION_HANGS = "TransactionHangs"
+    TRANSACTIONS_STUCK = "TransactionsStuck"
     DELETING = "Deleting"
     NOT_UNDELETED = "NotUndeleted"
 

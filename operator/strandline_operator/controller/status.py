@@ -291,6 +291,7 @@ def cluster_status(world: World, tally: Tally, others: Sequence[Trouble]) -> dic
     cluster, counts = world.cluster, tally.total
     running = len(world.live)
     troubles = [*others, *partition_troubles(counts), *bucket_troubles(world), *_access_troubles(world)]
+    troubles += _stuck_transactions(world)
     if running < cluster.replicas:
         message = f"{running} of {cluster.replicas} brokers run"
         troubles.append(Trouble(Reason.WAITING_FOR_BROKERS, message, own_condition=False))
@@ -347,6 +348,22 @@ def _access_troubles(world: World) -> Iterator[Trouble]:
             "everything; set spec.image to a newer one"
         )
         yield Trouble(Reason.ACCESS_RULES_IGNORED, message, ready=True, note=True, told=True)
+
+
+def _stuck_transactions(world: World) -> Iterator[Trouble]:
+    """Yield the transactions that running brokers cannot complete."""
+    leases = (world.leases.get(broker_id) for broker_id in sorted(world.alive))
+    reports = [
+        f"broker {lease.broker_id}: {lease.stuck_transactions}"
+        for lease in leases
+        if lease and lease.stuck_transactions
+    ]
+    if reports:
+        message = (
+            f"{'; '.join(reports[:_NAMED_BROKERS])}. A transactional id is unusable until all its partitions accept "
+            "writes: bring their brokers back, or restore a missing PartitionSet"
+        )
+        yield Trouble(Reason.TRANSACTIONS_STUCK, message, ready=True, note=True, told=True)
 
 
 def _has_tiering(world: World) -> bool:

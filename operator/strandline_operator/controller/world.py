@@ -354,7 +354,7 @@ class World:
         return frozenset(self.state.purged_topic_ids) if self.state is not None else frozenset()
 
     def is_replicated(self, sets: TopicSets) -> bool:
-        """Whether the partitions of a visible or hidden topic get elections and reassignments (design section 6.2)."""
+        """Whether the partitions of a visible or hidden topic get elections and reassignments (design section 6.3)."""
         if sets.topic_id in self.purged:
             return False
         return not sets.deleting or self.format_version >= HIDDEN_PARTITIONS_VERSION

@@ -46,6 +46,7 @@ class Replicas(list[Any]):
         super().__init__(partitions)
         self.not_open: list[tuple[str, int, str]] = []
         self.has_retired = False
+        self.hidden_count = 0
 
     def unopened(self) -> Iterator[tuple[str, int, str]]:
         return iter(self.not_open)
@@ -68,6 +69,7 @@ def fake_broker(*partitions: Any) -> Any:
         handlers=SimpleNamespace(fetch=SimpleNamespace(parked_count=4), sessions=[1, 2]),
         groups=SimpleNamespace(active_slots=list),
         transactions=SimpleNamespace(
+            stuck=list,
             shards=lambda: iter([TransactionShard(TransactionConfig())]),
             outcomes={"commit": 21, "abort": 3},
             markers=SimpleNamespace(waiting=5, retries=6),

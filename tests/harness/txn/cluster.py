@@ -133,7 +133,10 @@ class Producer:
         key = (await leader_of(self.three, topic, index)).view.topics[topic].topic_id, index
         sequence = self._sequences[key] = self._sequences.get(key, -1) + 1
         batch = build_batch(
-            [Record(timestamp=1, value=value)], **self.identity, base_sequence=sequence, transactional=True
+            [Record(timestamp=self.three.made.machines.clock.now_ms(), value=value)],
+            **self.identity,
+            base_sequence=sequence,
+            transactional=True,
         )
         body = {**produce(topic, {index: batch}), "transactional_id": TRANSACTIONAL_ID}
 

@@ -80,7 +80,7 @@ class Bench:
             persist=self._persist,
             run_blocking=_blocking,
         )
-        self.partition.on_recovered = self.keeper.wake
+        self.partition._on_store_update = self.keeper.wake
 
     def _led(self, keys: Any = (KEY,)) -> Iterator[tuple[TopicIdPartition, Partition]]:
         if KEY in keys:

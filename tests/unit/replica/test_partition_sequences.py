@@ -122,6 +122,6 @@ def test_a_gap_behind_a_batch_that_was_not_looked_at_is_excused() -> None:
     lead_alone(partition, 1)
     _stage(partition, 0, NOW_MS)
     assert _gap_is(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, partition, LATER_MS)
-    partition.excuse_gaps()
+    partition.note_rejected(ErrorCode.REQUEST_TIMED_OUT)
     assert _gap_is(ErrorCode.NOT_LEADER_OR_FOLLOWER, partition, LATER_MS)
     _stage(partition, 1, LATER_MS)

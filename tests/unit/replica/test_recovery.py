@@ -100,7 +100,7 @@ def test_a_leader_that_has_not_takes_records_at_once(recovery: Recovery) -> None
 def test_within_an_epoch_a_recovery_only_ends() -> None:
     partition = led(5)
     told: list[str] = []
-    partition.on_recovered = lambda: told.append("recovered")
+    partition._on_store_update = lambda: told.append("recovered")
     lead(partition, Recovery.LOG)
     lead(partition, Recovery.LOG)
     assert to_do(partition) is Recovery.LOG
@@ -133,7 +133,7 @@ def test_the_store_may_be_told_when_everybody_in_sync_has_what_was_recovered() -
 def test_the_store_is_not_told_while_others_may_lead_who_were_in_sync_once() -> None:
     partition = led(5)
     told: list[int] = []
-    partition.on_recovered = lambda: told.append(partition.high_watermark)
+    partition._on_store_update = lambda: told.append(partition.high_watermark)
     alone = state_of((0, 1), epoch=2, replicas=(0, 1), recovering=True)
     partition.lead(OWN, alone, 2, 0.0, recovery=Recovery.LOG)
     partition.start_over(40)

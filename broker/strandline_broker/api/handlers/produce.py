@@ -251,7 +251,6 @@ class ProduceHandler:
                     if records is None:
                         raise KafkaError(ErrorCode.INVALID_RECORD, "no records for this partition")
                     if pressure.refuses:
-                        partition.excuse_gaps()
                         raise pressure.refusal()
                     verification = None
                     if transactional:
@@ -350,7 +349,6 @@ class ProduceHandler:
         """Keep a batch beyond its burst. Raises KafkaError(REQUEST_TIMED_OUT), which producers retry, if too many wait."""
         size = len(records)
         if self._late_bytes and self._late_bytes + size > MAX_LATE_BYTES:
-            partition.excuse_gaps()
             raise LimitReached(
                 "batches_to_look_into",
                 ErrorCode.REQUEST_TIMED_OUT,
@@ -419,7 +417,6 @@ class ProduceHandler:
         for name, partition in names.items():
             code = outcome.get(name, ErrorCode.COORDINATOR_NOT_AVAILABLE)
             if code is not ErrorCode.NONE:
-                partition.excuse_gaps()
                 refused[partition] = _transaction_error(code, operation.version)
         for batch in new:
             if _PRODUCER(batch.batch, PRODUCER_ID_OFFSET)[:2] != (producer_id, epoch):
@@ -436,7 +433,6 @@ class ProduceHandler:
             if late.config is not None:
                 batch = await in_thread(partial(look_inside, batch, late.config, now_ms))
             if self._clock.monotonic() >= operation.deadline:
-                partition.excuse_gaps()
                 raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, "looking at the records took too long")
             try:
                 partition.stage(operation, late.row, batch, now_ms, late.config, late.verification)
@@ -449,6 +445,9 @@ class ProduceHandler:
             return
 
     def _refuse(self, row: list[object], error: KafkaError, partition: Partition | None) -> None:
+        """Fill the row of a rejected batch. Every rejection passes through here, so its partition always learns of it."""
+        if partition is not None:
+            partition.note_rejected(error.code)
         row[ROW_ERROR] = int(error.code)
         row[ROW_BASE_OFFSET] = -1
         row[ROW_APPEND_TIME] = -1
