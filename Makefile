@@ -135,7 +135,7 @@ conformance: $(STAMP) ## suites written by others, each with its allow-list; FAC
 .PHONY: crash
 crash: $(STAMP) ## 100 kill -9 under load, and 1,000 seeds of power loss
 	$(BIN)/python -m tests.crash.kill_harness --kills 100
-	STRANDLINE_SEEDS=1000 $(BIN)/python -m pytest tests/deep/test_power_loss.py
+	STRANDLINE_DEPTH=full STRANDLINE_SEEDS=1000 $(BIN)/python -m pytest tests/deep/test_power_loss.py
 
 .PHONY: transactions
 transactions: $(STAMP) ## 5 minutes of transactions on three brokers, while brokers and clients are killed and paused

@@ -14,6 +14,7 @@ from tests.harness import search
 os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
 
 search.configure_hypothesis()
+pytest.register_assert_rewrite("tests.harness.histories")
 
 DEEP_TIER = Path(__file__).with_name("deep")
 

@@ -14,6 +14,7 @@ import pytest
 from tests.harness.doubles.sim_disk import PowerLoss, SimDisk
 from tests.harness.log.cleaner_support import Held, contents, keyed, latest_of, prepare, random_pairs
 from tests.harness.log.support import NOW_MS
+from tests.harness.search import sample, seeds
 
 from strandline_broker.log.checkpoints import CLEANER_OFFSETS, read_offsets
 from strandline_broker.log.cleaner import run_here
@@ -153,7 +154,8 @@ def test_power_failure_at_every_step(make: Callable[[World], None]) -> None:
     steps = _steps(make, seed)
     assert steps > 60
     completed = 0
-    for step in range(1, steps + 1):
+    chosen = sample(range(1, steps + 1), in_slice=20)
+    for step in chosen:
         for way in range(3):
             world = World(seed)
             make(world)
@@ -175,7 +177,7 @@ def test_power_failure_at_every_step(make: Callable[[World], None]) -> None:
                 world.logs = world.open()
                 assert world.log.recovery.clean
                 world.check()
-    assert completed > steps // 4, "crashes late enough find replaced segments"
+    assert completed > len(chosen) // 4, "crashes late enough find replaced segments"
 
 
 def _with_a_decided_swap(seed: int, nth: int) -> World:
@@ -198,7 +200,7 @@ def _with_a_decided_swap(seed: int, nth: int) -> World:
     return world
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", seeds(4, in_slice=1))
 def test_power_failure_at_every_step_of_completing_a_swap(seed: int) -> None:
     completed = 0
     for way in range(6):
@@ -218,7 +220,7 @@ def test_power_failure_at_every_step_of_completing_a_swap(seed: int) -> None:
     assert completed > 6 * 10
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", seeds(6, in_slice=2))
 def test_what_recovery_may_cut_is_never_what_was_cleaned(seed: int) -> None:
     """Unsynced appends, truncations and cleanings in turn, with a power failure somewhere."""
     rng = random.Random(seed)

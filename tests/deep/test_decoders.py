@@ -1,4 +1,4 @@
-"""Every target with its seeds, with damaged seeds and with noise; `tests.fuzz.run` searches much further."""
+"""Every target with damaged seeds and with noise; `tests.fuzz.run` searches much further."""
 
 from __future__ import annotations
 
@@ -10,13 +10,6 @@ from tests.fuzz.targets import TARGETS
 from tests.harness.search import examples
 
 BY_NAME = pytest.mark.parametrize("target", TARGETS, ids=lambda target: target.name)
-
-
-@BY_NAME
-def test_seeds_are_accepted(target: Target) -> None:
-    assert target.seeds
-    for seed in target.seeds:
-        target.decode(seed)
 
 
 def _damaged(seed: bytes) -> st.SearchStrategy[bytes]:

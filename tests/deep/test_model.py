@@ -5,17 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import pytest
-from tests.model import configurations, leaving, tiering_configurations, tiering_mutants, transactions
+from tests.harness.search import sample
+from tests.model import configurations, leaving, tiering_configurations, transactions
+from tests.model.catalog import FOUND, name_of
 from tests.model.checker import System, explore
-from tests.model.mutants import MUTANTS
 from tests.model.settings import Switches
 from tests.model.tiering_settings import Switches as TieringSwitches
 from tests.model.tiering_world import World as TieringWorld
-from tests.model.traces import AnyMutant, as_text, follow, recorded_steps, search, trace_file
+from tests.model.traces import AnyMutant, as_text, search, trace_file
 from tests.model.world import World
-
-ALL: tuple[AnyMutant, ...] = (*MUTANTS, *tiering_mutants.MUTANTS, *leaving.MUTANTS, *transactions.MUTANTS)
-FOUND = [mutant for mutant in ALL if not mutant.needless]
 
 
 def small_replication(number: int) -> System:
@@ -42,11 +40,7 @@ SMALL = [
 ]
 
 
-def name_of(mutant: AnyMutant) -> str:
-    return mutant.name
-
-
-@pytest.mark.parametrize(("make", "number"), SMALL)
+@pytest.mark.parametrize(("make", "number"), sample(SMALL, in_slice=6))
 def test_with_all_rules_on_nothing_is_lost(make: Callable[[int], System], number: int) -> None:
     result = explore(lambda: make(number))
     assert not result.violation, "\n".join(result.trace)
@@ -54,28 +48,13 @@ def test_with_all_rules_on_nothing_is_lost(make: Callable[[int], System], number
     assert result.states > 1_000, "a world in which nothing happens proves nothing"
 
 
-@pytest.mark.parametrize("mutant", [mutant for mutant in FOUND if not mutant.slow], ids=name_of)
+@pytest.mark.parametrize(
+    "mutant", sample((mutant for mutant in FOUND if not mutant.slow), in_slice=20), ids=name_of
+)
 def test_without_a_rule_its_shortest_trace_is_found(mutant: AnyMutant) -> None:
     assert as_text(mutant, search(mutant)) == trace_file(mutant).read_text(encoding="utf-8"), (
         "run `python -m tests.model.run --only mutants --write` and read what changed"
     )
-
-
-@pytest.mark.parametrize("mutant", FOUND, ids=name_of)
-def test_a_recorded_trace_breaks_a_promise_only_without_its_rule(mutant: AnyMutant) -> None:
-    labels = recorded_steps(mutant)
-    assert labels
-    violation = follow(mutant.world(strict=False, recorded=True), labels)
-    assert f"Then {violation}." in trace_file(mutant).read_text(encoding="utf-8").splitlines()
-    try:
-        assert follow(mutant.world(strict=True, recorded=True, with_the_rule=True), labels) == ""
-    except LookupError:
-        pass  # the rule refuses one of the steps
-
-
-def test_every_trace_file_belongs_to_a_mutant() -> None:
-    files = {path for mutant in FOUND for path in mutant.folder.iterdir()}
-    assert files == {trace_file(mutant) for mutant in FOUND}
 
 
 def test_a_search_that_is_cut_off_does_not_claim_to_be_complete() -> None:

@@ -1,7 +1,7 @@
 """No acknowledged record is lost to a power failure, and the checker would notice.
 
-`STRANDLINE_SEEDS` says how many seeds to try (20,000 take some minutes), `STRANDLINE_FIRST_SEED` where to begin. A
-failure names its seed: `python -m tests.crash.power_loss SEED` repeats it.
+`STRANDLINE_SEEDS` overrides the number of seeds at full depth. A failure names its seed, and
+`python -m tests.crash.power_loss SEED` repeats it.
 
 The second half breaks the log on purpose, one promise at a time, and demands that the checker finds it.
 """
@@ -19,6 +19,7 @@ import pytest
 from tests.crash.log_model import Violation
 from tests.crash.power_loss import run_seed
 from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.search import seeds
 
 from strandline_broker.log import manager as manager_module
 from strandline_broker.log import producers, recovery
@@ -29,8 +30,7 @@ from strandline_broker.log.producers import ProducerState
 from strandline_broker.log.scan import iter_headers
 from strandline_broker.log.segment import Segment
 
-SEEDS = int(os.environ.get("STRANDLINE_SEEDS", "300"))
-FIRST_SEED = int(os.environ.get("STRANDLINE_FIRST_SEED", "0"))
+SEEDS = seeds(int(os.environ.get("STRANDLINE_SEEDS", "300")), in_slice=150)
 SEEDS_PER_TEST = 50
 SEEDS_PER_MUTANT = 400
 
@@ -43,10 +43,10 @@ def _quiet() -> Iterator[None]:
     logging.disable(logging.NOTSET)
 
 
-@pytest.mark.parametrize("first", range(FIRST_SEED, FIRST_SEED + SEEDS, SEEDS_PER_TEST))
+@pytest.mark.parametrize("first", SEEDS[::SEEDS_PER_TEST])
 def test_nothing_acknowledged_is_lost(first: int) -> None:
     counts: Counter[str] = Counter()
-    for seed in range(first, min(first + SEEDS_PER_TEST, FIRST_SEED + SEEDS)):
+    for seed in range(first, min(first + SEEDS_PER_TEST, SEEDS.stop)):
         counts.update(run_seed(seed).counts)
     for what in (
         "append",

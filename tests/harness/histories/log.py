@@ -5,7 +5,6 @@ from __future__ import annotations
 import random
 from pathlib import Path
 
-import pytest
 from tests.harness.doubles.sim_disk import SimDisk
 from tests.harness.log.support import NOW_MS, make_batch
 
@@ -126,16 +125,14 @@ class Model:
         assert log.size_bytes == sum(log.disk.open(segment.path).size() for segment in log.segments)
 
 
-@pytest.mark.parametrize("seed", range(60))
-def test_random_operations_on_real_files(tmp_path: Path, seed: int) -> None:
+def check_real_files(tmp_path: Path, seed: int) -> None:
     model = Model(LocalDisk(tmp_path), random.Random(seed))
     for _ in range(60):
         model.step()
         model.check()
 
 
-@pytest.mark.parametrize("seed", range(150))
-def test_what_was_synced_survives_a_power_failure(seed: int) -> None:
+def check_power_failures(seed: int) -> None:
     rng = random.Random(seed)
     disk = SimDisk()
     model = Model(disk, rng)
@@ -155,17 +152,16 @@ def test_what_was_synced_survives_a_power_failure(seed: int) -> None:
         model.check()
 
 
-def test_a_full_disk_at_any_moment_loses_nothing() -> None:
-    for seed in range(80):
-        rng = random.Random(seed)
-        disk = SimDisk(capacity=rng.randint(3000, 12000))
-        model = Model(disk, rng)
-        model.log.sync()
-        for _ in range(40):
-            try:
-                model.append()
-            except KafkaError:
-                assert not model.log.failed
-                if rng.random() < 0.3:
-                    disk.capacity += 2000
-            model.check()
+def check_full_disk(seed: int) -> None:
+    rng = random.Random(seed)
+    disk = SimDisk(capacity=rng.randint(3000, 12000))
+    model = Model(disk, rng)
+    model.log.sync()
+    for _ in range(40):
+        try:
+            model.append()
+        except KafkaError:
+            assert not model.log.failed
+            if rng.random() < 0.3:
+                disk.capacity += 2000
+        model.check()

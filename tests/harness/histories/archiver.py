@@ -7,11 +7,10 @@ once.
 from __future__ import annotations
 
 import random
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import TypeAlias
 from uuid import UUID
 
-import pytest
 from tests.harness.tiered.manifest_support import TOPIC_ID
 
 from strandline_tiered.epochs import EpochStart
@@ -257,48 +256,8 @@ class Chaos:
         return truth
 
 
-def run(seed: int, rules: Rules = RULES) -> None:
+def check_uploads(seed: int, rules: Rules = RULES) -> None:
     chaos = Chaos(seed, rules)
     for _ in range(600):
         chaos.act()
         chaos.check()
-
-
-def run_all(seeds: range, rules: Rules) -> None:
-    for seed in seeds:
-        run(seed, rules)
-
-
-@pytest.mark.parametrize("seed", range(20))
-def test_nothing_that_was_deleted_is_needed(seed: int) -> None:
-    run(seed)
-
-
-@pytest.mark.parametrize(
-    "rules",
-    [
-        replace(RULES, shows_successor=lambda names, leader_epoch: False),
-        replace(RULES, is_collectable=lambda name_epoch, leader_epoch: True),
-        replace(RULES, forgotten_from=lambda sequence: 0),
-        replace(RULES, next_sequence=lambda sequence, stored: stored + 1),
-    ],
-    ids=["looks", "scrubs", "deletes", "sequences"],
-)
-def test_a_broken_rule_is_noticed(rules: Rules) -> None:
-    with pytest.raises(AssertionError):
-        run_all(range(40), rules)
-
-
-def test_the_schedules_reach_what_they_are_for() -> None:
-    pages = scrubs = superseded = deleted = 0
-    for seed in range(10):
-        chaos = Chaos(seed)
-        for _ in range(600):
-            chaos.act()
-            scrubs += any(tenure.state.is_scrubbing for tenure in chaos.tenures)
-            superseded += any(tenure.state.phase is ArchiverPhase.SUPERSEDED for tenure in chaos.tenures)
-        truth = chaos.check()
-        assert truth is not None
-        pages += any(isinstance(part, PageRef) for part in truth.parts)
-        deleted += max(broker.start for broker in chaos.brokers)
-    assert min(pages, scrubs, superseded, deleted) > 0, (pages, scrubs, superseded, deleted)

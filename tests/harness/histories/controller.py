@@ -5,11 +5,11 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import random
 
 import pytest
+from tests.harness import virtual_run
 from tests.harness.operator.trace_harness import Trace
 
 from strandline_broker.cluster.store import StoreError
@@ -65,6 +65,5 @@ async def play(seed: int) -> None:
         await trace.store.close()
 
 
-@pytest.mark.parametrize("seed", range(20))
-def test_changes_lead_to_the_same_decisions_as_everything(seed: int) -> None:
-    asyncio.run(play(seed))
+def check_incremental_decisions(seed: int) -> None:
+    virtual_run.run(play(seed))

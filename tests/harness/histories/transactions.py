@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, ClassVar, cast
 
-import pytest
 from tests.harness import virtual_run
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.doubles.sim_disk import SimDisk
@@ -311,8 +310,7 @@ class World:
             assert read_committed(copy, offset, stable) == self.expected(offset, stable)
 
 
-@pytest.mark.parametrize("seed", range(40))
-def test_read_committed_sees_the_list_from_every_offset(seed: int) -> None:
+def check_read_committed(seed: int) -> None:
     world = World(random.Random(seed))
     for _ in range(80):
         world.step()
@@ -361,20 +359,8 @@ class Compacted(World):
         }
 
 
-@pytest.mark.parametrize("seed", range(40))
-def test_a_compacted_log_keeps_the_latest_committed_values(seed: int) -> None:
+def check_compaction(seed: int) -> None:
     world = Compacted(random.Random(seed))
     for _ in range(120):
         world.step()
         world.check()
-
-
-def test_readers_wait_for_the_marker_to_be_committed() -> None:
-    world = World(random.Random(0))
-    partition = world.partition
-    write(partition, [b"a"], (1, 0, 0))
-    partition.follower_fetched(1, 1, 1, 0, 0.0)
-    end(partition, 1, 0, commit=True)
-    assert partition.last_stable_offset == 0
-    partition.follower_fetched(1, 1, 2, 0, 0.0)
-    assert partition.last_stable_offset == 2

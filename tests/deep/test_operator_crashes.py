@@ -1,0 +1,42 @@
+"""The operator is killed or paused at each of its writes while a Cluster shrinks and grows."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from tests.harness.operator.kopf_app.scaling_stage import (
+    WRITES,
+    Stage,
+    down_and_back,
+    down_and_up,
+    staged,
+)
+from tests.harness.search import sample
+
+
+@pytest.mark.parametrize("write", sample(WRITES, in_slice=6))
+def test_the_next_operator_goes_on_where_one_was_killed(write: int) -> None:
+    async def scenario(stage: Stage) -> int:
+        await down_and_up(stage)
+        return len(stage.operators)
+
+    assert staged(scenario, kill_at=write) == 2
+
+
+@pytest.mark.parametrize("write", sample(WRITES[::3], in_slice=2))
+def test_a_broker_that_is_wanted_again_ends_first(write: int) -> None:
+    staged(down_and_back, kill_at=write)
+
+
+@pytest.mark.parametrize("write", sample(WRITES[1::3], in_slice=2))
+def test_late_writes_of_another_operator_remove_nobody(write: int) -> None:
+    """One of two stands still in the middle of a pass, and goes on when the brokers have gone and come back."""
+
+    async def scenario(stage: Stage) -> None:
+        await down_and_up(stage)
+        stage.operators[0].resume()
+        await asyncio.sleep(5.0)
+        await stage.until_scaled(5)
+
+    staged(scenario, pause_at=write)

@@ -1,0 +1,14 @@
+"""All mutants of the models, and those that have a recorded trace."""
+
+from __future__ import annotations
+
+from tests.model import leaving, tiering_mutants, transactions
+from tests.model.mutants import MUTANTS
+from tests.model.traces import AnyMutant
+
+ALL: tuple[AnyMutant, ...] = (*MUTANTS, *tiering_mutants.MUTANTS, *leaving.MUTANTS, *transactions.MUTANTS)
+FOUND = [mutant for mutant in ALL if not mutant.needless]
+
+
+def name_of(mutant: AnyMutant) -> str:
+    return mutant.name

@@ -1,0 +1,13 @@
+"""Every fuzz target accepts the valid inputs from which the searches start."""
+
+from __future__ import annotations
+
+import pytest
+from tests.fuzz.targets import TARGETS
+
+
+@pytest.mark.parametrize("target", TARGETS, ids=lambda target: target.name)
+def test_seeds_are_accepted(target):
+    assert target.seeds
+    for seed in target.seeds:
+        target.decode(seed)
