@@ -63,6 +63,7 @@ class FetchTarget:
         "last_fetched_epoch",
         "log_start_offset",
         "max_bytes",
+        "told_age_offset",
         "told_compaction",
         "told_high_watermark",
         "told_start_offset",
@@ -71,6 +72,7 @@ class FetchTarget:
 
     def __init__(self, key: TopicKey, entry: tuple[int, int, int, int, int, int]) -> None:
         self.key = key
+        self.told_age_offset = -1
         self.told_compaction = NEVER_COMPACTED
         self.told_high_watermark = -1
         self.told_start_offset = -1
@@ -284,6 +286,7 @@ def _remember_tags(target: FetchTarget, row: Row) -> None:
     tier = cast("TierNews | None", row[_ROW_TIER])
     if tier is not None:
         target.told_tiered_through = tier.tiered_through
+        target.told_age_offset = tier.ages[-1].offset if tier.ages else -1
     compaction = cast("CompactionOffsets | None", row[_ROW_COMPACTION])
     if compaction is not None:
         target.told_compaction = compaction

@@ -36,6 +36,7 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Final, NoReturn, Protocol
 
 from strandline_broker.errors import DecodeError, ErrorCode, KafkaError
+from strandline_broker.log.append_times import AppendTimes
 from strandline_broker.log.checkpoints import encode_epochs, encode_single_offset
 from strandline_broker.log.compaction_history import CompactionHistory
 from strandline_broker.log.config import LONG_MAX
@@ -142,6 +143,7 @@ class Log:
         "_sealed_bytes",
         "_staged_bytes",
         "active",
+        "append_times",
         "cleaning",
         "compaction",
         "directory",
@@ -239,6 +241,7 @@ class Log:
         self.set_segments(loaded.segments)
         self.end_offset = self._next_offset = self.active.next_offset
         self.synced_end = self.end_offset
+        self.append_times = AppendTimes(self.disk, self.directory, now_ms, has_records=self.size_bytes > 0)
         self._dirty_files: list[File | ClosedFile] = []
         self.dirty_directories: set[str] = {self.directory} if loaded.names_dirty else set()
         self._active_dirty = False
@@ -535,15 +538,36 @@ class Log:
             _, _, last_offset, timestamp, size = batch
             if self.active.should_roll(size, last_offset, timestamp, self.now_ms, pending):
                 if group:
-                    self.active.append(group, pending)
+                    self._append_timed(group, pending)
                     group = []
                     pending = 0
                 self._start_segment(last_offset, batch[1])
             group.append(batch)
             pending += size
-        self.active.append(group, pending)
+        self._append_timed(group, pending)
         self.active.watch_time()
         self._careful = False
+
+    def _append_timed(self, batches: list[Batch], byte_count: int) -> None:
+        """Append to the active segment and record the time if it is needed. Raises DiskError."""
+        active = self.active
+        was_empty = active.size == 0
+        active.append(batches, byte_count)
+        self.append_times.note_append(
+            batches[0][1], self.now_ms, active.base_offset, begins_segment=was_empty
+        )
+
+    def time_next_append(self) -> None:
+        """Record the time of the next append, because a new leader's uploads may begin there."""
+        self.append_times.mark_next_append()
+        self._careful = True
+
+    def age_ms(self, offset: int, now_ms: int, unknown_ms: int = 0) -> int:
+        """Return how long ago the record at `offset` was appended at most; 0 at the log end.
+
+        If that is not known, for example in a log of an earlier version, the record was `unknown_ms` old when first seen.
+        """
+        return self.append_times.age_ms(offset, now_ms, unknown_ms) if offset < self.end_offset else 0
 
     def _start_segment(self, last_offset: int, base_offset: int) -> None:
         """Seal the active segment and start the next one, at the log end where offsets allow it.
@@ -579,9 +603,8 @@ class Log:
         return True
 
     def roll_if_older(self, now_ms: int, age_ms: int) -> bool:
-        """Seal the active segment if it was begun more than `age_ms` ago; return whether it was. Raises KafkaError."""
-        active = self.active
-        return bool(active.size) and now_ms - active.created_ms > age_ms and self.roll(now_ms)
+        """Seal the active segment if its first append is older than `age_ms`; return whether it was. Raises KafkaError."""
+        return self.age_ms(self.active.base_offset, now_ms) > age_ms and self.roll(now_ms)
 
     def take_snapshot(self) -> None:
         """Write the producers' state at the log end, for recovery; a full disk costs only a longer recovery."""

@@ -61,6 +61,8 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 CLEAN_SHUTDOWN = ".kafka_cleanshutdown"
+_CLOCK_STEP_MS = 1000
+"""A smaller change between the wall clock and the monotonic clock is drift or scheduling delay."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,6 +95,7 @@ class LogManager:
         """
         self._disk = disk
         self._clock = clock
+        self._clock_offset_ms = self._read_clock_offset_ms()
         self._root = root
         self._files = FileCache(disk, max_open_files, whole_disk=True)
         self._producer_expiration_ms = producer_expiration_ms
@@ -539,6 +542,22 @@ class LogManager:
             if log.wants_sync and not log.failed:
                 unsynced.append(log)
         return unsynced
+
+    def follow_clock(self) -> None:
+        """Keep the age of records if the wall clock was set back since the last call.
+
+        A step forward is left alone. It may be time in which the machine was suspended, and it only seals segments early.
+        """
+        before_ms, self._clock_offset_ms = self._clock_offset_ms, self._read_clock_offset_ms()
+        step_ms = self._clock_offset_ms - before_ms
+        if step_ms < -_CLOCK_STEP_MS:
+            logger.warning("the wall clock was set back by %d ms", -step_ms)
+            for log in self:
+                if not log.failed:
+                    log.append_times.shift(step_ms)
+
+    def _read_clock_offset_ms(self) -> int:
+        return self._clock.now_ms() - round(1000 * self._clock.monotonic())
 
     def apply_retention(self, now_ms: int, high_watermark_of: Callable[[Log], int]) -> None:
         """Delete what retention gives up, and nothing else: on a full disk a roll or a sync would fail."""

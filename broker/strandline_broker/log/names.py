@@ -29,6 +29,8 @@ LOG_START_CHECKPOINT = "log-start-offset"
 """Ours, beside Kafka's file of the same purpose in the data directory, so that one log alone is durable."""
 TIER_LOG_START = "tier-log-start"
 """Ours: the log start across both tiers; only partitions that are tiered have it."""
+APPEND_TIMES = "append-times"
+"""Ours: when records were appended, by the broker's clock."""
 COMPACTION_HISTORY = "compaction-history"
 """Ours: what compaction has removed from the log; only compacted logs have it."""
 

@@ -536,7 +536,7 @@ class LeaderFetcher:
                 if row.compaction is not None:
                     learn_compaction(partition.log, row.compaction, one.epoch)
                 if row.tier is not None:
-                    partition.start_tiering().learn(row.tier)
+                    partition.start_tiering().learn(row.tier, self._clock.now_ms())
                 if len(row.records):
                     partition.append_from_leader(row.records, self._clock.now_ms())
                     if self._limit is not None:

@@ -279,6 +279,8 @@ class Partition:
         self.recovery = recovery
         self._gap_grace_since_ms = -1
         self.log.epochs.assign(epoch, self.log.end_offset)
+        if self.tier is not None:
+            self.log.time_next_append()
         if recovery is not Recovery.LOG:
             adopt_incomplete_log(self.log, epoch)
         self.log.producers.settle_transactions(self.high_watermark)  # the log may have been opened again

@@ -125,12 +125,16 @@ class PartitionTier:
         assert offset <= self.remote.end_offset, "below the manifest's end"
         if offset >= self.tiered_through:
             self._bounds.raise_tiered_through(offset)
+            self._log.append_times.note_uploaded(offset)
             self.segment_key = segment_key
             self._moved()
 
-    def learn(self, news: TierNews) -> None:
+    def learn(self, news: TierNews, now_ms: int) -> None:
         """Take over, as a follower, what the leader of this epoch authorised."""
         self._bounds.raise_tiered_through(news.tiered_through)
+        self._log.append_times.note_uploaded(news.tiered_through)
+        if news.ages:
+            self._log.append_times.learn(news.ages, now_ms, self._log.active.base_offset)
 
     @property
     def news(self) -> TierNews:

@@ -641,6 +641,7 @@ class Upkeep:
 
     async def _expire(self) -> None:
         self._expire_requests()
+        self._logs.follow_clock()
 
     async def _bound_producers(self) -> None:
         self._logs.bound_producers()

@@ -50,7 +50,6 @@ if TYPE_CHECKING:
     from strandline_broker.cluster.view import ClusterView
     from strandline_broker.coordinator.groups import GroupCoordinator
     from strandline_broker.log.log import Log
-    from strandline_broker.log.segment import Segment
     from strandline_broker.replica.isr_keeper import TopicIdPartition
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.replica.partition import Partition
@@ -126,15 +125,11 @@ def unprotected_bytes(log: Log, end_offset: int) -> int:
     return sum(segment.size for segment in log.segments[first:])
 
 
-def _age_ms(segment: Segment, now_ms: int) -> int:
-    """Return how long the first record of a segment may have been there.
-
-    A segment may lie empty for long before that. Producers set timestamps: only one of its own time is believed.
-    """
-    since = segment.created_ms
-    if segment.first_timestamp is not None and since < segment.first_timestamp <= now_ms:
-        since = segment.first_timestamp
-    return max(now_ms - since, 0)
+def _first_unprotected(archiver: Archiver) -> int:
+    """Return the first offset that is not in the bucket. Until the manifest is loaded, the last known offset applies."""
+    log, manifest = archiver.partition.log, archiver.state.published
+    uploaded_end = manifest.end_offset if manifest is not None else log.append_times.uploaded_end
+    return max(uploaded_end, log.start_offset)
 
 
 def local_only_bytes(log: Log, end_offset: int) -> int:
@@ -394,9 +389,7 @@ class Tiering:
         log = partition.log
         if log.failed or not partition.is_leader:
             return
-        # Where `segment.ms` is shorter, somebody wants records to be there sooner.
-        age_ms = min(self._config.tiering_max_unuploaded_age_ms, log.config.roll_ms)
-        if archiver.copies and log.roll_if_older(self._clock.now_ms(), age_ms):
+        if archiver.copies and self._is_seal_due(archiver) and log.roll(self._clock.now_ms()):
             log.sync_soon()
         archiver.look_at_log()
         if self._looks % RETENTION_EVERY == 0:
@@ -405,6 +398,22 @@ class Tiering:
         if now >= self._scrub_at[key]:
             self._scrub_at[key] = now + self._config.tiering_scrub_interval_ms / 1000
             archiver.scrub()
+
+    def _is_seal_due(self, archiver: Archiver) -> bool:
+        """Return whether the oldest record of the active segment that is not in the bucket has reached the deadline."""
+        log = archiver.partition.log
+        offset = _first_unprotected(archiver)
+        # After a leader change, the bucket's part may end within the active segment.
+        if not log.active.base_offset < offset < log.end_offset:
+            offset = log.active.base_offset
+        return self._age_ms(log, offset) > self._deadline_ms(log)
+
+    def _deadline_ms(self, log: Log) -> int:
+        return min(self._config.tiering_max_unuploaded_age_ms, log.config.roll_ms)
+
+    def _age_ms(self, log: Log, offset: int) -> int:
+        """Return the age of a record. A record of unknown age has already reached the deadline."""
+        return log.age_ms(offset, self._clock.now_ms(), unknown_ms=self._deadline_ms(log))
 
     def _apply_retention(self, archiver: Archiver) -> None:
         manifest, partition = archiver.state.draft, archiver.partition
@@ -457,12 +466,10 @@ class Tiering:
             start = max(log.start_offset, partition.log_start_offset)
             stuck = TierTrouble(partition.index, "Stuck", partition.log_start_offset, start, problem)
             return TierFigures(state.phase.value, -1, -1, -1, -1, -1, -1, problem, (stuck,))
+        age_ms = self._age_ms(log, _first_unprotected(archiver))
         if manifest is None:
-            return TierFigures(state.phase.value, -1, -1, -1, -1, -1, -1, problem)
-        first = log.segment_of(manifest.end_offset) if manifest.end_offset > log.start_offset else 0
-        segment = log.segments[first]
+            return TierFigures(state.phase.value, -1, -1, -1, -1, -1, age_ms, problem)
         waiting = unprotected_bytes(log, manifest.end_offset)
-        age_ms = _age_ms(segment, self._clock.now_ms()) if waiting else 0
         return TierFigures(
             state.phase.value,
             manifest.size,

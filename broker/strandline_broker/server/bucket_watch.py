@@ -177,7 +177,7 @@ class BucketWatch:
             if figures is None:
                 continue
             stuck += figures.phase == ArchiverPhase.STUCK.value
-            if archiver.copies and figures.remote_end >= 0:
+            if archiver.should_copy:
                 oldest_ms = max(oldest_ms, figures.unprotected_age_ms)
         self.findings.stuck = stuck
         self.findings.oldest_unprotected(oldest_ms, self._clock.now_ms())

@@ -241,7 +241,8 @@ def _role(partition: Partition) -> str:
 class TopicTier:
     """What of a topic is led here: bytes in the bucket, bytes that are not there yet, and how old these are.
 
-    They are of `partitions`, and not of those that are `not_loaded`: their part of the bucket is not known yet.
+    They are of `partitions`, and not of those that are `not_loaded`: their part of the bucket is not known yet. The age
+    includes both.
     """
 
     partitions: int = 0
@@ -259,6 +260,7 @@ class TopicTier:
         self.stuck += figures.phase == ArchiverPhase.STUCK.value
         self.lost += bool(figures.troubles) and figures.phase != ArchiverPhase.STUCK.value
         self.troubles += figures.troubles[: MAX_TOPIC_TROUBLES - len(self.troubles)]
+        self.unprotected_age_s = max(self.unprotected_age_s, figures.unprotected_age_ms / 1000)
         if figures.remote_end < 0:
             self.not_loaded += 1
             return
@@ -266,7 +268,6 @@ class TopicTier:
         self.remote_bytes += figures.remote_bytes
         self.object_bytes += figures.object_bytes
         self.unprotected_bytes += figures.unprotected_bytes
-        self.unprotected_age_s = max(self.unprotected_age_s, figures.unprotected_age_ms / 1000)
 
     def row(self) -> dict[str, Any]:
         """Return what `/v1/tiers` shows."""

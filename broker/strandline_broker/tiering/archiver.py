@@ -164,10 +164,13 @@ class Archiver:
     @property
     def copies(self) -> bool:
         """Whether new segments go to the bucket: neither the topic's configuration nor its log stands against it."""
-        log = self.partition.log
-        return (
-            self._may_write and log.config.tierable and not (log.config.remote_log_copy_disable or log.failed)
-        )
+        return self._may_write and self.should_copy and not self.partition.log.failed
+
+    @property
+    def should_copy(self) -> bool:
+        """Whether the topic's configuration sends new segments to the bucket."""
+        config = self.partition.log.config
+        return config.tierable and not config.remote_log_copy_disable
 
     def begin(self) -> None:
         """Claim the epoch, also where it was resumed, and look what there is."""

@@ -110,6 +110,8 @@ _pack_leader = struct.Struct(">BBiiB").pack
 _pack_snapshot = struct.Struct(">BBqiB").pack
 _pack_tier_offsets = struct.Struct(">qq").pack
 _START_TAG: Final = 0
+_AGES_TAG: Final = 1
+_AGE = struct.Struct(">qq?")
 _START = struct.Struct(">qi")
 _START_EPOCH = struct.Struct(">iq")
 _unpack_diverging = struct.Struct(">iq").unpack_from
@@ -127,6 +129,14 @@ class TierStart(NamedTuple):
     """A producer snapshot; empty for no producers."""
 
 
+class AppendAge(NamedTuple):
+    """The leader appended the records from `offset` on at most `age_ms` ago. Unless `is_known`, they may be older."""
+
+    offset: int
+    age_ms: int
+    is_known: bool
+
+
 class TierNews(NamedTuple):
     """What a leader tells a follower of a tiered partition, in a tagged field of our own (docs/formats.md)."""
 
@@ -138,6 +148,8 @@ class TierNews(NamedTuple):
     """The segment object that ends at `tiered_through`; empty for none."""
     start: TierStart | None = None
     """Where to begin without asking the bucket, for followers that have to begin elsewhere."""
+    ages: tuple[AppendAge, ...] = ()
+    """The ages of the records that are not in the bucket, ascending by offset."""
 
 
 class CompactionOffsets(NamedTuple):
@@ -483,7 +495,7 @@ def _encode_partition_tags(partition: tuple[Any, ...]) -> bytes:
     if snapshot is not None and snapshot != _DEFAULT_PAIR:
         parts.append(_pack_snapshot(_SNAPSHOT_TAG, 13, *snapshot, 0))
     if tier is not None:
-        body = _pack_tier_offsets(tier[0], tier[1]) + encode_compact_string(tier[2]) + _encode_start(tier[3])
+        body = _pack_tier_offsets(tier[0], tier[1]) + encode_compact_string(tier[2]) + _encode_tier_tags(tier)
         parts.append(_ENCODED_TIER_TAG + encode_uvarint(len(body)) + body)
     if compaction is not None:
         body = _COMPACTION.pack(*compaction) + b"\x00"
@@ -491,13 +503,16 @@ def _encode_partition_tags(partition: tuple[Any, ...]) -> bytes:
     return _ONE_BYTE[len(parts)] + b"".join(parts)
 
 
-def _encode_start(start: TierStart | None) -> bytes:
+def _encode_tier_tags(tier: TierNews) -> bytes:
     """Encode the tagged fields of `TierNews`."""
-    if start is None:
-        return b"\x00"
-    epochs = b"".join(_START_EPOCH.pack(*entry) for entry in start.epochs)
-    body = _START.pack(start.offset, len(start.epochs)) + epochs + start.producers
-    return b"\x01" + encode_uvarint(_START_TAG) + encode_uvarint(len(body)) + body
+    fields: dict[int, bytes] = {}
+    if (start := tier.start) is not None:
+        epochs = b"".join(_START_EPOCH.pack(*entry) for entry in start.epochs)
+        fields[_START_TAG] = _START.pack(start.offset, len(start.epochs)) + epochs + start.producers
+    if tier.ages:
+        fields[_AGES_TAG] = b"".join(_AGE.pack(*age) for age in tier.ages)
+    encoded = (encode_uvarint(tag) + encode_uvarint(len(body)) + body for tag, body in fields.items())
+    return _ONE_BYTE[len(fields)] + b"".join(encoded)
 
 
 def _encode_legacy_response(
@@ -721,7 +736,8 @@ def _read_tier(field: Buffer) -> TierNews:
     if end != len(field):
         raise DecodeError(f"bytes are left in tagged field {TIER_TAG} of a partition")
     start = _read_start(tags[_START_TAG]) if _START_TAG in tags else None
-    return TierNews(tiered_through, local_log_start, segment_key, start)
+    ages = tuple(AppendAge(*fields) for fields in _AGE.iter_unpack(tags.get(_AGES_TAG, b"")))
+    return TierNews(tiered_through, local_log_start, segment_key, start, ages)
 
 
 def _read_start(field: Buffer) -> TierStart:

@@ -42,7 +42,7 @@ def test_news_is_told_once_and_soon() -> None:
     tier.authorise(3, KEY)
     rows = follower.turn(0.05)
     assert rows is not None
-    assert rows[0].tier == TierNews(3, 0, KEY)
+    assert rows[0].tier._replace(ages=()) == TierNews(3, 0, KEY)
     follower.settle()
     leader.write(0)
     rows = follower.turn()

@@ -13,7 +13,7 @@ import pytest
 from tests.harness.doubles.bucket_objects import write_offsets
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.replica.support import lead_alone
-from tests.harness.replica.tiered_support import KEYS, InlineThreads, LoopClock, append, led
+from tests.harness.replica.tiered_support import KEYS, InlineThreads, LoopClock, led
 from tests.harness.tiered.virtual_time import virtually
 
 from strandline_broker.log.config import LogConfig
@@ -113,26 +113,6 @@ def test_tiering_that_failed_in_an_unexpected_way_begins_again(monkeypatch: pyte
         await asyncio.sleep(120)
         assert world.tier.tiered_through == partition.log.end_offset
         assert world.tiering.failures >= 1
-        await world.close()
-
-    run(test)
-
-
-def test_the_age_of_what_is_unprotected_counts_from_its_first_record() -> None:
-    async def test() -> None:
-        world = World(led(), "tiering_max_unuploaded_age_ms=60000")
-        await asyncio.sleep(122.5)
-        log, clock = world.partition.log, LoopClock()
-        assert not log.active.size
-        assert clock.now_ms() - log.active.created_ms > 50_000, "the open segment has been empty for long"
-        append(world.partition, 40, 1)  # its newest record is of second 122
-        figures = world.tiering.figures(world.partition)
-        assert figures is not None
-        assert (figures.unprotected_bytes > 0, figures.unprotected_age_ms) == (True, 500)
-        log.active.first_timestamp = 5
-        old = world.tiering.figures(world.partition)
-        assert old is not None
-        assert old.unprotected_age_ms < 70_000, "a record of 1970 has not waited since then"
         await world.close()
 
     run(test)

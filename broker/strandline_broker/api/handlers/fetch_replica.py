@@ -423,7 +423,7 @@ class ReplicaFetchHandler:
                 reading.add(target, error_row(self._replicas, target, error, partition))
                 target.told_high_watermark = -1
                 continue
-            row = _row(partition, target, found, incremental=incremental)
+            row = _row(partition, target, found, self._clock, incremental=incremental)
             if row is not None:
                 reading.add(target, row)
                 news.pop(key, None)  # also what counting the follower made new
@@ -505,11 +505,11 @@ def _count(partition: Partition, request: FetchRequest, target: FetchTarget, now
 
 
 def _row(
-    partition: Partition, target: FetchTarget, found: FileSlice | None, *, incremental: bool
+    partition: Partition, target: FetchTarget, found: FileSlice | None, clock: Clock, *, incremental: bool
 ) -> Row | None:
     """Return the response row of a partition, or None if an incremental fetch has nothing new for it."""
     high_watermark, start_offset = partition.high_watermark, partition.log_start_offset
-    tier = _tier_news(partition, target)
+    tier = _tier_news(partition, target, clock)
     offsets = partition.log.compaction.offsets
     sends_offsets = offsets is not target.told_compaction or (
         found is not None and target.fetch_offset < offsets.compacted_below
@@ -530,12 +530,15 @@ def _row(
     return row if found is not None or not incremental or told != (high_watermark, start_offset) else None
 
 
-def _tier_news(partition: Partition, target: FetchTarget) -> TierNews | None:
+def _tier_news(partition: Partition, target: FetchTarget, clock: Clock) -> TierNews | None:
     """Return what a follower of a tiered partition has not been told of the bucket, None for nothing."""
     tier = partition.tier
-    if tier is None or tier.tiered_through == target.told_tiered_through:
+    if tier is None:
         return None
-    return tier.news
+    times = partition.log.append_times
+    if tier.tiered_through == target.told_tiered_through and times.newest_offset == target.told_age_offset:
+        return None
+    return tier.news._replace(ages=times.ages(clock.now_ms()))
 
 
 def _parted(partition: Partition, target: FetchTarget, diverging: tuple[int, int]) -> Row:

@@ -1,0 +1,176 @@
+"""When the records of a log were appended, by the broker's clock, kept in the file `append-times` (design section 7.2).
+
+The upload deadline and `segment.ms` count from these times. Producers' timestamps cannot replace them, because they may
+be years old, in the future or absent.
+
+A *mark* says that the records from its offset on were appended at its time or later. The log sets one with the first
+append to a segment, so other appends cost nothing. Followers of a tiered partition use their leader's marks instead.
+
+The file is never synced, because a missing mark can only make records look older: the previous mark applies, or the age is
+unknown, which callers treat as overdue.
+"""
+
+from __future__ import annotations
+
+import logging
+import struct
+import zlib
+from bisect import bisect_right
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from strandline_broker.log.names import APPEND_TIMES
+from strandline_broker.wire.fetch import AppendAge
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from strandline_broker.seams.disk import Disk
+
+logger = logging.getLogger(__name__)
+
+MAX_MARKS: Final = 16
+_VERSION: Final = 1
+_CHECKSUM = struct.Struct(">I")
+_HEADER = struct.Struct(">hq")
+_MARK = struct.Struct(">qq?")
+
+
+class Mark(NamedTuple):
+    """The records from `offset` on were appended at `time_ms` or later. Unless `is_known`, they may be older."""
+
+    offset: int
+    time_ms: int
+    is_known: bool
+
+
+class AppendTimes:
+    """The marks of one log, in the order of their offsets."""
+
+    __slots__ = (
+        "_disk",
+        "_follows_leader",
+        "_marks",
+        "_path",
+        "_wants_mark",
+        "newest_offset",
+        "uploaded_end",
+    )
+
+    def __init__(self, disk: Disk, directory: str, now_ms: int, *, has_records: bool) -> None:
+        self._disk = disk
+        self._path = f"{directory}/{APPEND_TIMES}"
+        self._marks: list[Mark] = []
+        self._follows_leader = False
+        self._wants_mark = False
+        self.uploaded_end = 0
+        """Where the bucket's part ended when last seen. It is used only for ages, never to delete anything."""
+        self.newest_offset = -1
+        """The offset of the last mark; -1 if there is none."""
+        stored = self._read()
+        # A time in the future means that the clock was set back while the broker was down.
+        marks = [
+            mark if mark.time_ms <= now_ms else Mark(mark.offset, now_ms, is_known=False) for mark in stored
+        ]
+        if has_records and not marks:
+            marks = [Mark(0, now_ms, is_known=False)]
+        self._marks = stored
+        self._set(marks)
+
+    def age_ms(self, offset: int, now_ms: int, unknown_ms: int) -> int:
+        """Return an upper limit for the age of the record at `offset`; `unknown_ms` is added if there is none."""
+        if not self._marks:
+            return 0
+        mark = self._marks[self._index_of(offset)]
+        is_known = mark.is_known and mark.offset <= offset
+        return max(now_ms - mark.time_ms, 0) + (0 if is_known else unknown_ms)
+
+    def ages(self, now_ms: int) -> tuple[AppendAge, ...]:
+        """Return the marks for a follower. They are ages, so the two brokers' clocks need not agree."""
+        return tuple(
+            AppendAge(offset, max(now_ms - time_ms, 0), known) for offset, time_ms, known in self._marks
+        )
+
+    def mark_next_append(self) -> None:
+        """Set marks from now on, the first one with the next append."""
+        self._follows_leader = False
+        self._wants_mark = True
+
+    def note_append(self, offset: int, now_ms: int, segment_base: int, *, begins_segment: bool) -> None:
+        """Set a mark for an append at `offset` to the segment at `segment_base`, if it needs one."""
+        if self._follows_leader or not (begins_segment or self._wants_mark):
+            return
+        self._wants_mark = False
+        self._replace_from(
+            [Mark(segment_base if begins_segment else offset, now_ms, is_known=True)], segment_base
+        )
+
+    def learn(self, ages: Sequence[AppendAge], now_ms: int, segment_base: int) -> None:
+        """Use the leader's marks, because a follower that catches up appends records long after they were written."""
+        self._follows_leader = True
+        self._replace_from(
+            [Mark(offset, now_ms - age_ms, known) for offset, age_ms, known in ages], segment_base
+        )
+
+    def note_uploaded(self, end_offset: int) -> None:
+        """Record that the bucket has all records below `end_offset`."""
+        if end_offset > self.uploaded_end:
+            self.uploaded_end = end_offset
+            self._write()
+
+    def shift(self, delta_ms: int) -> None:
+        """Move all marks by the same step as the wall clock."""
+        self._set([mark._replace(time_ms=mark.time_ms + delta_ms) for mark in self._marks])
+
+    def _index_of(self, offset: int) -> int:
+        return max(bisect_right(self._marks, offset, key=lambda mark: mark.offset) - 1, 0)
+
+    def _replace_from(self, newer: list[Mark], segment_base: int) -> None:
+        """Replace the marks from the first of `newer` on, and keep only those for the active segment and for uploads."""
+        marks = [mark for mark in self._marks if mark.offset < newer[0].offset] + newer
+        following = [*(mark.offset for mark in marks[1:]), None]
+        marks = [
+            mark
+            for mark, end in zip(marks, following, strict=True)
+            if end is None or end > self.uploaded_end or mark.offset <= segment_base < end
+        ]
+        while len(marks) > MAX_MARKS:
+            # The previous mark applies instead, so drop the mark that is closest to it in time.
+            del marks[min(range(1, len(marks) - 1), key=lambda at: marks[at].time_ms - marks[at - 1].time_ms)]
+        self._set(marks)
+
+    def _set(self, marks: list[Mark]) -> None:
+        self.newest_offset = marks[-1].offset if marks else -1
+        if marks != self._marks:
+            self._marks = marks
+            self._write()
+
+    def _read(self) -> list[Mark]:
+        """Load `uploaded_end` and return the stored marks; none if the file is missing or damaged."""
+        try:
+            data = self._disk.read_bytes(self._path)
+            body = data[_CHECKSUM.size :]
+            version, uploaded_end = _HEADER.unpack_from(body)
+            if _CHECKSUM.unpack_from(data)[0] != zlib.crc32(body) or version != _VERSION:
+                raise ValueError("wrong checksum or version")
+            marks = [Mark(*fields) for fields in _MARK.iter_unpack(body[_HEADER.size :])]
+        except FileNotFoundError:
+            return []
+        except (OSError, ValueError, struct.error) as error:
+            logger.info("%s is ignored, so the age of the records is unknown: %s", self._path, error)
+            return []
+        self.uploaded_end = uploaded_end
+        return marks
+
+    def _write(self) -> None:
+        body = _HEADER.pack(_VERSION, self.uploaded_end) + b"".join(_MARK.pack(*mark) for mark in self._marks)
+        try:
+            file = self._disk.open(self._path, create=True)
+            try:
+                file.truncate(0)
+                file.append([_CHECKSUM.pack(zlib.crc32(body)), body])
+            finally:
+                file.close()
+        except OSError as error:
+            logger.warning(
+                "%s cannot be written; after a restart, records may look older: %s", self._path, error
+            )
