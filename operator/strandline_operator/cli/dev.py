@@ -140,7 +140,7 @@ def dev(
     object, as GitOps with pruning would; whether its records go too is what its deletionPolicy says. `strandline scale 5`
     changes the number of brokers while this runs.
     """
-    _check_bucket(bucket, endpoint_url)
+    given = _given_bucket(bucket, endpoint_url)
     _check_assignments(config)
     _check_listeners(listeners)
     plain_address, others = _take_plaintext(listeners)
@@ -148,12 +148,9 @@ def dev(
     processes: list[BrokerProcess] = []
     reserved_ports: dict[int, ExitStack] = {}
     try:
-        layout.acquire()
-        stop_orphans(layout, _note)
-        layout.ensure_token()
+        _take_over(layout)
         stored = read_stored(layout, brokers)
         ports = choose_ports(host, port, stored.brokers, plain_address, reserved=reserved_ports)
-        given = BucketLocation.of(bucket, endpoint_url) if bucket is not None else None
         location = choose_bucket(layout, given, stored, force=force_bucket, access=bucket_access(config))
         options = DevOptions(
             brokers=_accepted_brokers(brokers, stored),
@@ -176,8 +173,7 @@ def dev(
             kafka_port=plain_address[1] if plain_address else None,
         )
         _print_warnings(options)
-        processes = make_processes(options)
-        for process in processes:
+        for process in (processes := make_processes(options)):
             process.start()
         from strandline_operator.cli.dev_session import run_session
 
@@ -193,6 +189,13 @@ def dev(
     sys.exit(code)
 
 
+def _take_over(layout: DataDir) -> None:
+    """Lock the data directory and prepare it for new brokers. Raises LayoutError."""
+    layout.acquire()
+    stop_orphans(layout, _note)
+    layout.ensure_token()
+
+
 def _accepted_brokers(brokers: int | None, stored: Stored) -> int | None:
     """Return the number of brokers to store; None keeps the cluster's number."""
     if not stored.scale_down_problem:
@@ -201,11 +204,12 @@ def _accepted_brokers(brokers: int | None, stored: Stored) -> int | None:
     return None
 
 
-def _check_bucket(bucket: str | None, endpoint_url: str | None) -> None:
+def _given_bucket(bucket: str | None, endpoint_url: str | None) -> BucketLocation | None:
     if endpoint_url is not None and not (bucket or "").startswith("s3://"):
         raise click.UsageError("--endpoint-url needs --bucket s3://NAME[/PREFIX]")
     if bucket is not None and bucket.startswith(S3_SCHEME) and not bucket.removeprefix(S3_SCHEME).strip("/"):
         raise click.UsageError(f"--bucket {bucket}: names no bucket")
+    return BucketLocation.of(bucket, endpoint_url) if bucket is not None else None
 
 
 def _check_assignments(assignments: tuple[str, ...]) -> None:
