@@ -132,7 +132,10 @@ class S3Config:
     region: str | None = None
     """None: what the AWS environment says, `us-east-1` if it says nothing."""
     path_style: bool | None = None
-    """`endpoint/bucket/key` instead of `bucket.endpoint/key`. None: exactly if there is an `endpoint_url`."""
+    """`endpoint/bucket/key` instead of `bucket.endpoint/key`. None: exactly if there is an `endpoint_url`.
+
+    An endpoint that is an IP address, and a bucket name that is not valid in a host name, always use the path.
+    """
     ca_file: str | None = None
     """Certificates (PEM) that the server's must come from; None: those that `AWS_CA_BUNDLE` names, or the usual ones."""
     credentials_directory: str | None = None
@@ -378,7 +381,6 @@ def _client_config(config: S3Config) -> Any:
             context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
             return context
 
-    path_style = config.endpoint_url is not None if config.path_style is None else config.path_style
     return AioConfig(
         http_session_cls=Session,
         connect_timeout=config.connect_timeout_s,
@@ -392,10 +394,17 @@ def _client_config(config: S3Config) -> Any:
         response_checksum_validation="when_required",
         signature_version="s3v4",
         s3={
-            "addressing_style": "path" if path_style else "auto",
+            "addressing_style": _addressing_style(config),
             "payload_signing_enabled": False,
         },
     )
+
+
+def _addressing_style(config: S3Config) -> str:
+    """Return botocore's name for `path_style`. With a custom endpoint, its `auto` means path style."""
+    if config.path_style is None:
+        return "auto" if config.endpoint_url is None else "path"
+    return "path" if config.path_style else "virtual"
 
 
 def _check_certificates(path: str) -> None:

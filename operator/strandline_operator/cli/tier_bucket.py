@@ -92,7 +92,7 @@ def bucket_options(command: Command) -> Command:
         click.option(
             "--path-style",
             envvar="STRANDLINE_TIERING_PATH_STYLE",
-            type=click.Choice(["auto", "true", "false"]),
+            type=click.Choice(["auto", "true", "false"], case_sensitive=False),
             default="auto",
             help="Whether the bucket's name is in the path of addresses; auto: if there is an --endpoint-url.",
         ),
