@@ -192,6 +192,10 @@ class PartitionHandle(Protocol):
         """Return the first record with the highest timestamp among those below `end`, or None. Raises as above."""
         ...
 
+    async def count_records(self, offset: int, max_batches: int) -> tuple[int, int]:
+        """Return how many records a consumer receives from `offset` on, and the offset at which the count stopped."""
+        ...
+
     def epoch_end_offset(self, epoch: int) -> tuple[int, int]:
         """Return (largest epoch not above `epoch`, its end offset), or (-1, -1) (OffsetForLeaderEpoch)."""
         ...

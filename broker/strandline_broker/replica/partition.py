@@ -37,6 +37,7 @@ from typing import TYPE_CHECKING, NamedTuple, NoReturn, Protocol
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.transactions import ALL_SETTLED
+from strandline_broker.replica import record_count
 from strandline_broker.replica.compaction import adopt_incomplete_log
 from strandline_broker.replica.leadership import Leadership
 from strandline_broker.replica.remote import OffsetAt, RemoteError
@@ -795,6 +796,10 @@ class Partition:
         if remote is not None and (found is None or remote.timestamp >= found[0]):
             return remote
         return OffsetAt(*found) if found is not None else None
+
+    async def count_records(self, offset: int, max_batches: int) -> record_count.RecordCount:
+        """Count the records that a consumer receives from `offset` on, in at most `max_batches`. Raises KafkaError."""
+        return await record_count.count_records(self, offset, max_batches)
 
     async def _ask_bucket(
         self, end: int, ask: Callable[[RemoteLog, int], Awaitable[OffsetAt | None]]

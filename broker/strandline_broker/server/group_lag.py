@@ -5,25 +5,32 @@ hear of their leader's high watermark with every fetch; without a replica here i
 one ListOffsets a thousand partitions. All this happens when somebody asks, at most every `KEPT_S`; produce, fetch and
 commit do nothing for it.
 
-Lag is what Kafka's tools show: the high watermark less the committed offset, summed up over the partitions for which the
-group has committed one.
+Lag is the number of records that a consumer has yet to receive, summed over the partitions for which the group has
+committed an offset. Leaders count the records that follow each committed offset (`replica.record_count`), and any offsets
+after the end of a count are assumed to be records. So a small lag is exact, and a large one is an upper limit. Counts that
+found no record are kept, so that a group at a transaction marker costs nothing later, and a long aborted transaction is
+skipped over several rounds.
 """
 
 from __future__ import annotations
 
 import asyncio
 import heapq
+import itertools
 import logging
 from collections import defaultdict
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from strandline_broker.errors import DecodeError, ErrorCode
+from strandline_broker.api.handlers.list_offsets import COUNT_FROM, LATEST
+from strandline_broker.errors import DecodeError, ErrorCode, KafkaError
 from strandline_broker.net.peers import PeerError
+from strandline_broker.replica.record_count import RecordCount, batch_limit
 from strandline_broker.wire import cold
 from strandline_broker.wire.apis import ApiKey
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Iterator, Mapping, Sequence
+    from uuid import UUID
 
     from strandline_broker.server.broker import Broker
 
@@ -38,9 +45,30 @@ ANSWER_S: Final = 2.0
 _SLICE = 1_000  # committed offsets looked at before others have their turn: about a millisecond
 _ASKED_AT_ONCE = 1_000
 _VERSION = 7
-_LATEST = -1
+MAX_COUNTS: Final = 2_000
+"""Committed offsets whose records are counted in one round. New and small lags come first, then the oldest counts."""
+MAX_TRACKED: Final = 100_000
+"""Distinct committed offsets with a lag that are considered for counting."""
 
 _Partition = tuple[str, int]
+
+
+class _Position(NamedTuple):
+    """A committed offset. The topic id keeps a count from outliving its topic."""
+
+    topic: str
+    topic_id: UUID
+    partition: int
+    offset: int
+
+
+class _Counted(NamedTuple):
+    """The last count for a position, made in round `round`. Offsets from the position up to `start` have no records."""
+
+    start: int
+    records: int
+    end: int
+    round: int
 
 
 class GroupLag(NamedTuple):
@@ -65,10 +93,13 @@ class GroupLags:
         self._broker = broker
         # High watermarks of partitions without a replica here, as their leaders told them last.
         self._told: dict[_Partition, int] = {}
+        self._counted: dict[_Position, _Counted] = {}
+        self._round = 0
 
     async def look(self) -> Lags:
         """Return the lags as they are now. A pair is left out while the end of one of its partitions is not known."""
         await self._ask_leaders()
+        await self._count()
         found: list[GroupLag] = []
         looked_at = 0
         for group, topic, offsets in self._committed():
@@ -91,14 +122,76 @@ class GroupLags:
                     if self._broker.view.topic_by_name(topic) is not None:
                         yield group, topic, offsets
 
-    def _lag(self, topic: str, offsets: Mapping[int, int]) -> int | None:
-        lag = 0
+    def _distances(self, topic: str, offsets: Mapping[int, int]) -> Iterator[tuple[_Position, int]]:
+        """Yield each position that is not at the end of its partition, with that end; -1 if the end is unknown."""
+        known = self._broker.view.topic_by_name(topic)
         for index, offset in offsets.items():
             end = self._end(topic, index)
+            if known is not None and not 0 <= end <= offset:
+                yield _Position(topic, known.topic_id, index, max(offset, 0)), end
+
+    def _lag(self, topic: str, offsets: Mapping[int, int]) -> int | None:
+        lag = 0
+        for position, end in self._distances(topic, offsets):
             if end < 0:
                 return None
-            lag += max(0, end - offset)
+            counted = self._counted.get(position)
+            lag += end - position.offset if counted is None else counted.records + max(0, end - counted.end)
         return lag
+
+    async def _count(self) -> None:
+        """Have the leaders count the records after the committed offsets that are due."""
+        ends: dict[_Position, int] = {}
+        looked_at = 0
+        for _, topic, offsets in self._committed():
+            ends.update(self._distances(topic, offsets))
+            if len(ends) >= MAX_TRACKED:
+                break
+            looked_at += len(offsets)
+            if looked_at >= _SLICE:
+                looked_at = 0
+                await asyncio.sleep(0)
+        self._round += 1
+        by_leader: dict[int, list[_Position]] = defaultdict(list)
+        self._counted, due = await asyncio.to_thread(_plan_round, self._counted, ends) if ends else ({}, [])
+        for position in due:
+            state = self._broker.view.partition(position.topic, position.partition)
+            if state is not None and state.leader >= 0:
+                by_leader[state.leader].append(position)
+        await asyncio.gather(*(self._count_at(leader, some) for leader, some in by_leader.items()))
+
+    async def _count_at(self, leader: int, positions: list[_Position]) -> None:
+        # A count that fails also takes its turn, so that it does not keep others waiting.
+        for one in positions:
+            last = self._counted.get(one, _Counted(one.offset, 0, one.offset, 0))
+            self._counted[one] = last._replace(round=self._round)
+        if leader == self._broker.config.broker_id:
+            await self._count_here(positions)
+            return
+        wanted = [(one.topic, one.partition, COUNT_FROM - self._counted[one].start) for one in positions]
+        for position, row in zip(
+            positions, await self._list_offsets(leader, wanted, MAX_COUNTS), strict=False
+        ):
+            if row.error_code is ErrorCode.NONE:
+                self._note(position, RecordCount(row.timestamp, row.offset))
+
+    async def _count_here(self, positions: list[_Position]) -> None:
+        max_batches = batch_limit(len(positions))
+        try:
+            async with asyncio.timeout(ANSWER_S):
+                for one in positions:
+                    try:
+                        partition = self._broker.partition(one.topic, one.partition)
+                        self._note(one, await partition.count_records(self._counted[one].start, max_batches))
+                    except KafkaError as error:
+                        logger.debug("cannot count the records of %s-%d: %r", one.topic, one.partition, error)
+                    await asyncio.sleep(0)
+        except TimeoutError:
+            logger.debug("counting records for the lag of groups timed out")
+
+    def _note(self, position: _Position, count: RecordCount) -> None:
+        start = self._counted[position].start if count.records else count.end
+        self._counted[position] = _Counted(start, count.records, count.end, self._round)
 
     def _end(self, topic: str, index: int) -> int:
         """Return a partition's high watermark, -1 while it is not known."""
@@ -130,51 +223,57 @@ class GroupLags:
         await asyncio.gather(*(self._ask(leader, sorted(some)) for leader, some in wanted.items()))
 
     async def _ask(self, leader: int, wanted: list[_Partition]) -> None:
+        rows = await self._list_offsets(leader, [(*one, LATEST) for one in wanted], _ASKED_AT_ONCE)
+        for partition, row in zip(wanted, rows, strict=False):
+            if row.error_code is ErrorCode.NONE:
+                self._told[partition] = row.offset
+
+    async def _list_offsets(self, leader: int, wanted: list[tuple[str, int, int]], at_once: int) -> list[Any]:
+        """Return the response rows for (topic, partition, timestamp), in order, as far as the leader responds in time."""
+        rows: list[Any] = []
         try:
             async with asyncio.timeout(ANSWER_S):
                 connection = await self._broker.replication.fetchers.connect(leader)
                 try:
-                    for start in range(0, len(wanted), _ASKED_AT_ONCE):
-                        body = await connection.request(
-                            ApiKey.LIST_OFFSETS, _VERSION, _request(wanted[start : start + _ASKED_AT_ONCE])
-                        )
-                        self._told.update(_ends(body))
+                    for start in range(0, len(wanted), at_once):
+                        request = _request(wanted[start : start + at_once])
+                        body = await connection.request(ApiKey.LIST_OFFSETS, _VERSION, request)
+                        topics = cold.decode_response_body(ApiKey.LIST_OFFSETS, _VERSION, body).topics
+                        rows += (row for topic in topics for row in topic.partitions)
                 finally:
                     connection.close()
         except (PeerError, TimeoutError, DecodeError) as error:
-            logger.debug("broker %d does not say where its partitions end: %r", leader, error)
+            logger.debug("broker %d did not list its offsets: %r", leader, error)
+        return rows
+
+
+def _plan_round(
+    counted: Mapping[_Position, _Counted], ends: Mapping[_Position, int]
+) -> tuple[dict[_Position, _Counted], list[_Position]]:
+    """Return the counts that still apply, and the positions to count next, sorted by topic."""
+    kept = {position: count for position, count in counted.items() if position in ends}
+    candidates = []
+    for position, end in ends.items():
+        count = kept.get(position, _Counted(position.offset, 0, position.offset, 0))
+        if count.start < end:
+            candidates.append((count.round, end - count.start, position))
+    return kept, sorted(position for *_, position in heapq.nsmallest(MAX_COUNTS, candidates))
 
 
 def _most_behind(one: GroupLag) -> tuple[int, str, str]:
     return -one.lag, one.group, one.topic
 
 
-def _request(wanted: list[_Partition]) -> bytes:
-    by_topic: dict[str, list[int]] = defaultdict(list)
-    for topic, index in wanted:
-        by_topic[topic].append(index)
-    return cold.encode_request_body(
-        ApiKey.LIST_OFFSETS,
-        _VERSION,
+def _request(wanted: Sequence[tuple[str, int, int]]) -> bytes:
+    topics = [
         {
-            "replica_id": -1,
-            "isolation_level": 0,
-            "topics": [
-                {
-                    "name": topic,
-                    "partitions": [
-                        {"partition_index": index, "current_leader_epoch": -1, "timestamp": _LATEST}
-                        for index in indexes
-                    ],
-                }
-                for topic, indexes in by_topic.items()
+            "name": topic,
+            "partitions": [
+                {"partition_index": index, "current_leader_epoch": -1, "timestamp": timestamp}
+                for _, index, timestamp in rows
             ],
-        },
-    )
-
-
-def _ends(body: memoryview) -> Iterator[tuple[_Partition, int]]:
-    for topic in cold.decode_response_body(ApiKey.LIST_OFFSETS, _VERSION, body).topics:
-        for row in topic.partitions:
-            if row.error_code is ErrorCode.NONE:
-                yield (topic.name, row.partition_index), row.offset
+        }
+        for topic, rows in itertools.groupby(wanted, key=lambda row: row[0])
+    ]
+    body = {"replica_id": -1, "isolation_level": 0, "topics": topics}
+    return cold.encode_request_body(ApiKey.LIST_OFFSETS, _VERSION, body)

@@ -827,7 +827,7 @@ _GROUPS: Final[tuple[_Row[Lags], ...]] = (
     _Row(
         "strandline_group_lag_records",
         _GAUGE,
-        "Committed records of a topic that a consumer group has not committed yet; told by the group's coordinator.",
+        "Records of a topic after a group's committed offsets, without transaction markers and aborted records.",
         lambda lags: {(one.group, one.topic): one.lag for one in lags.shown},
         ("group", "topic"),
     ),

@@ -7,6 +7,10 @@ KAFKA_STORAGE_ERROR (the bucket cannot be read) or REQUEST_TIMED_OUT (it is too 
 Version notes: v2 isolation level, v4 leader epochs (KIP-320), v5 OFFSET_NOT_AVAILABLE (LEADER_NOT_AVAILABLE
 before), v7 max timestamp (-3, KIP-734), v8 earliest local (-4, KIP-405), v9 latest tiered (-5, KIP-1005), v10
 timeout (KIP-1075), v11 earliest pending upload (-6, KIP-1023).
+
+On the listener between brokers only, the timestamp `COUNT_FROM - offset` requests a count of records from that offset
+(`replica.record_count`). The row has the count as its timestamp, and the offset at which the count stopped. An older
+broker responds with UNSUPPORTED_VERSION.
 """
 
 from __future__ import annotations
@@ -20,6 +24,7 @@ from strandline_broker.api.authorization import DESCRIBE_TOPIC
 from strandline_broker.api.context import BrokerApi, PartitionHandle, Request
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.lookup import OffsetAt
+from strandline_broker.replica.record_count import batch_limit
 from strandline_broker.wire.apis import ApiKey
 
 KEY = ApiKey.LIST_OFFSETS
@@ -30,6 +35,7 @@ MAX_TIMESTAMP = -3
 EARLIEST_LOCAL = -4
 LATEST_TIERED = -5
 EARLIEST_PENDING_UPLOAD = -6
+COUNT_FROM = -1000
 
 _MIN_VERSION = {
     LATEST: 1,
@@ -54,6 +60,10 @@ _Asked = Counter[tuple[str, int]]
 def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable[Mapping[str, Any]]:
     """Answer with one offset per partition: at once, unless records have to be read to find them."""
     topics = request.body.topics
+    if request.connection.listener.internal and any(
+        part.timestamp <= COUNT_FROM for topic in topics for part in topic.partitions
+    ):
+        return _count_and_answer(broker, request)
     asked = Counter((topic.name, part.partition_index) for topic in topics for part in topic.partitions)
     if any(_reads_records(part.timestamp) for topic in topics for part in topic.partitions):
         return _read_and_answer(broker, request, asked)
@@ -66,6 +76,26 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable
             for topic in topics
         ]
     }
+
+
+async def _count_and_answer(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
+    """Count records for a group coordinator, which may name a partition once for each committed offset."""
+    max_batches = batch_limit(sum(len(topic.partitions) for topic in request.body.topics))
+    topics = []
+    for topic in request.body.topics:
+        rows = []
+        for part in topic.partitions:
+            found, error = _NOT_FOUND, ErrorCode.NONE
+            try:
+                partition = broker.partition(topic.name, part.partition_index)
+                records, end = await partition.count_records(COUNT_FROM - part.timestamp, max_batches)
+                found = (records, end, partition.leader_epoch)
+            except KafkaError as failure:
+                error = failure.code
+            rows.append(_answer(request, part, found, error))
+            await asyncio.sleep(0)
+        topics.append({"name": topic.name, "partitions": rows})
+    return {"topics": topics}
 
 
 def _reads_records(timestamp: int) -> bool:

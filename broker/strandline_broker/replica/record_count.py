@@ -1,0 +1,106 @@
+"""Counts the records that a consumer has yet to receive, for the lag of consumer groups.
+
+The distance between two offsets overstates that number. It includes transaction markers, aborted records and offsets that
+compaction has removed, and a consumer that has read everything may never commit past them. A count reads a limited number
+of batch headers on the leader, and never looks inside a batch.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from itertools import islice, takewhile
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from strandline_broker.errors import DecodeError, ErrorCode, KafkaError
+from strandline_broker.log.scan import CorruptBatch
+from strandline_broker.replica.remote import RemoteError
+from strandline_broker.wire.batch import iter_batches
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Sequence
+
+    from strandline_broker.log.log import Log
+    from strandline_broker.log.transactions import AbortedTransaction
+    from strandline_broker.replica.partition import Partition
+    from strandline_broker.replica.remote import RemoteLog
+    from strandline_broker.wire.batch import BatchHeader
+
+_BATCHES_PER_ROUND: Final = 20_000
+_MAX_BATCHES: Final = 2_000
+_MAX_PLAIN_BATCHES: Final = 16
+"""After this many batches in a row without a transaction, the rest of an uncompacted log is assumed to have none."""
+_MAX_REMOTE_OFFSETS: Final = 1_000
+"""The bucket is read only for a consumer that is at most this far before the local log."""
+_REMOTE_BYTES: Final = 256 << 10
+
+
+class RecordCount(NamedTuple):
+    """A consumer receives `records` records between its offset and `end`. Offsets from `end` on were not examined."""
+
+    records: int
+    end: int
+
+
+def batch_limit(count: int) -> int:
+    """Return how many batches each of `count` counts may examine, so that they share a fixed amount of work."""
+    return min(max(_BATCHES_PER_ROUND // max(count, 1), 2), _MAX_BATCHES)
+
+
+async def count_records(partition: Partition, offset: int, max_batches: int) -> RecordCount:
+    """Count from `offset` towards the last stable offset, in at most `max_batches` batches. Raises KafkaError."""
+    log, tier = partition.log, partition.tier
+    start = max(offset, partition.earliest_offset)
+    try:
+        if tier is not None and tier.holds(start):
+            if log.start_offset - start > _MAX_REMOTE_OFFSETS:
+                return RecordCount(0, start)
+            return await _count_remote(tier.loaded(), start, max_batches)
+        return _count_local(log, start, partition.last_stable_offset, max_batches)
+    except (CorruptBatch, DecodeError, OSError, RemoteError) as error:
+        raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, str(error)) from error
+
+
+async def _count_remote(remote: RemoteLog, start: int, max_batches: int) -> RecordCount:
+    batches = iter_batches(await remote.read(start, _REMOTE_BYTES))
+    headers = [header for _, header in islice(batches, max_batches)]
+    records = _visible_records(headers, start, await remote.aborted_transactions(start))
+    return RecordCount(records, headers[-1].next_offset if headers else start)
+
+
+def _count_local(log: Log, start: int, stable_offset: int, max_batches: int) -> RecordCount:
+    if start >= stable_offset:
+        return RecordCount(0, start)
+    headers: list[BatchHeader] = []
+    end, plain = stable_offset, 0
+    for header in takewhile(lambda one: one.base_offset < stable_offset, _headers(log, start)):
+        headers.append(header)
+        plain = 0 if header.is_transactional or log.config.compact else plain + 1
+        if len(headers) >= max_batches or plain >= _MAX_PLAIN_BATCHES:
+            end = header.next_offset
+            break
+    aborted = log.aborted_transactions(start, end) if any(one.is_transactional for one in headers) else ()
+    return RecordCount(_visible_records(headers, start, aborted), end)
+
+
+def _headers(log: Log, start: int) -> Iterator[BatchHeader]:
+    for segment in islice(log.segments, log.segment_of(start), None):
+        for _, header in segment.headers(segment.position_of(start)):
+            yield header
+
+
+def _visible_records(
+    headers: Iterable[BatchHeader], start: int, aborted: Sequence[AbortedTransaction]
+) -> int:
+    # Each producer's aborted transactions, the oldest last.
+    pending: dict[int, list[AbortedTransaction]] = defaultdict(list)
+    for transaction in reversed(aborted):
+        pending[transaction.producer_id].append(transaction)
+    records = 0
+    for header in headers:
+        own = pending[header.producer_id]
+        while own and own[-1].last_offset < header.base_offset:
+            own.pop()
+        is_aborted = header.is_transactional and own and own[-1].first_offset <= header.base_offset
+        if not header.is_control and not is_aborted:
+            records += max(0, min(header.record_count, header.next_offset - start))
+    return records
