@@ -28,6 +28,8 @@ WILDCARD: Final = "*"
 EVERYBODY: Final = "User:*"
 CLUSTER_NAME: Final = "kafka-cluster"
 """The one resource of type Cluster."""
+GROUPLESS_CONSUMER: Final = "strandline-consume"
+"""The group id of `strandline consume` without `--group`. librdkafka requires one, and looks up its coordinator."""
 MAX_NAME_BYTES: Final = 512
 """Of a principal and of a resource in a rule."""
 

@@ -6,11 +6,12 @@ librdkafka (confluent-kafka). It is imported when a client is made: most command
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import re
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -18,6 +19,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
+from strandline_operator.cli import client_settings
 from strandline_operator.cli.layout import DEFAULT_DATA_DIR, DataDir, open_store
 
 if TYPE_CHECKING:
@@ -29,29 +31,14 @@ T = TypeVar("T")
 
 TIMEOUT_S = 30.0
 """For one answer of the cluster."""
+PATIENCE_S = 60
+"""For the next record of a partition that is not at its end."""
 _CONNECT_S = 15.0
 _LOOK_S = 0.5
 # While a shell completes a word.
 _TAB_S = 1.0
 _MAX_NAMES = 1000
-_MAX_PROPERTIES_BYTES = 1 << 20
 _SERVERS = "bootstrap.servers"
-# Whoever lists the processes of a machine sees their arguments.
-_SECRET = re.compile(r"password|secret|jaas|token|\.pem$|ssl\.key$")
-_JAAS = re.compile(r"""\b(username|password)\s*=\s*(?:"((?:[^"\\]|\\.)*)"|'([^']*)'|([^\s;]+))""")
-# Settings of Java clients and tools, and what stands for them here.
-_ELSEWHERE = {
-    "ssl.truststore.location": "name a PEM file with ssl.ca.location",
-    "ssl.truststore.password": "name a PEM file with ssl.ca.location",
-    "ssl.truststore.type": "name a PEM file with ssl.ca.location",
-    "parse.key": "use --key-separator",
-    "key.separator": "use --key-separator",
-    "print.key": "use --show key",
-    "print.headers": "use --show headers",
-    "print.offset": "use --show offset",
-    "print.partition": "use --show partition",
-    "print.timestamp": "use --show time",
-}
 _NEXT_STEPS = {
     "TOPIC_ALREADY_EXISTS": "show it with: strandline topics describe NAME",
     "NON_EMPTY_GROUP": "stop its consumers first",
@@ -177,7 +164,7 @@ _CLUSTER_OPTIONS = (
         metavar="FILE",
         envvar="STRANDLINE_PROPERTIES",
         show_envvar=True,
-        help="File with such settings, one KEY=VALUE a line: the place for passwords.",
+        help="Properties file of a Java or librdkafka client: the place for passwords.",
     ),
 )
 
@@ -195,15 +182,15 @@ class _Silent:
 
 def target_of(ctx: click.Context) -> Target:
     """Return the cluster that the options of a command choose. Raises ClickException."""
-    server, data_dir, client_settings, properties = map(ctx.params.get, _CHOICE)
-    settings = (read_properties(properties) if properties else {}) | _assigned(client_settings or ())
+    server, data_dir, assignments, properties = map(ctx.params.get, _CHOICE)
+    settings, optional = client_settings.load(properties, assignments or ())
     own = settings.pop(_SERVERS, None)
     # What is typed wins over what a file says, and that over the environment.
     sources = {name: ctx.get_parameter_source(name) for name in ("server", "data_dir")}
     typed = click.core.ParameterSource.COMMANDLINE
     if sources["server"] is not typed:
         server = None if sources["data_dir"] is typed else own or server
-    return Target(server, Path(data_dir or DEFAULT_DATA_DIR), settings)
+    return Target(server, Path(data_dir or DEFAULT_DATA_DIR), settings, optional=optional)
 
 
 @dataclass(frozen=True)
@@ -219,6 +206,13 @@ class Target:
     """What the clients said about their connections, newest last."""
     clients: list[Any] = field(default_factory=list)
     """All that were made: one that is forgotten ends, with its requests."""
+    optional: frozenset[str] = frozenset()
+    """Settings that are skipped if librdkafka rejects them."""
+
+    @property
+    def reads_committed(self) -> bool:
+        """Whether consumers stop before open transactions and skip aborted ones, which is the default."""
+        return self.settings.get("isolation.level", "").lower() != "read_uncommitted"
 
     @functools.cached_property
     def addresses(self) -> str:
@@ -257,23 +251,45 @@ class Target:
         """Return a client for topics and groups that has reached the cluster."""
         from confluent_kafka.admin import AdminClient
 
-        return self._connected(AdminClient, dict(self.settings))
+        # An admin client is a producer inside, and an idempotent one would need permission to write.
+        admin = self._create(AdminClient, {**self.settings, "enable.idempotence": False})
+        # Describing the cluster names no topic, so it needs no permission.
+        self._reach(admin, lambda: admin.describe_cluster(request_timeout=_LOOK_S).result())
+        return admin
 
-    def producer(self, settings: Mapping[str, Any]) -> Producer:
-        """Return a producer that has reached the cluster; the settings of the user win."""
+    def producer(self, topic: str, settings: Mapping[str, Any]) -> Producer:
+        """Return a producer for `topic` that has reached the cluster; the settings of the user win."""
         from confluent_kafka import Producer
 
-        return self._connected(Producer, {**settings, **self.settings})
+        producer = self._create(Producer, {**settings, **self.settings})
+        self._reach(producer, lambda: producer.list_topics(topic, timeout=_LOOK_S))
+        return producer
 
-    def consumer(self, settings: Mapping[str, Any]) -> Consumer:
-        """Return a consumer that has reached the cluster; `settings` win over those of the user."""
+    @contextlib.contextmanager
+    def consumer(self, settings: Mapping[str, Any], group: str | None = None) -> Iterator[Consumer]:
+        """Yield a consumer, and close it afterwards. `settings` win over those of the user.
+
+        It does not wait for a connection, so call `admin` first.
+        """
         from confluent_kafka import Consumer
 
-        return self._connected(Consumer, {**self.settings, **settings})
+        from strandline_broker.security.acl import GROUPLESS_CONSUMER
 
-    def _connected(self, kind: Callable[[dict[str, Any]], T], settings: Mapping[str, Any]) -> T:
-        from confluent_kafka import KafkaException
+        own = {
+            "enable.auto.commit": bool(group),
+            "enable.auto.offset.store": False,
+            "auto.offset.reset": "earliest",
+        }
+        consumer = self._create(
+            Consumer, {**self.settings, **own, **settings, "group.id": group or GROUPLESS_CONSUMER}
+        )
+        try:
+            yield consumer
+        finally:
+            self.clients.remove(consumer)
+            consumer.close()
 
+    def _create(self, kind: Callable[[dict[str, Any]], T], settings: Mapping[str, Any]) -> T:
         config = {
             "client.id": "strandline",
             **settings,
@@ -281,15 +297,11 @@ class Target:
             "error_cb": self.failures.append,
             "logger": _Silent(),
         }
-        try:
-            client = kind(config)
-        except KafkaException as error:
-            raise click.ClickException(f"{error.args[0].str()}; see --property and --properties") from None
+        client = client_settings.create_client(kind, config, self.optional)
         self.clients.append(client)
-        self._reach(client)
         return client
 
-    def _reach(self, client: Any) -> None:
+    def _reach(self, client: Any, probe: Callable[[], object]) -> None:
         from confluent_kafka import KafkaError, KafkaException
 
         # None of these goes away by waiting.
@@ -302,8 +314,7 @@ class Target:
         end = time.monotonic() + self.patience_s
         while True:
             try:
-                # The name of no topic: the answer is small however many there are.
-                client.list_topics("__consumer_offsets", timeout=_LOOK_S)
+                probe()
             except KafkaException as error:
                 client.poll(0)
                 if time.monotonic() > end or final & {failure.code() for failure in self.failures}:
@@ -387,58 +398,43 @@ def explain(error: KafkaError) -> str:
     return f"{text}; {step}" if step else text
 
 
-def _assigned(assignments: Iterable[str]) -> dict[str, str]:
-    found: dict[str, str] = {}
-    for assignment in assignments:
-        name, equals, value = assignment.partition("=")
-        if not equals or not name.strip():
-            raise click.UsageError(f"--property {name}: is not KEY=VALUE")
-        if _SECRET.search(name):
-            raise click.UsageError(
-                f"--property {name.strip()}: other users of this machine could read it; write it into a file, and "
-                "name that with --properties FILE"
-            )
-        found[name.strip()] = value.strip()
-    return _for_librdkafka(found, "--property")
+def is_end(partition: tuple[str, int], error: KafkaError) -> bool:
+    """Return whether a consumer's error event is the end of a partition. Raises ClickException if it is permanent."""
+    from confluent_kafka import KafkaError as Kafka
+
+    # librdkafka looks for the coordinator even of a consumer that joins no group. For a member of a group, the
+    # caller must treat GROUP_AUTHORIZATION_FAILED as permanent.
+    passing = (
+        Kafka._PARTITION_EOF,
+        Kafka._TRANSPORT,
+        Kafka._ALL_BROKERS_DOWN,
+        Kafka.GROUP_AUTHORIZATION_FAILED,
+    )
+    if not error.retriable() and error.code() not in passing:
+        raise click.ClickException(f"{partition[0]}-{partition[1]}: {explain(error)}")
+    return error.code() == Kafka._PARTITION_EOF
 
 
-def read_properties(path: Path) -> dict[str, str]:
-    """Read a file of Kafka client settings, as Java's clients take it, too. Raises ClickException."""
-    from strandline_broker.yaml_text import TextError, decode
+def permitted_topics(admin: AdminClient, names: Collection[str], operation: str) -> set[str]:
+    """Return the topics on which the user has an operation such as READ. Unlike an attempt, this causes no denial."""
+    from confluent_kafka import KafkaError, TopicCollection
 
-    try:
-        with path.open("rb") as file:
-            text = decode(file.read(_MAX_PROPERTIES_BYTES))
-    except OSError as error:
-        raise click.ClickException(f"{path}: {error.strerror}") from None
-    except TextError as error:
-        raise click.ClickException(f"{path}: {error}") from None
-    found: dict[str, str] = {}
-    # A backslash at its end joins a line to the next.
-    joined = re.sub(r"\\(?:\r\n|\r|\n)[ \t]*", "", text)
-    for line in map(str.strip, joined.splitlines()):
-        if not line or line[0] in "#!":
-            continue
-        parts = re.fullmatch(r"([^=:\s]+)\s*[=:]\s*(.*)", line)
-        if parts is None:
-            # Not the line itself: it may be a password.
-            raise click.ClickException(f"{path}: one of its lines is not KEY=VALUE")
-        found[parts[1]] = parts[2]
-    return _for_librdkafka(found, str(path))
-
-
-def _for_librdkafka(settings: Mapping[str, str], source: str) -> dict[str, str]:
-    """Return settings in the names of librdkafka. Raises ClickException for those that it lacks."""
-    found = dict(settings)
-    jaas = found.pop("sasl.jaas.config", "")
-    for name, *values in _JAAS.findall(jaas):
-        found.setdefault(f"sasl.{name}", re.sub(r"\\(.)", r"\1", "".join(values)))
-    if found.get("ssl.endpoint.identification.algorithm") == "":
-        found["ssl.endpoint.identification.algorithm"] = "none"
-    for name in found:
-        if name in _ELSEWHERE:
-            raise click.ClickException(f"{source}: {name} is a setting of Java's tools; {_ELSEWHERE[name]}")
-    return found
+    if not names:
+        return set()
+    futures = admin.describe_topics(
+        TopicCollection(list(names)), include_authorized_operations=True, request_timeout=TIMEOUT_S
+    )
+    found = {
+        name: answer(future).authorized_operations
+        for name, future in futures.items()
+        if not is_error(future, KafkaError.UNKNOWN_TOPIC_OR_PART)
+    }
+    # A broker that does not report operations leaves only the attempt.
+    return {
+        name
+        for name, allowed in found.items()
+        if allowed is None or operation in {one.name for one in allowed}
+    }
 
 
 def find_topic(admin: AdminClient, name: str) -> Any:

@@ -17,25 +17,30 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from strandline_operator.cli.client import (
+    PATIENCE_S,
+    TIMEOUT_S,
     NoAnswerError,
     Option,
     Target,
     cluster_options,
     explain,
     find_topic,
+    is_end,
     names_of,
     topic_argument,
 )
+from strandline_operator.cli.counting import locate
 from strandline_operator.cli.output import escape_json, printable
-from strandline_operator.cli.positions import Kind, Partition, Position, PositionType, resolve
+from strandline_operator.cli.positions import Kind, Partition, Position, PositionType, list_offsets
 from strandline_operator.validation.quantity import format_time
 
 if TYPE_CHECKING:
     from confluent_kafka import Consumer, Message
+    from confluent_kafka.admin import AdminClient
 
 COLUMNS = ("partition", "offset", "time", "key", "headers")
 _POLL_S = 0.2
-_PATIENCE_S = 60
+_NAMED_PARTITIONS = 5
 # Stands for the partitions that a group has not given out yet.
 _UNKNOWN = -1
 
@@ -152,38 +157,48 @@ def consume(
     if partition is not None and partition not in numbers:
         raise click.ClickException(f"{topic} has no partition {partition}, only 0 to {len(numbers) - 1}")
     partitions = [(topic, number) for number in numbers if partition in (None, number)]
-    consumer = target.consumer(
-        {
-            "group.id": group or "strandline-consume",
-            "enable.auto.commit": bool(group),
-            "enable.auto.offset.store": False,
-            "auto.offset.reset": "earliest",
-            "enable.partition.eof": not follow,
-            "queued.max.messages.kbytes": 32 << 10,
-        }
-    )
+    first = {} if group else locate(target, admin, partitions, start)
+    ends, blocked = ({}, {}) if follow else _ends(target, admin, partitions, end or Position(Kind.END))
     # Only a terminal obeys control characters. Programs want what was written.
     as_text = functools.partial(format_text, show=show, exact=not sys.stdout.isatty())
     wanted = functools.partial(_is_wanted, key=key, headers=[_header(text) for text in headers])
-    reader = _Reader(
-        consumer, wanted, format_json if as_json else as_text, follow=follow, remember=bool(group)
+    settings = {"enable.partition.eof": bool(group) or not follow, "queued.max.messages.kbytes": 32 << 10}
+    with target.consumer(settings, group) as consumer:
+        reader = _Reader(
+            consumer, wanted, format_json if as_json else as_text, follow=follow, remember=bool(group)
+        )
+        try:
+            if group:
+                reader.join(topic, blocked)
+            else:
+                reader.assign(first, ends)
+            if reader.run(count) != count and blocked:
+                click.echo(_open_transactions(blocked), err=True)
+        except KeyboardInterrupt:
+            if not follow:
+                raise
+        except BrokenPipeError:
+            # The reader closed the pipe, as `head` does. Python must not flush into it at exit.
+            os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+
+
+def _ends(
+    target: Target, admin: AdminClient, partitions: list[Partition], end: Position
+) -> tuple[dict[Partition, int], dict[Partition, int]]:
+    """Return where reading ends in each partition, and those ends at which an open transaction stops it early."""
+    ends = locate(target, admin, partitions, end)
+    stable = list_offsets(admin, ends, "latest", committed=True) if target.reads_committed else {}
+    blocked = {one: offset for one, offset in stable.items() if offset < ends[one]}
+    return ends | blocked, blocked
+
+
+def _open_transactions(blocked: dict[Partition, int]) -> str:
+    places = [f"{topic}-{number} at offset {offset}" for (topic, number), offset in sorted(blocked.items())]
+    more = f" and {len(places) - _NAMED_PARTITIONS} more" if len(places) > _NAMED_PARTITIONS else ""
+    return (
+        f"stopped before an open transaction in {', '.join(places[:_NAMED_PARTITIONS])}{more}; wait for later records "
+        "with --follow, or read them with --property isolation.level=read_uncommitted"
     )
-    try:
-        if group:
-            reader.join(topic)
-        else:
-            first = resolve(admin, partitions, start)
-            ends = {} if follow else resolve(admin, partitions, end or Position(Kind.END))
-            reader.assign(first, ends)
-        reader.run(count)
-    except KeyboardInterrupt:
-        if not follow:
-            raise
-    except BrokenPipeError:
-        # Whoever read this has enough, as `head` does. Nothing may be written when Python ends.
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-    finally:
-        consumer.close()
 
 
 class _Reader:
@@ -214,38 +229,43 @@ class _Reader:
         self._open = {one for one, offset in first.items() if not ends or offset < ends[one]}
         self._consumer.assign([TopicPartition(*one, first[one]) for one in self._open])
 
-    def join(self, topic: str) -> None:
-        """Read what the group gives this member."""
+    def join(self, topic: str, blocked: dict[Partition, int]) -> None:
+        """Read what the group gives this member. `blocked` has the offsets of open transactions."""
 
-        def assigned(_: Consumer, partitions: Sequence[Any]) -> None:
+        def assigned(consumer: Consumer, partitions: Sequence[Any]) -> None:
             self._open = {(one.topic, one.partition) for one in partitions}
             if not partitions:
                 click.echo(f"other members of the group read all partitions of {topic}", err=True)
+            # librdkafka reports no end for a partition whose position is after an open transaction.
+            stalled = [one for one in partitions if (one.topic, one.partition) in blocked]
+            for one in consumer.committed(stalled, timeout=TIMEOUT_S) if stalled else ():
+                if one.offset > blocked[one.topic, one.partition]:
+                    self._open.discard((one.topic, one.partition))
 
         self._open = {(topic, _UNKNOWN)}
         self._consumer.subscribe([topic], on_assign=assigned)
 
-    def run(self, count: int | None) -> None:
-        """Print records, at most `count`. Raises ClickException, and BrokenPipeError when nobody reads them."""
+    def run(self, count: int | None) -> int:
+        """Print at most `count` records and return their number. Raises ClickException or BrokenPipeError."""
         printed = 0
         output = sys.stdout.buffer
-        heard = time.monotonic()
+        idle_since: float | None = None
         while (self._open or self._follow) and (count is None or printed < count):
             message = self._consumer.poll(0)
             if message is None:
                 output.flush()
                 message = self._consumer.poll(_POLL_S)
-                if message is not None:
-                    heard = time.monotonic()
-                elif not self._follow and time.monotonic() - heard > _PATIENCE_S:
-                    raise NoAnswerError(f"no answer within {_PATIENCE_S} s")
             if message is None:
+                idle_since = idle_since or time.monotonic()
+                if not self._follow and time.monotonic() - idle_since > PATIENCE_S:
+                    raise NoAnswerError(f"no response within {PATIENCE_S} s")
                 continue
             place = (str(message.topic()), int(message.partition() or 0))
             error = message.error()
             if error is not None:
-                self._note(place, error)
+                self._note(place, error, int(message.offset() or 0))
                 continue
+            idle_since = None
             end = self._ends.get(place)
             if end is None or int(message.offset() or 0) < end:
                 if self._is_wanted(message):
@@ -256,17 +276,18 @@ class _Reader:
             if end is not None and int(message.offset() or 0) + 1 >= end:
                 self._open.discard(place)
         output.flush()
+        return printed
 
-    def _note(self, place: Partition, error: Any) -> None:
-        from confluent_kafka import KafkaError
+    def _note(self, place: Partition, error: Any, offset: int) -> None:
+        from confluent_kafka import KafkaError, TopicPartition
 
-        if error.code() == KafkaError._PARTITION_EOF:
+        if self._remember and error.code() == KafkaError.GROUP_AUTHORIZATION_FAILED:
+            raise click.ClickException(f"{explain(error)}; --group needs the permission Read on the group")
+        if is_end(place, error):
             self._open.discard(place)
-        elif not error.retriable() and error.code() not in (
-            KafkaError._TRANSPORT,
-            KafkaError._ALL_BROKERS_DOWN,
-        ):
-            raise click.ClickException(f"{place[0]}-{place[1]}: {explain(error)}")
+            if self._remember and offset > 0:
+                # Commit past trailing transaction markers, so that tools that subtract offsets show no lag.
+                self._consumer.store_offsets(offsets=[TopicPartition(*place, offset)])
 
 
 def _headers(message: Message) -> list[tuple[str, bytes | None]]:

@@ -18,13 +18,13 @@ from strandline_operator.cli.client import (
     names_argument,
     names_of,
 )
+from strandline_operator.cli.counting import lags, locate
 from strandline_operator.cli.output import WIDE, output_option, print_object, printable
 from strandline_operator.cli.positions import (
     Partition,
     Position,
     PositionType,
     list_offsets,
-    resolve,
 )
 from strandline_operator.cli.words import Commands
 
@@ -56,13 +56,14 @@ def list_groups(names: Sequence[str], output: str, target: Target) -> None:
             raise _unknown(name, known)
     chosen = sorted(names or known)
     committed = _committed(admin, chosen)
-    ends = list_offsets(admin, {place for places in committed.values() for place in places}, "latest")
+    positions = {position for offsets in committed.values() for position in offsets.items()}
+    behind = lags(target, admin, positions, list_offsets(admin, {place for place, _ in positions}, "latest"))
     found: list[dict[str, Any]] = [
         {
             "group": name,
             "state": _state(known[name]),
             "topics": sorted({topic for topic, _ in committed[name]}),
-            "lag": _lag(committed[name], ends),
+            "lag": sum(behind.get(position, 0) for position in committed[name].items()),
         }
         for name in chosen
     ]
@@ -98,7 +99,7 @@ def describe(names: Sequence[str], output: str, target: Target) -> None:
     listed = names or sorted(
         one.group_id for one in answer(admin.list_consumer_groups(request_timeout=30)).valid
     )
-    found = [_described(admin, name) for name in listed]
+    found = [_described(target, admin, name) for name in listed]
     items = found[0] if len(names) == 1 else {"items": found}
     if print_object(output, items, (f"group/{name}" for name in listed)):
         return
@@ -111,7 +112,7 @@ def describe(names: Sequence[str], output: str, target: Target) -> None:
             _print_table(("TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "CLIENT", "HOST"), rows)
 
 
-def _described(admin: AdminClient, group: str) -> dict[str, Any]:
+def _described(target: Target, admin: AdminClient, group: str) -> dict[str, Any]:
     about = _find(admin, group)
     committed = _committed(admin, [group])[group]
     readers = {
@@ -120,14 +121,19 @@ def _described(admin: AdminClient, group: str) -> dict[str, Any]:
         for place in member.assignment.topic_partitions
     }
     places = sorted(committed.keys() | readers.keys())
-    ends = list_offsets(admin, places, "latest")
+    # Members may read topics that this user may not describe. OffsetFetch and a list of all topics omit those.
+    visible = {topic for topic, _ in committed}
+    if any(topic not in visible for topic, _ in readers):
+        visible.update(admin.list_topics(timeout=30).topics)
+    ends = list_offsets(admin, [place for place in places if place[0] in visible], "latest")
+    behind = lags(target, admin, [(place, committed.get(place, 0)) for place in ends], ends)
     partitions = [
         {
             "topic": place[0],
             "partition": place[1],
             "committed": committed.get(place),
             "end": ends.get(place),
-            "lag": _lag({place: committed.get(place, 0)}, ends) if place in ends else None,
+            "lag": behind.get((place, committed.get(place, 0))),
             "client": readers[place].client_id if place in readers else None,
             "host": readers[place].host if place in readers else None,
         }
@@ -181,7 +187,7 @@ def reset(
     admin = target.admin()
     asks = not (yes or dry_run) and sys.stdin.isatty()
     # What is wrong with one must not be found out when others are moved.
-    planned = [(group, *_plan(admin, group, topic, position, dry_run=dry_run)) for group in names]
+    planned = [(group, *_plan(target, admin, group, topic, position, dry_run=dry_run)) for group in names]
     for group, before, after in planned:
         if asks:
             _print_moves(before, after, "WOULD BE")
@@ -193,7 +199,7 @@ def reset(
 
 
 def _plan(
-    admin: AdminClient, group: str, topic: str | None, position: Position, *, dry_run: bool
+    target: Target, admin: AdminClient, group: str, topic: str | None, position: Position, *, dry_run: bool
 ) -> tuple[dict[Partition, int], dict[Partition, int]]:
     """Return where a group is, and where it would be. Raises ClickException."""
     about = _find(admin, group)
@@ -204,7 +210,7 @@ def _plan(
         )
     before = _committed(admin, [group])[group]
     places = [(topic, one.id) for one in find_topic(admin, topic).partitions] if topic else sorted(before)
-    after = resolve(admin, places, position)
+    after = locate(target, admin, places, position)
     if not after:
         raise click.ClickException(f"group {group} has read no topic that exists; name one with --topic")
     return before, after
@@ -288,10 +294,6 @@ def _committed(admin: AdminClient, names: Iterable[str]) -> dict[str, dict[Parti
         }
         for name, future in asked.items()
     }
-
-
-def _lag(committed: dict[Partition, int], ends: dict[Partition, int]) -> int:
-    return sum(max(ends[place] - offset, 0) for place, offset in committed.items() if place in ends)
 
 
 def _state(group: Any) -> str:

@@ -89,19 +89,25 @@ class PositionType(click.ParamType[Position]):
 
 
 def list_offsets(
-    admin: AdminClient, partitions: Iterable[Partition], at: Literal["earliest", "latest"] | int
+    admin: AdminClient,
+    partitions: Iterable[Partition],
+    at: Literal["earliest", "latest"] | int,
+    *,
+    committed: bool = False,
 ) -> dict[Partition, int]:
     """Return the first offset of partitions, their next one, or that of a time in milliseconds (-1: none is so young).
 
+    With `committed`, the latest offset is the last stable offset, before any open transaction.
     Partitions that no longer exist are left out. Raises ClickException.
     """
-    from confluent_kafka import KafkaError, TopicPartition
+    from confluent_kafka import IsolationLevel, KafkaError, TopicPartition
     from confluent_kafka.admin import OffsetSpec  # type: ignore[attr-defined]
 
     named: Any = OffsetSpec
     spec = named.for_timestamp(at) if isinstance(at, int) else getattr(named, at)()
     asked = {TopicPartition(topic, number): spec for topic, number in partitions}
-    found = admin.list_offsets(asked, request_timeout=TIMEOUT_S) if asked else {}
+    isolation = IsolationLevel.READ_COMMITTED if committed else IsolationLevel.READ_UNCOMMITTED
+    found = admin.list_offsets(asked, isolation_level=isolation, request_timeout=TIMEOUT_S) if asked else {}
     return {
         (one.topic, one.partition): answer(future).offset
         for one, future in found.items()
@@ -110,7 +116,10 @@ def list_offsets(
 
 
 def resolve(admin: AdminClient, partitions: Iterable[Partition], position: Position) -> dict[Partition, int]:
-    """Return the offset of a place in each partition, within what the partition holds. Raises ClickException."""
+    """Return the offset of a place in each partition, within what the partition holds. Raises ClickException.
+
+    A negative number counts offsets here; `counting.locate` counts records.
+    """
     wanted = list(partitions)
     first = list_offsets(admin, wanted, "earliest")
     if position.kind is Kind.BEGINNING:

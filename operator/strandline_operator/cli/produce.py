@@ -13,7 +13,7 @@ import functools
 import io
 import shlex
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -124,15 +124,21 @@ def produce(
         if name != _STDIN and not Path(name).is_file():
             raise click.ClickException(f"{name}: there is no such file")
     settings = {
-        "enable.idempotence": True,
+        "enable.idempotence": _allows_idempotence(target.settings),
         "delivery.timeout.ms": 30_000,
         "message.max.bytes": _MAX_RECORD_BYTES + 4096,
         "queue.buffering.max.kbytes": _QUEUE_KIB,
     }
-    producer = target.producer(settings)
+    producer = target.producer(topic, settings)
     _check_topic(producer, topic)
     writer = _Writer(producer, topic, -1 if partition is None else partition)
     writer.run(names or [_STDIN], read, encoding)
+
+
+def _allows_idempotence(settings: Mapping[str, str]) -> bool:
+    """Return whether idempotence can be the default. As in Java, settings that conflict with it turn it off."""
+    acks = settings.get("acks", settings.get("request.required.acks", "all"))
+    return acks.lower() in ("all", "-1") and settings.get("retries") != "0"
 
 
 def _misplaced(topic: str, word: str) -> str:

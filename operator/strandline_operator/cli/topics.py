@@ -18,7 +18,10 @@ from strandline_operator.cli.client import (
     answer,
     cluster_options,
     find_topic,
+    is_error,
     names_argument,
+    no_topic,
+    permitted_topics,
 )
 from strandline_operator.cli.output import WIDE, listed, output_option, print_object, printable
 from strandline_operator.cli.words import Commands
@@ -212,7 +215,11 @@ def _described(admin: AdminClient, name: str) -> dict[str, Any]:
     places = [(name, one.id) for one in found]
     first, ends = list_offsets(admin, places, "earliest"), list_offsets(admin, places, "latest")
     resource = ConfigResource(ConfigResource.Type.TOPIC, name)
-    config = answer(admin.describe_configs([resource], request_timeout=30)[resource])
+    config = {}
+    if permitted_topics(admin, [name], "DESCRIBE_CONFIGS"):
+        config = answer(admin.describe_configs([resource], request_timeout=30)[resource])
+    else:
+        _warn([f"topic/{name}: its settings are omitted, because they need the permission DescribeConfigs"])
     return {
         "name": name,
         "config": {key: entry.value for key, entry in sorted(config.items()) if not entry.is_default},
@@ -334,7 +341,7 @@ def alter(
         )
     admin = target.admin()
     for name in names:
-        find_topic(admin, name)
+        (find_topic if partitions else _check_configurable)(admin, name)
     more = [NewPartitions(name, partitions) for name in names] if partitions else []
     resources = [
         ConfigResource(ConfigResource.Type.TOPIC, name, incremental_configs=changes) for name in names
@@ -354,6 +361,18 @@ def alter(
         _each("configured", configure(validate_only=False))
     if more:
         _each(f"has {partitions} partitions", admin.create_partitions(more, request_timeout=30))
+
+
+def _check_configurable(admin: AdminClient, name: str) -> None:
+    """Raise ClickException for an unknown topic. AlterConfigs does not include Describe, which `find_topic` needs."""
+    from confluent_kafka import KafkaError
+    from confluent_kafka.admin import ConfigResource  # type: ignore[attr-defined]
+
+    resource = ConfigResource(ConfigResource.Type.TOPIC, name)
+    if is_error(
+        admin.describe_configs([resource], request_timeout=30)[resource], KafkaError.UNKNOWN_TOPIC_OR_PART
+    ):
+        raise no_topic(admin, name)
 
 
 def _config_losses(admin: AdminClient, name: str, wanted: Mapping[str, str | None]) -> list[str]:

@@ -12,7 +12,7 @@ from click.testing import CliRunner
 from confluent_kafka import KafkaError
 
 from strandline_operator.cli import main
-from strandline_operator.cli.client import Target, read_properties
+from strandline_operator.cli.client import Target
 from strandline_operator.cli.positions import Kind, Position, parse
 from strandline_operator.cli.produce import InputError, parse_json, read_lines
 
@@ -98,14 +98,6 @@ def test_places_are_read_as_people_write_them(text: str, position: Position) -> 
 def test_a_place_that_could_be_another_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match="write beginning, end"):
         parse(text, 0)
-
-
-def test_a_line_of_a_properties_file_that_cannot_be_read_is_not_repeated(tmp_path: Path) -> None:
-    file = tmp_path / "client.properties"
-    file.write_text("sasl.username=a\ngeheim\n")
-    with pytest.raises(click.ClickException) as found:
-        read_properties(file)
-    assert "geheim" not in found.value.message
 
 
 def reached(monkeypatch: pytest.MonkeyPatch, line: str) -> tuple[str, dict[str, object]]:

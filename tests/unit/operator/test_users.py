@@ -36,8 +36,8 @@ from strandline_broker.cluster.user_credentials import (
     read_credentials,
 )
 from strandline_broker.security.users import ScramMechanism, stored_users
+from strandline_operator.cli import client_settings as settings_file
 from strandline_operator.cli import passwords as files
-from strandline_operator.cli.client import read_properties
 from strandline_operator.cli.passwords import FolderPasswords
 from strandline_operator.controller import users as module
 from strandline_operator.controller.users import Connection, Kept, UserKeeper, client_settings
@@ -528,7 +528,7 @@ def test_dev_keeps_passwords_in_files_for_their_owner_alone(tmp_path: Path) -> N
         await b.until_said("alice", f"the password is in {folder}/alice.properties")
         (file,) = await asyncio.to_thread(lambda: list(folder.iterdir()))
         assert (folder.stat().st_mode & 0o777, file.stat().st_mode & 0o777) == (0o700, 0o600)
-        settings = read_properties(file)
+        settings = settings_file.load(file).values
         assert settings["bootstrap.servers"] == CONNECTION.bootstrap
         assert await b.knows("alice", settings["sasl.password"])
         await b.delete("alice")

@@ -18,6 +18,7 @@ from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_broker.cluster.model import NO_LEADER
 from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.security.acl import GROUPLESS_CONSUMER
 from strandline_broker.wire.apis import ApiKey
 
 KEY = ApiKey.FIND_COORDINATOR
@@ -55,6 +56,11 @@ def _entry(broker: BrokerApi, request: Request, key: str) -> dict[str, Any]:
 
 def _find(broker: BrokerApi, request: Request, key: str) -> BrokerAddress:
     key_type = getattr(request.body, "key_type", _GROUP)
+    if (key_type, key) == (_GROUP, GROUPLESS_CONSUMER) and not broker.access.may(
+        request.connection, DESCRIBE_GROUP, key
+    ):
+        # The client does not use the group and cannot avoid this request, so the denial is not logged or counted.
+        raise KafkaError(ErrorCode.GROUP_AUTHORIZATION_FAILED)
     if key_type in _RIGHTS:
         broker.access.check(request.connection, _RIGHTS[key_type], key)
     if key_type == _SHARE and request.version >= _FIRST_WITH_SHARE:

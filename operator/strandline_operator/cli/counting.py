@@ -1,0 +1,179 @@
+"""Counts records by reading them, for the lag of groups and for positions such as `-10`.
+
+Offsets overstate the number of records: transaction markers, aborted records and compacted records have offsets, too.
+Kafka's protocol has no request for the number of records, so these functions need permission to read the topic.
+"""
+
+from __future__ import annotations
+
+import time
+from bisect import bisect_left
+from collections import defaultdict, deque
+from collections.abc import Callable, Collection, Iterator, Mapping
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from strandline_operator.cli.client import PATIENCE_S, NoAnswerError, Target, is_end, permitted_topics
+from strandline_operator.cli.positions import Kind, Partition, Position, list_offsets, resolve
+
+if TYPE_CHECKING:
+    from confluent_kafka import Consumer
+    from confluent_kafka.admin import AdminClient
+
+# Limits of one command's work for lags. Offsets that were not read count as records.
+_LAG_RECORDS: Final = 20_000
+_LAG_RECORDS_PER_PARTITION: Final = 2_000
+_LAG_BYTES: Final = 64 << 20
+_LAG_ROUNDS: Final = 10
+_LAG_PATIENCE_S: Final = 15
+_MIN_WINDOW: Final = 16
+_SETTINGS: Final = {
+    "enable.partition.eof": True,
+    "fetch.wait.max.ms": 10,
+    "fetch.queue.backoff.ms": 10,
+    "max.partition.fetch.bytes": 128 << 10,
+    "queued.max.messages.kbytes": 8 << 10,
+}
+
+
+def _scan(
+    consumer: Consumer,
+    ranges: Mapping[Partition, range],
+    visit: Callable[[Partition, int, int], bool],
+    patience_s: float,
+) -> Iterator[Partition]:
+    """Call `visit` with partition, offset and size of each record in `ranges`, until it returns False for a partition.
+
+    Yields each partition whose range was read completely. Raises ClickException.
+    """
+    from confluent_kafka import TopicPartition
+
+    pending = {partition for partition, offsets in ranges.items() if offsets}
+    yield from ranges.keys() - pending
+    if not pending:
+        return
+    consumer.incremental_assign([TopicPartition(*one, ranges[one].start) for one in pending])
+    deadline = time.monotonic() + patience_s
+    while pending:
+        message = consumer.poll(0.2)
+        if time.monotonic() > deadline:
+            raise NoAnswerError(f"no response within {patience_s} s")
+        if message is None:
+            continue
+        partition, offset = (str(message.topic()), int(message.partition() or 0)), int(message.offset() or 0)
+        error = message.error()
+        if (error is not None and not is_end(partition, error)) or partition not in pending:
+            continue
+        deadline, stop = time.monotonic() + patience_s, ranges[partition].stop
+        wants_more = error is not None or offset >= stop or visit(partition, offset, len(message))
+        is_complete = error is not None or offset + 1 >= stop
+        if is_complete or not wants_more:
+            pending.remove(partition)
+            consumer.incremental_unassign([TopicPartition(*partition)])
+        if is_complete:
+            yield partition
+
+
+def locate(
+    target: Target, admin: AdminClient, partitions: Collection[Partition], position: Position
+) -> dict[Partition, int]:
+    """Return the offset of a position in each partition. `-N` is the Nth last record that a consumer can receive.
+
+    Without permission to read a topic, `-N` counts offsets. Raises ClickException.
+    """
+    offsets = resolve(admin, partitions, position)
+    if position.kind is not Kind.OFFSET or position.number >= 0:
+        return offsets
+    readable = permitted_topics(admin, {topic for topic, _ in offsets}, "READ")
+    first = list_offsets(admin, [one for one in offsets if one[0] in readable], "earliest")
+    starts = list_offsets(admin, first, "latest", committed=target.reads_committed)
+    missing = dict.fromkeys(starts, -position.number)
+    window = -position.number
+    found: dict[Partition, deque[int]] = {}
+
+    def visit(partition: Partition, offset: int, _size: int) -> bool:
+        found[partition].append(offset)
+        return True
+
+    with target.consumer(_SETTINGS) as consumer:
+        # Search backwards in windows that grow, until each partition has enough records or is read to its beginning.
+        while missing:
+            ranges = {one: range(max(first[one], starts[one] - window), starts[one]) for one in missing}
+            found = {one: deque(maxlen=count) for one, count in missing.items()}
+            for one in _scan(consumer, ranges, visit, PATIENCE_S):
+                missing[one] -= len(found[one])
+                starts[one] = ranges[one].start if missing[one] else found[one][0]
+            missing = {one: count for one, count in missing.items() if count and starts[one] > first[one]}
+            window = max(2 * window, _MIN_WINDOW)
+    return offsets | starts
+
+
+def lags(
+    target: Target,
+    admin: AdminClient,
+    positions: Collection[tuple[Partition, int]],
+    ends: Mapping[Partition, int],
+) -> dict[tuple[Partition, int], int]:
+    """Return the number of records from each (partition, offset) to the partition's end. Raises ClickException.
+
+    A small lag is exact. A large one is an upper limit, and so is the lag in a topic that the user may not read.
+    """
+    result = {(one, offset): 0 for one, offset in positions if one in ends}
+    behind = [(one, offset) for one, offset in result if offset < ends[one]]
+    first = list_offsets(admin, {one for one, _ in behind}, "earliest")
+    readable = permitted_topics(admin, {topic for topic, _ in first}, "READ")
+    stable = list_offsets(admin, [one for one in first if one[0] in readable], "latest", committed=True)
+    starts = {(one, offset): max(offset, first.get(one, 0)) for one, offset in behind}
+    pending: dict[Partition, set[int]] = defaultdict(set)
+    for (one, _), start in starts.items():
+        if start < min(stable.get(one, 0), ends[one]):
+            pending[one].add(start)
+    counted: dict[tuple[Partition, int], int] = {}
+    if pending:
+        stops = {one: min(stable[one], ends[one]) for one in pending}
+        with target.consumer({**_SETTINGS, "isolation.level": "read_committed"}) as consumer:
+            try:
+                _count_skipped(consumer, pending, stops, counted)
+            except click.ClickException as error:
+                click.echo(f"warning: lags may include transaction markers: {error.message}", err=True)
+    for (one, offset), start in starts.items():
+        result[one, offset] = max(ends[one] - start - counted.get((one, start), 0), 0)
+    return result
+
+
+def _count_skipped(
+    consumer: Consumer,
+    pending: dict[Partition, set[int]],
+    stops: Mapping[Partition, int],
+    skipped: dict[tuple[Partition, int], int],
+) -> None:
+    """Put into `skipped` how many offsets after each pending start were found to have no record.
+
+    Each round reads one range of each partition, the nearest to its end first. All starts within a range share it.
+    """
+    limit = min(max(_LAG_RECORDS // len(pending), 1), _LAG_RECORDS_PER_PARTITION)
+    bytes_left = _LAG_BYTES
+    found: dict[Partition, list[int]] = defaultdict(list)
+
+    def visit(partition: Partition, offset: int, size: int) -> bool:
+        nonlocal bytes_left
+        bytes_left -= size
+        found[partition].append(offset)
+        return len(found[partition]) < limit and bytes_left > 0
+
+    for _ in range(_LAG_ROUNDS):
+        found.clear()
+        ranges = {
+            one: range(
+                min((at for at in starts if stops[one] - at <= limit), default=max(starts)), stops[one]
+            )
+            for one, starts in pending.items()
+            if starts and bytes_left > 0
+        }
+        complete = set(_scan(consumer, ranges, visit, _LAG_PATIENCE_S))
+        for one, offsets in ranges.items():
+            end = offsets.stop if one in complete else found[one][-1] + 1
+            for start in [at for at in pending[one] if offsets.start <= at < end]:
+                pending[one].remove(start)
+                skipped[one, start] = end - start - (len(found[one]) - bisect_left(found[one], start))

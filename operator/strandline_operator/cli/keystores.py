@@ -1,0 +1,187 @@
+"""Converts the keystores and truststores of Java clients (PEM, PKCS12 and JKS) to the PEM text that librdkafka takes.
+
+The content decides the format, as in Java, where the default type JKS also opens PKCS12 files. Keys stay in memory.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import hmac
+import io
+import re
+import struct
+import textwrap
+from typing import Final, NamedTuple
+
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
+from cryptography.hazmat.primitives.serialization import pkcs12
+
+_PEM_BLOCK: Final = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----(.*?)-----END \1-----", re.DOTALL)
+_JKS_MAGIC: Final = bytes.fromhex("feedfeed")
+_JCEKS_MAGIC: Final = bytes.fromhex("cececece")
+_JKS_DIGEST_SALT: Final = b"Mighty Aphrodite"
+_JKS_KEY_ALGORITHM: Final = bytes.fromhex("060a2b060104012a02110101")  # OID 1.3.6.1.4.1.42.2.17.1.1
+_JKS_KEY_ENTRY: Final = 1
+_SHA1_BYTES: Final = 20
+# OpenSSL's trust settings, which follow the certificate: SEQUENCE { SEQUENCE { id-kp-serverAuth } }.
+_TRUSTED_FOR_SERVERS: Final = bytes.fromhex("300c300a06082b06010505070301")
+
+
+class _Store(NamedTuple):
+    """A private key with its certificate chain, and the certificates that the store trusts. Certificates are DER."""
+
+    key: PrivateKeyTypes | None
+    chain: list[bytes]
+    trusted: list[bytes]
+
+
+def read_truststore(data: bytes, password: str | None) -> str:
+    """Return the certificates of a truststore. Raises ValueError, whose text is for the user."""
+    trusted = _open(data, password, None, with_key=False).trusted
+    if not trusted:
+        raise ValueError("contains no certificate")
+    return "".join(_pem("CERTIFICATE", one) for one in trusted)
+
+
+def read_keystore(data: bytes, password: str | None, key_password: str | None) -> tuple[str, str] | None:
+    """Return the certificate chain and the unencrypted key, or None if the store has no key. Raises ValueError."""
+    key, chain, _ = _open(data, password, key_password or password, with_key=True)
+    if key is None:
+        return None
+    if not chain:
+        raise ValueError("contains no certificate for its private key")
+    encoded = key.private_bytes(
+        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    )
+    return "".join(_pem("CERTIFICATE", one) for one in chain), encoded.decode()
+
+
+def as_trust_anchors(pem: str) -> str:
+    """Mark each certificate as trusted for servers. OpenSSL otherwise accepts only self-signed CAs as anchors."""
+
+    def marked(block: re.Match[str]) -> str:
+        if block[1] != "CERTIFICATE":
+            return block[0]
+        return _pem("TRUSTED CERTIFICATE", base64.b64decode(block[2]) + _TRUSTED_FOR_SERVERS)
+
+    return _PEM_BLOCK.sub(marked, pem)
+
+
+def _pem(label: str, der: bytes) -> str:
+    return f"-----BEGIN {label}-----\n{textwrap.fill(base64.b64encode(der).decode(), 64)}\n-----END {label}-----\n"
+
+
+def _open(data: bytes, password: str | None, key_password: str | None, *, with_key: bool) -> _Store:
+    try:
+        if data.startswith(_JKS_MAGIC):
+            return _open_jks(data, password, key_password, with_key=with_key)
+        if data.startswith(_JCEKS_MAGIC):
+            raise ValueError(
+                "is a JCEKS store; convert it with: keytool -importkeystore -deststoretype PKCS12"
+            )
+        if b"-----BEGIN " in data:
+            return _open_pem(data.decode("latin-1"), key_password, with_key=with_key)
+        return _open_pkcs12(data, password)
+    except (struct.error, IndexError):
+        raise ValueError("is truncated or damaged") from None
+    except UnsupportedAlgorithm as error:
+        raise ValueError(f"uses an unsupported algorithm: {error}") from None
+
+
+def _open_pem(text: str, key_password: str | None, *, with_key: bool) -> _Store:
+    # Continuation lines of a properties file remove the line breaks, which `b64decode` does not need.
+    blocks = [(label, base64.b64decode(body)) for label, body in _PEM_BLOCK.findall(text)]
+    certificates = [der for label, der in blocks if label == "CERTIFICATE"]
+    keys = [(label, der) for label, der in blocks if label.endswith("PRIVATE KEY")]
+    if not with_key:
+        return _Store(None, [], certificates)
+    if not keys:
+        raise ValueError("contains no private key")
+    label, der = keys[0]
+    secret = key_password.encode() if key_password and label.startswith("ENCRYPTED") else None
+    try:
+        return _Store(serialization.load_der_private_key(der, secret), certificates, [])
+    except (TypeError, ValueError):
+        raise ValueError("has a private key that cannot be read; check ssl.key.password") from None
+
+
+def _open_pkcs12(data: bytes, password: str | None) -> _Store:
+    try:
+        key, own, others = pkcs12.load_key_and_certificates(data, password.encode() if password else None)
+    except ValueError:
+        raise ValueError("is not a PEM, JKS or PKCS12 store, or its password is wrong") from None
+    chain: list[x509.Certificate] = []
+    issuers = {one.subject: one for one in others}
+    link = own
+    while link is not None:
+        chain.append(link)
+        link = issuers.pop(link.issuer, None)
+    # Of a key's chain, Java trusts only the first certificate.
+    trusted = chain[:1] + [one for one in others if others.count(one) > chain.count(one)]
+    der = serialization.Encoding.DER
+    return _Store(key, [one.public_bytes(der) for one in chain], [one.public_bytes(der) for one in trusted])
+
+
+def _open_jks(data: bytes, password: str | None, key_password: str | None, *, with_key: bool) -> _Store:
+    """Read a JKS file. As in Java, its integrity is checked only if there is a password."""
+    body, digest = data[:-_SHA1_BYTES], data[-_SHA1_BYTES:]
+    if password and not hmac.compare_digest(
+        _sha1(password.encode("utf-16-be") + _JKS_DIGEST_SALT + body), digest
+    ):
+        raise ValueError("is damaged, or its password is wrong")
+    stream = io.BytesIO(body)
+
+    def number(code: str) -> int:
+        return int(struct.unpack(code, stream.read(struct.calcsize(code)))[0])
+
+    def certificate() -> bytes:
+        if version > 1:
+            stream.read(number(">H"))  # the type, X.509
+        return stream.read(number(">I"))
+
+    _magic, version, entries = number(">I"), number(">I"), number(">I")
+    keys: list[tuple[bytes, list[bytes]]] = []
+    trusted = []
+    for _ in range(entries):
+        kind, _alias, _created = number(">I"), stream.read(number(">H")), number(">Q")
+        if kind == _JKS_KEY_ENTRY:
+            keys.append((stream.read(number(">I")), [certificate() for _ in range(number(">I"))]))
+            trusted += keys[-1][1][:1]
+        else:
+            trusted.append(certificate())
+    if not (with_key and keys):
+        return _Store(None, [], trusted)
+    if len(keys) > 1:
+        raise ValueError(
+            f"has {len(keys)} private keys; export one with: keytool -importkeystore -srcalias ALIAS"
+        )
+    protected, chain = keys[0]
+    return _Store(_jks_key(protected, key_password or ""), chain, trusted)
+
+
+def _jks_key(protected: bytes, password: str) -> PrivateKeyTypes:
+    """Decrypt a JKS key: a salt, the key XORed with a chain of SHA-1 digests, and a checksum."""
+    # The algorithm identifier is followed by an optional NULL and an OCTET STRING that extends to the end.
+    octets = protected.partition(_JKS_KEY_ALGORITHM)[2].removeprefix(b"\x05\x00")
+    content = octets[2 + (octets[1] & 0x7F if octets[1] & 0x80 else 0) :]
+    block, encrypted, checksum = (
+        content[:_SHA1_BYTES],
+        content[_SHA1_BYTES:-_SHA1_BYTES],
+        content[-_SHA1_BYTES:],
+    )
+    secret, stream = password.encode("utf-16-be"), b""
+    while len(stream) < len(encrypted):
+        block = _sha1(secret + block)
+        stream += block
+    der = bytes(left ^ right for left, right in zip(encrypted, stream, strict=False))
+    if not hmac.compare_digest(_sha1(secret + der), checksum):
+        raise ValueError("has a private key that cannot be decrypted; check ssl.key.password")
+    return serialization.load_der_private_key(der, None)
+
+
+def _sha1(data: bytes) -> bytes:
+    return hashlib.sha1(data).digest()  # noqa: S324 - the JKS format prescribes it

@@ -1,0 +1,202 @@
+"""The client commands with Java's TLS settings, with minimal ACLs, and on topics with transactions."""
+
+from __future__ import annotations
+
+import json
+import re
+from pathlib import Path
+
+import pytest
+from confluent_kafka import Consumer, Producer, TopicPartition
+from cryptography import x509
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.serialization import pkcs12
+from tests.harness.commands import invoke, strandline
+from tests.harness.dev_cluster import DevCluster
+from tests.harness.net.certificates import Authority
+from tests.harness.ports import reserve_ports
+from tests.harness.waiting import wait_for
+
+QUIET = {"log_level": 0}
+# The permissions of each user, as (type, name, operation).
+USERS = {
+    "reader": [("topic", "plain", "Read")],
+    "writer": [("topic", "plain", "Write")],
+    "member": [("topic", "plain", "Read"), ("group", "own", "Read")],
+    "watcher": [("topic", "plain", "Describe"), ("group", "own", "Describe")],
+    "tuner": [("topic", "plain", "AlterConfigs")],
+    "owner": [("topic", "new", "Create"), ("topic", "new", "Delete"), ("group", "own", "Delete")],
+}
+
+
+def manifest(kind: str, name: str, **spec) -> str:
+    return json.dumps(
+        {"apiVersion": "strandline.io/v1alpha1", "kind": kind, "metadata": {"name": name}, "spec": spec}
+    )
+
+
+class Setup:
+    """A cluster whose TLS listener has certificates from an intermediate CA. Its plain listener is for a super user."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        root = Authority(folder, "root")
+        self.team, self.sibling = (Authority(folder, name, parent=root) for name in ("team", "sibling"))
+        broker, self.port = self.team.issue("broker", "broker"), reserve_ports()
+        config = {
+            "ssl_certificate_file": broker.cert_path,
+            "ssl_key_file": broker.key_path,
+            "ssl_client_auth": "required",
+            "ssl_client_ca_file": self.team.ca_path,
+            "offsets.topic.num.partitions": 1,
+            "transaction.state.log.num.partitions": 1,
+        }
+        options = [word for item in config.items() for word in ("--config", "{}={}".format(*item))]
+        self.cluster = DevCluster(
+            folder / "data", options=("--listener", f"SSL://127.0.0.1:{self.port}", *options)
+        )
+
+    def properties(self, user: str, *more: str) -> Path:
+        """Write a Java client's file with a PKCS12 keystore. The `=` in the subject is escaped in Java's spelling only."""
+        issued = self.team.issue(user, user, "a=b")
+        key = serialization.load_pem_private_key(Path(issued.key_path).read_bytes(), None)
+        own, *issuers = x509.load_pem_x509_certificates(Path(issued.cert_path).read_bytes())
+        store = self.folder / f"{user}.p12"
+        store.write_bytes(
+            pkcs12.serialize_key_and_certificates(
+                b"", key, own, issuers, serialization.BestAvailableEncryption(b"pw")
+            )
+        )
+        lines = [
+            f"bootstrap.servers 127.0.0.1:{self.port}",
+            "security.protocol: SSL",
+            "value.deserializer=org.apache.kafka.common.serialization.StringDeserializer",
+            "enable.idempotence=true",
+            "ssl.enabled.protocols=TLSv1.3",
+            f"ssl.keystore.location={store}",
+            "ssl.keystore.password=pw",
+            "ssl.truststore.certificates=" + self.team.ca_path.read_text().strip().replace("\n", " \\\r\n  "),
+        ]
+        file = self.folder / f"{user}.properties"
+        file.write_text("\r\n".join([*lines, *more]))
+        return file
+
+    def run(self, line: str, stdin: str = ""):
+        result = invoke(*line.split(), "--server", self.cluster.bootstrap, stdin=stdin)
+        assert result.exit_code == 0, result.output
+        return result
+
+    def denials(self) -> list[str]:
+        return re.findall(r".* lacks .*|.*[Dd]enied .*", self.cluster.tail())
+
+    def producer(self, name: str) -> Producer:
+        producer = Producer({"bootstrap.servers": self.cluster.bootstrap, "transactional.id": name, **QUIET})
+        producer.init_transactions(120)
+        return producer
+
+    def commit(self, group: str, topic: str, offset: int) -> None:
+        consumer = Consumer({"bootstrap.servers": self.cluster.bootstrap, "group.id": group, **QUIET})
+        consumer.commit(offsets=[TopicPartition(topic, 0, offset)], asynchronous=False)
+        consumer.close()
+
+
+@pytest.fixture(scope="module")
+def setup(tmp_path_factory: pytest.TempPathFactory):
+    made = Setup(tmp_path_factory.mktemp("access"))
+    with made.cluster:
+        authorization = {"type": "simple", "superUsers": ["ANONYMOUS"]}
+        config = {"offsets.topic.num.partitions": "1", "transaction.state.log.num.partitions": "1"}
+        documents = [manifest("Cluster", "dev", replicas=1, authorization=authorization, config=config)]
+        for number, (user, permissions) in enumerate(USERS.items()):
+            acls = [
+                {"resource": {"type": kind, "name": name}, "operations": [what]}
+                for kind, name, what in permissions
+            ]
+            organization = "a\\=b" if number % 2 else "a=b"
+            spec = {"authentication": {"type": "tls"}, "authorization": {"type": "simple", "acls": acls}}
+            documents.append(
+                manifest(
+                    "User", user, clusterRef={"name": "dev"}, username=f"CN={user},O={organization}", **spec
+                )
+            )
+        strandline("apply", "--data-dir", made.cluster.data_dir, "-f", "-", stdin="\n---\n".join(documents))
+        made.run("topics create plain txn open")
+        for user, permissions in USERS.items():
+            if user not in ("tuner", "owner"):
+                wanted = ["topics", "-o", "name", "--properties", made.properties(user)]
+                wait_for(
+                    lambda wanted=wanted, name=permissions[0][1]: invoke(*wanted).stdout == f"topic/{name}\n"
+                )
+        yield made
+
+
+def test_each_command_works_with_its_own_permissions_and_causes_no_denial(setup: Setup) -> None:
+    def run(user: str, line: str, stdin: str = "") -> str:
+        return strandline(*line.split(), "--properties", setup.properties(user), stdin=stdin)
+
+    run("writer", "produce plain", "a\nb\nc\n")
+    assert run("reader", "consume plain") == "a\nb\nc\n"
+    assert run("reader", "consume plain --from -1") == "c\n"
+    assert run("member", "consume plain --group own -n 1") == "a\n"
+    for user in ("member", "watcher"):
+        assert json.loads(run(user, "groups list own -o json"))["lag"] == 2
+    assert json.loads(run("watcher", "groups describe own -o json"))["partitions"][0]["lag"] == 2
+    assert json.loads(run("watcher", "topics describe plain -o json"))["partitions"][0]["end"] == 3
+    run("member", "groups reset own --to -1")
+    run("tuner", "topics alter plain --config retention.ms=30d")
+    for line in ("topics create new", "topics delete new", "groups delete own"):
+        run("owner", line)
+    assert setup.denials() == []
+
+    denied = invoke("consume", "plain", "--group", "own", "--properties", setup.properties("reader"))
+    assert (denied.exit_code, "Read on the group" in denied.stderr) == (1, True)
+    wait_for(setup.denials, setup.cluster.tail)
+
+
+def test_the_broker_is_not_trusted_through_a_sibling_ca(setup: Setup) -> None:
+    file = setup.properties("reader", f"ssl.ca.location={setup.sibling.ca_path}")
+    assert "certificate verify failed" in invoke("topics", "--properties", file).stderr
+
+
+def write(producer: Producer, topic: str, *values: str) -> None:
+    producer.begin_transaction()
+    for value in values:
+        producer.produce(topic, value, partition=0)
+    assert producer.flush(120) == 0
+
+
+def test_markers_and_aborted_records_do_not_count(setup: Setup) -> None:
+    producer = setup.producer("txn")
+    for values in (["a"], ["x"] * 40, ["b", "c"], ["x"] * 40):
+        write(producer, "txn", *values)
+        (producer.abort_transaction if values[0] == "x" else producer.commit_transaction)(120)
+    wait_for(lambda: '"end": 87' in setup.run("topics describe txn -o json").stdout)
+    for words, expected in {
+        "--from -1": "c",
+        "--from -3": "abc",
+        "--from -9": "abc",
+        "--to -1": "ab",
+    }.items():
+        assert "".join(setup.run(f"consume txn {words}").stdout.split()) == expected
+    expected = {"at0": 3, "at1": 2, "at44": 1, "at45": 0, "at87": 0}
+    for group in expected:
+        setup.commit(group, "txn", int(group[2:]))
+    listed = json.loads(setup.run(f"groups list {' '.join(expected)} -o json").stdout)["items"]
+    assert {one["group"]: one["lag"] for one in listed} == expected
+    assert setup.run("consume txn --group at44").stdout == "c\n"
+    assert json.loads(setup.run("groups describe at44 -o json").stdout)["partitions"][0]["committed"] == 87
+
+
+def test_consume_stops_before_an_open_transaction_and_says_so(setup: Setup) -> None:
+    setup.run("produce open", "a\nb\n")
+    producer = setup.producer("open")
+    write(producer, "open", "pending")
+    setup.run("produce open", "y\nz\n")
+    setup.commit("ahead", "open", 4)
+    for words, expected in {"": "a\nb\n", "--from -1": "b\n", "--from 4": "", "--group ahead": ""}.items():
+        result = setup.run(f"consume open {words}")
+        assert result.stdout == expected
+        assert "open transaction in open-0 at offset 2" in result.stderr
+    result = setup.run("consume open --from -3 -X isolation.level=read_uncommitted")
+    assert (result.stdout, result.stderr) == ("pending\ny\nz\n", "")
+    producer.abort_transaction(120)
