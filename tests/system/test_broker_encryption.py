@@ -7,10 +7,9 @@ import base64
 import contextlib
 import socket
 import ssl
-import subprocess
-import sys
 from pathlib import Path
 
+from tests.harness.commands import strandline
 from tests.harness.dev_cluster import DevCluster
 from tests.harness.in_process import run_on_real_time, until
 from tests.harness.trio import TOPIC, Trio, trio
@@ -22,15 +21,7 @@ from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.cold import encode_request
 
 INTERNAL = "INTERNAL"
-PROGRAM = str(Path(sys.executable).with_name("strandline"))
 HELLO = encode_request(ApiKey.SASL_HANDSHAKE, 1, 1, "stranger", {"mechanism": "SCRAM-SHA-256"})
-
-
-def strandline(cluster: DevCluster, *words: str, text: str | None = None) -> str:
-    command = [PROGRAM, *words, "--data-dir", str(cluster.data_dir)]
-    return subprocess.run(
-        command, input=text, text=True, check=True, stdout=subprocess.PIPE, timeout=120
-    ).stdout
 
 
 async def leases_of(cluster: DevCluster) -> list[BrokerLease]:
@@ -53,11 +44,12 @@ def answer_to(connection: socket.socket) -> bytes:
 def test_three_processes_encrypt_and_refuse_strangers(tmp_path: Path) -> None:
     options = ("--config", "inter_broker_encryption=true")
     with DevCluster(tmp_path / "data", brokers=3, options=options) as cluster:
+        place = ("--data-dir", cluster.data_dir)
         strandline(
-            cluster, "topics", "create", "orders", "--replicas", "3", "--config", "min.insync.replicas=3"
+            "topics", "create", "orders", "--replicas", "3", "--config", "min.insync.replicas=3", *place
         )
-        strandline(cluster, "produce", "orders", text="one\ntwo\n")
-        assert sorted(strandline(cluster, "consume", "orders", "--exit").split()) == ["one", "two"]
+        strandline("produce", "orders", *place, stdin="one\ntwo\n")
+        assert sorted(strandline("consume", "orders", "--exit", *place).split()) == ["one", "two"]
         leases = asyncio.run(leases_of(cluster))
         assert len({lease.certificate for lease in leases}) == 3
         (tmp_path / "stranger.pem").write_bytes(make_key("broker-1"))

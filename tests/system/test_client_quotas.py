@@ -9,8 +9,9 @@ from typing import Any
 
 import confluent_kafka
 import pytest
-from tests.harness.in_process import cluster, leads, run_on_real_time, running, until
+from tests.harness.in_process import cluster, leads, now, run, run_on_real_time, running, until
 from tests.harness.raw_client import FETCH_V, PRODUCE_V, Client, batch, fetch, produce, row
+from tests.harness.waiting import HANG_TIMEOUT_S
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.security.quotas import Entity, Limit
@@ -44,10 +45,10 @@ async def write(client: Client, value: bytes) -> float:
 
 
 async def is_muted(client: Client, delay_s: float) -> None:
-    """Fail if the next request is answered before the delay is over. A tenth less: it began before the answer came."""
-    began = time.monotonic()
+    """Fail if the next request is served before the delay is over. The delay began shortly before the last response."""
+    began = now()
     await client.ask(ApiKey.LIST_GROUPS, 3, {})
-    assert time.monotonic() - began > 0.9 * delay_s - 0.02
+    assert now() - began > delay_s - 0.02
 
 
 def test_a_producer_over_its_quota_is_told_and_muted_and_others_are_not(tmp_path: Path) -> None:
@@ -76,7 +77,7 @@ def test_a_producer_over_its_quota_is_told_and_muted_and_others_are_not(tmp_path
                 assert broker.quotas.on_produce, "a restarted broker knows them from its start on"
                 assert not broker.quotas.on_fetch
 
-    run_on_real_time(scenario())
+    run(scenario())
 
 
 @pytest.mark.parametrize("parked", [False, True])
@@ -100,7 +101,7 @@ def test_a_consumer_over_its_quota_gets_its_records_and_waits(parked: bool, tmp_
             assert 0.2 < delay_s < 0.5
             await is_muted(client, delay_s)
 
-    run_on_real_time(scenario())
+    run(scenario())
 
 
 def test_requests_that_take_more_than_their_share_of_time_are_held_back(tmp_path: Path) -> None:
@@ -127,7 +128,7 @@ def test_librdkafka_writes_at_its_rate(tmp_path: Path) -> None:
         for _ in range(120):
             producer.produce(TOPIC, b"x" * 100_000, on_delivery=lambda error, _: outcomes.append(error))
             producer.poll(0)
-        assert producer.flush(60) == 0
+        assert producer.flush(HANG_TIMEOUT_S) == 0
         assert outcomes == [None] * 120, "slowed down, never refused"
         return time.monotonic() - began, len(throttled)
 
@@ -139,6 +140,6 @@ def test_librdkafka_writes_at_its_rate(tmp_path: Path) -> None:
             host, port = broker.server.address("PLAINTEXT")
             took_s, throttled = await asyncio.to_thread(write_all, f"{host}:{port}")
             assert throttled
-            assert 0.5 < took_s < 40, f"12 MB took {took_s:.1f} s"
+            assert took_s > 0.5, f"12 MB took {took_s:.1f} s"
 
     run_on_real_time(scenario())

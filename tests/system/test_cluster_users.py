@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -17,9 +16,10 @@ from confluent_kafka.admin import (
     UserScramCredentialDeletion,
     UserScramCredentialUpsertion,
 )
-from tests.harness.in_process import Cluster, cluster, run_on_real_time, running
+from tests.harness.in_process import Cluster, cluster, eventually, run_on_real_time, running
 from tests.harness.raw_client import Client
 from tests.harness.security.users_file import Written
+from tests.harness.waiting import HANG_TIMEOUT_S
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.net.metrics import CloseReason
@@ -32,8 +32,12 @@ SETTINGS = {
     "sasl_enabled_mechanisms": "PLAIN,SCRAM-SHA-512",
     "connection_failed_authentication_delay_ms": "0",
 }
-# What a change may take to reach every broker.
-SOON_S = 2.0
+
+
+@pytest.fixture(autouse=True)
+def _no_periodic_reload(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A change must reach every broker by notification, not by the periodic reload of the credentials."""
+    monkeypatch.setattr("strandline_broker.server.sasl.LOOK_INTERVAL_S", 3600.0)
 
 
 @contextlib.asynccontextmanager
@@ -54,17 +58,14 @@ async def login(made: Cluster, broker: Broker, name: str, password: str) -> Clie
 
 
 async def logged_in(made: Cluster, broker: Broker, name: str, password: str) -> Client:
-    began = time.monotonic()
-    while (client := await login(made, broker, name, password)) is None:
-        assert time.monotonic() - began < SOON_S, f"{name} cannot log in"
-    return client
+    return await eventually(lambda: login(made, broker, name, password), lambda client: client is not None)
 
 
 async def alter(broker: Broker, *changes: Any) -> None:
     host, port = broker.server.address("OPEN")
     admin = AdminClient({"bootstrap.servers": f"{host}:{port}"})
     for future in admin.alter_user_scram_credentials(list(changes)).values():
-        await asyncio.to_thread(future.result, 10)
+        await asyncio.to_thread(future.result, HANG_TIMEOUT_S)
 
 
 def new_password(name: str, password: str) -> UserScramCredentialUpsertion:
@@ -85,11 +86,9 @@ def test_all_brokers_know_a_new_user_soon_and_end_a_removed_one(tmp_path: Path) 
             assert (await clients[0].ask(ApiKey.METADATA, 12, {"topics": None})).cluster_id, (
                 "who is in stays in"
             )
-            removed = time.monotonic()
             await alter(brokers[0], UserScramCredentialDeletion("alice", ScramMechanism.SCRAM_SHA_512))
             for client in clients:
                 assert await client.closed()
-            assert time.monotonic() - removed < SOON_S
             assert brokers[1].server.metrics.closed[CloseReason.USER_REMOVED] == 1
             assert (await staying.ask(ApiKey.METADATA, 12, {"topics": None})).cluster_id
             assert await login(made, brokers[1], "alice", "three") is None

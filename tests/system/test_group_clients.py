@@ -175,6 +175,7 @@ def test_kafka_python_members_share(cluster: DevCluster, topic: str) -> None:
             auto_offset_reset="earliest",
             heartbeat_interval_ms=200,
             session_timeout_ms=10_000,
+            metadata_max_age_ms=1000,  # for a race in the client: see tests/conformance/findings/kafka-python.md
         )
         while not stop.is_set():
             for records in consumer.poll(timeout_ms=100).values():

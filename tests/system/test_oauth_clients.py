@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import gc
 import logging
 import tempfile
 import time
@@ -19,7 +18,9 @@ import pytest
 from aiokafka.abc import AbstractTokenProvider
 from tests.harness.in_process import cluster, leads, run_on_real_time, running, until
 from tests.harness.security.issuer import Issuer
+from tests.harness.security.kafka_python_login import produce_with_kafka_python
 from tests.harness.security.tokens import AUDIENCE, NAME, token
+from tests.harness.waiting import HANG_TIMEOUT_S
 
 from strandline_broker.api.brokers import live_brokers
 from strandline_broker.cluster.model import ACCESS_RULES, AccessRules
@@ -29,7 +30,6 @@ from strandline_broker.server.config import STANDARD_AUTHORIZER
 
 with warnings.catch_warnings():
     warnings.simplefilter("ignore", DeprecationWarning)  # of importlib.resources, by kafka-python
-    import kafka
     from kafka.net.sasl.oauth import AbstractTokenProvider as KafkaPythonProvider
 
 TOPIC, LISTENER = "t", "SASL_PLAINTEXT"
@@ -88,7 +88,7 @@ def produce_by_confluent(address: str, settings: dict[str, Any]) -> str:
         }
     )
     producer.produce(TOPIC, b"x")
-    deadline = time.monotonic() + 15
+    deadline = time.monotonic() + HANG_TIMEOUT_S
     while len(producer) and not complaints and time.monotonic() < deadline:
         producer.poll(0.05)
     if len(producer):
@@ -101,24 +101,13 @@ def kafka_python_login(address: str, shown: str) -> str:
         def token(self) -> str:
             return shown
 
-    try:
-        producer = kafka.KafkaProducer(
-            bootstrap_servers=address,
-            security_protocol=LISTENER,
-            sasl_mechanism="OAUTHBEARER",
-            sasl_oauth_token_provider=Provider(),
-            bootstrap_timeout_ms=1_000,
-        )
-    except kafka.errors.KafkaError as error:
-        said = repr(error)
-        del error
-        gc.collect()  # it leaves sockets, which must not come up in another test
-        return said
-    try:
-        producer.send(TOPIC, b"x").get(timeout=15)
-    finally:
-        producer.close(timeout=5)
-    return ""
+    return produce_with_kafka_python(
+        TOPIC,
+        bootstrap_servers=address,
+        security_protocol=LISTENER,
+        sasl_mechanism="OAUTHBEARER",
+        sasl_oauth_token_provider=Provider(),
+    )
 
 
 async def aiokafka_login(address: str, shown: str) -> str:

@@ -1,4 +1,4 @@
-"""Authentication as clients see it: frames, limits, delays, sessions."""
+"""Authentication as clients see it: frames, limits, delays, sessions. Tests of timers run on virtual time."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ import logging
 import random
 import struct
 import threading
-import time
 from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import Executor
 from dataclasses import replace
@@ -18,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.harness.in_process import Cluster, cluster, run_on_real_time, running, until
+from tests.harness.in_process import Cluster, cluster, now, run, run_on_real_time, running, until
 from tests.harness.raw_client import Client
 from tests.harness.security.support import ScramClient, entry
 
@@ -116,20 +115,20 @@ def test_a_failure_is_answered_after_a_delay_that_holds_up_nobody_else(tmp_path:
     async def test() -> None:
         async with sasl_broker(tmp_path, connection_failed_authentication_delay_ms="300") as here:
             wrong, right = await here.connect(), await here.connect()
-            began = time.monotonic()
+            began = now()
             failing = asyncio.create_task(login(wrong, "alice", "wrong"))
             assert (await login(right)).error_code == ErrorCode.NONE
             assert (await right.ask(METADATA, 12, EVERYTHING)).cluster_id
             assert not failing.done()
             answer = await failing
-            assert time.monotonic() - began >= 0.3
+            assert now() - began >= 0.3
             assert answer.error_code == ErrorCode.SASL_AUTHENTICATION_FAILED
             assert answer.error_message == "Authentication failed: Invalid username or password"
             assert await wrong.closed()
             assert here.closed_for(CloseReason.AUTHENTICATION_FAILED) == 1
             await right.close()
 
-    run_on_real_time(test())
+    run(test())
 
 
 def test_an_unknown_mechanism_is_answered_with_the_known_ones(tmp_path: Path) -> None:
@@ -283,24 +282,19 @@ def test_what_is_too_large_is_refused_until_the_client_is_known(
 def test_authentication_takes_no_longer_than_it_may(tmp_path: Path) -> None:
     async def test() -> None:
         async with sasl_broker(tmp_path, sasl_authentication_timeout_ms="1000") as here:
-            known = None
-            while known is None:  # a busy machine may take longer for a login than is allowed here
-                client = await here.connect()
-                with contextlib.suppress(asyncio.IncompleteReadError):
-                    await login(client)
-                    known = client
-            closed = here.closed_for(CloseReason.AUTHENTICATION_TIMEOUT)
+            known = await here.connect()
+            await login(known)
             silent, slow = await here.connect(), await here.connect()
             slow.send(HANDSHAKE, 1, {"mechanism": "PLAIN"})
             assert await silent.closed()
             with contextlib.suppress(asyncio.IncompleteReadError):
                 await slow.receive(HANDSHAKE, 1)
             assert await slow.closed()
-            assert here.closed_for(CloseReason.AUTHENTICATION_TIMEOUT) == closed + 2
+            assert here.closed_for(CloseReason.AUTHENTICATION_TIMEOUT) == 2
             assert (await known.ask(METADATA, 12, EVERYTHING)).cluster_id
             await known.close()
 
-    run_on_real_time(test())
+    run(test())
 
 
 def test_clients_that_vanish_leave_nothing_behind(tmp_path: Path) -> None:
@@ -322,7 +316,7 @@ def test_sessions_end_unless_the_client_authenticates_again(tmp_path: Path) -> N
             early, late = await here.connect(), await here.connect()
             assert (await login(early)).session_lifetime == timedelta(milliseconds=1500)
             await login(late)
-            began = time.monotonic()
+            began = now()
             assert (await early.ask(METADATA, 12, EVERYTHING)).cluster_id
             assert (await login(early)).session_lifetime == timedelta(milliseconds=1500), (
                 "again, long before the end"
@@ -330,7 +324,7 @@ def test_sessions_end_unless_the_client_authenticates_again(tmp_path: Path) -> N
             assert (await shake(early)).error_code == ErrorCode.ILLEGAL_SASL_STATE, (
                 "not twice within a second"
             )
-            await asyncio.sleep(began + 1.6 - time.monotonic())
+            await asyncio.sleep(began + 1.6 - now())
             late.send(METADATA, 12, EVERYTHING)
             assert await late.closed()
             assert here.closed_for(CloseReason.SESSION_EXPIRED) == 1
@@ -340,7 +334,7 @@ def test_sessions_end_unless_the_client_authenticates_again(tmp_path: Path) -> N
             )
             assert await early.closed()
 
-    run_on_real_time(test())
+    run(test())
 
 
 def test_a_changed_users_file_counts_for_the_next_login(

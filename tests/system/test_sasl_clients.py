@@ -9,7 +9,7 @@ import logging
 import shutil
 import subprocess
 import time
-import warnings
+from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from functools import partial
 from pathlib import Path
@@ -21,16 +21,15 @@ import pytest
 from aiokafka.helpers import create_ssl_context  # type: ignore[import-untyped]
 from tests.harness.in_process import cluster, leads, run_on_real_time, running, until
 from tests.harness.net.certificates import Authority
+from tests.harness.security.kafka_python_login import produce_with_kafka_python
 from tests.harness.security.support import entry
+from tests.harness.waiting import HANG_TIMEOUT_S, wait_for
 
 from strandline_broker.api.brokers import live_brokers
 from strandline_broker.net.metrics import CloseReason
 from strandline_broker.server.broker import Broker
 
-with warnings.catch_warnings():
-    warnings.simplefilter("ignore", DeprecationWarning)  # of importlib.resources, by kafka-python
-    import kafka  # type: ignore[import-untyped]
-
+pytestmark = pytest.mark.long_running
 MECHANISMS = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512")
 PROTOCOLS = ("SASL_PLAINTEXT", "SASL_SSL")
 PASSWORD = "geheim =,\u00e4"
@@ -107,7 +106,7 @@ def confluent_login(here: Site, protocol: str, mechanism: str, password: str) ->
     }
     producer = confluent_kafka.Producer(config)
     producer.produce(TOPIC, b"x")
-    deadline = time.monotonic() + 15
+    deadline = time.monotonic() + HANG_TIMEOUT_S
     while len(producer) and not complaints and time.monotonic() < deadline:
         producer.poll(0.05)
     if len(producer):
@@ -115,7 +114,9 @@ def confluent_login(here: Site, protocol: str, mechanism: str, password: str) ->
         return " ".join(complaints)
     consumer = confluent_kafka.Consumer(config | {"group.id": "g"})
     try:
-        low, high = consumer.get_watermark_offsets(confluent_kafka.TopicPartition(TOPIC, 0), timeout=15)
+        low, high = consumer.get_watermark_offsets(
+            confluent_kafka.TopicPartition(TOPIC, 0), timeout=HANG_TIMEOUT_S
+        )
         assert high > low >= 0
     finally:
         consumer.close()
@@ -124,23 +125,15 @@ def confluent_login(here: Site, protocol: str, mechanism: str, password: str) ->
 
 def kafka_python_login(here: Site, protocol: str, mechanism: str, password: str) -> str:
     """Produce; return the client's complaint."""
-    try:
-        producer = kafka.KafkaProducer(
-            bootstrap_servers=here.bootstrap(protocol),
-            security_protocol=protocol,
-            sasl_mechanism=mechanism,
-            sasl_plain_username="alice",
-            sasl_plain_password=password,
-            ssl_cafile=str(here.authority.ca_path),
-            bootstrap_timeout_ms=1_000,
-        )
-    except kafka.errors.KafkaError as error:
-        return repr(error)
-    try:
-        producer.send(TOPIC, b"x").get(timeout=15)
-    finally:
-        producer.close(timeout=5)
-    return ""
+    return produce_with_kafka_python(
+        TOPIC,
+        bootstrap_servers=here.bootstrap(protocol),
+        security_protocol=protocol,
+        sasl_mechanism=mechanism,
+        sasl_plain_username="alice",
+        sasl_plain_password=password,
+        ssl_cafile=str(here.authority.ca_path),
+    )
 
 
 async def aiokafka_login(here: Site, protocol: str, mechanism: str, password: str) -> str:
@@ -167,12 +160,17 @@ async def aiokafka_login(here: Site, protocol: str, mechanism: str, password: st
 def kcat_login(here: Site, protocol: str, mechanism: str, password: str) -> str:
     """Ask for metadata; return the client's complaint."""
     config = librdkafka(here, protocol, mechanism, password)
-    command = ["kcat", "-L", "-m", "2", "-b", config.pop("bootstrap.servers")]
+    command = ["kcat", "-L", "-m", f"{HANG_TIMEOUT_S:.0f}", "-b", config.pop("bootstrap.servers")]
     for name, value in config.items():
         command += ["-X", f"{name}={value}"]
-    done = subprocess.run(command, capture_output=True, timeout=30, check=False, text=True)
-    assert (done.returncode == 0) == (f'topic "{TOPIC}"' in done.stdout)
-    return "" if done.returncode == 0 else done.stderr
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as kcat:
+        # After a failed login, kcat would keep trying until its timeout.
+        if failure := next((line for line in kcat.stderr if "|FAIL|" in line), ""):
+            kcat.kill()
+            return failure
+        assert f'topic "{TOPIC}"' in kcat.stdout.read()
+    assert kcat.returncode == 0
+    return ""
 
 
 LOGINS: dict[str, Callable[..., Any]] = {
@@ -225,40 +223,34 @@ def test_logins(tmp_path: Path, client: str, protocol: str, caplog: pytest.LogCa
 
 
 @pytest.mark.parametrize("mechanism", ["PLAIN", "SCRAM-SHA-512"])
-def test_librdkafka_authenticates_again_in_time(
+def test_librdkafka_authenticates_again_on_the_same_connection(
     tmp_path: Path, mechanism: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.DEBUG, logger="strandline_broker.api")
 
-    def produce(here: Site) -> int:
-        lost: list[object] = []
-        producer = confluent_kafka.Producer(
-            librdkafka(here, "SASL_PLAINTEXT", mechanism, PASSWORD) | {"error_cb": lost.append}
-        )
-        acknowledged = 0
+    def most_logins_of_one_connection() -> int:
+        lines = [record.getMessage() for record in caplog.records]
+        connections = Counter(line.split(" is ")[0] for line in lines if "is User:alice by" in line)
+        return max(connections.values(), default=0)
 
-        def delivered(error: object, message: object) -> None:
-            nonlocal acknowledged
-            assert error is None
-            acknowledged += 1
+    def produce(here: Site) -> None:
+        errors: list[object] = []
+        producer = confluent_kafka.Producer(librdkafka(here, "SASL_PLAINTEXT", mechanism, PASSWORD))
 
-        deadline = time.monotonic() + 5
-        while time.monotonic() < deadline:
-            producer.produce(TOPIC, b"x", on_delivery=delivered)
-            producer.poll(0.02)
-        assert producer.flush(10) == 0
-        assert not lost
-        return acknowledged
+        def has_authenticated_again_twice() -> bool:
+            producer.produce(TOPIC, b"x", on_delivery=lambda error, _: errors.append(error))
+            producer.poll(0)
+            return most_logins_of_one_connection() >= 3
+
+        wait_for(has_authenticated_again_twice)
+        assert producer.flush(HANG_TIMEOUT_S) == 0
+        assert set(errors) == {None}
 
     async def test() -> None:
         async with site(tmp_path, connections_max_reauth_ms="1500") as here:
-            assert await asyncio.to_thread(produce, here) > 50
-            assert here.closed(CloseReason.SESSION_EXPIRED) == 0
+            await asyncio.to_thread(produce, here)
 
     run_on_real_time(test())
-    again = [record for record in caplog.records if "is User:alice by" in record.getMessage()]
-    connections = {record.getMessage().split(" is ")[0] for record in again}
-    assert len(again) >= len(connections) + 2
 
 
 @pytest.mark.parametrize("client", ["confluent-kafka", "kcat"])
@@ -293,13 +285,14 @@ def test_wrong_security_protocols_are_named(
         if "SASL" not in protocol:
             config = {name: value for name, value in config.items() if not name.startswith("sasl.")}
         config |= {"security.protocol": protocol, "logger": logging.getLogger("rdkafka")}
-        with pytest.raises(confluent_kafka.KafkaException):
-            confluent_kafka.Producer(config).list_topics(timeout=2)
+        client = confluent_kafka.Producer(config)
+        client.produce(TOPIC, b"x")
+        wait_for(lambda: here.closed(reason))
+        client.purge()
 
     async def test() -> None:
         async with site(tmp_path) as here:
             await asyncio.to_thread(ask, here)
-            await until(lambda: here.closed(reason) > 0)
 
     run_on_real_time(test())
     assert text in caplog.text
@@ -316,14 +309,19 @@ def test_certificates_as_identity(tmp_path: Path) -> None:
                 "ssl.certificate.location": str(tmp_path / f"{certificate}.crt"),
                 "ssl.key.location": str(tmp_path / f"{certificate}.key"),
             }
-        client = confluent_kafka.Producer(config)  # hung up when nobody holds it any more
-        try:
-            client.list_topics(timeout=3)
-            while not (found := here.principals(listener)):  # it changes from one connection to another
-                client.list_topics(timeout=3)
-            return found
-        except confluent_kafka.KafkaException:
-            return set()
+        errors: list[object] = []
+        acknowledged: list[object] = []
+        # The client disconnects when this function returns.
+        client = confluent_kafka.Producer(config | {"error_cb": errors.append})
+        client.produce(TOPIC, b"x", on_delivery=lambda error, _: acknowledged.append(error))
+
+        def has_result() -> bool:
+            client.poll(0)
+            return bool(errors or acknowledged)
+
+        wait_for(has_result)
+        client.purge()
+        return here.principals(listener) if acknowledged == [None] else set()
 
     async def test() -> None:
         async with site(tmp_path) as here:
