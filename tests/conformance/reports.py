@@ -3,7 +3,8 @@
 An allow-list names the tests that are expected to pass, one `id` per line. A findings page names every other test, each
 under a heading with the cause: list items that start with the id in backticks, where `*` stands for anything. A heading
 that ends with `(later)` names something that is known to be missing and planned, one that ends with `(factor 3)` what is
-only so with three brokers.
+only so with three brokers. A heading that contains `(race)` names tests that pass or fail by chance, because of a race in
+the suite or its client. Such a test never fails the run and never counts as passed.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ PASSED: Final = "passed"
 _WORST: Final = (PASSED, "skipped", "failed", "error")
 _ITEM: Final = regex(r"\s*[-*] `([^`]+)`")
 LATER: Final = "(later)"
+RACE: Final = "(race)"
 _FACTOR: Final = regex(r"\(factor ([0-9]+)\)$")
 
 
@@ -46,6 +48,11 @@ class Finding(NamedTuple):
     def later(self) -> bool:
         """Whether the cause is something planned."""
         return self.cause.endswith(LATER)
+
+    @property
+    def race(self) -> bool:
+        """Whether the cause is a race in the suite or its client."""
+        return RACE in self.cause
 
 
 def read_junit(path: Path) -> dict[str, Outcome]:
@@ -92,19 +99,22 @@ def read_findings(path: Path, factor: int) -> list[Finding]:
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """A run held against its allow-list and findings. Everything but `gained` and `stale` fails the target."""
+    """A run held against its allow-list and findings. Only `regressions` and `unexplained` fail the target."""
 
     outcomes: Mapping[str, Outcome]
     regressions: tuple[str, ...]  # allowed, and did not pass or was not there
     unexplained: tuple[str, ...]  # did not pass, and no finding says why
     gained: tuple[str, ...]  # passed, and is not allowed yet
     stale: tuple[str, ...]  # patterns of findings that cover no test that did not pass
+    racy: tuple[str, ...]  # has a known race, so its outcome is ignored
     later: int  # not passed for a reason that is planned
 
     @property
     def passed(self) -> int:
-        """Number of tests that passed."""
-        return sum(outcome.status == PASSED for outcome in self.outcomes.values())
+        """Number of tests that passed and have no known race."""
+        return sum(
+            outcome.status == PASSED and test not in self.racy for test, outcome in self.outcomes.items()
+        )
 
     @property
     def good(self) -> bool:
@@ -116,23 +126,21 @@ def judge(
     outcomes: Mapping[str, Outcome],
     allowed: Iterable[str],
     findings: Iterable[Finding],
-    passed_again: Iterable[str] = (),
 ) -> Verdict:
-    """Hold outcomes against what was expected.
-
-    What passed only when it was run again is no regression, and is not counted as passed.
-    """
+    """Hold outcomes against what was expected."""
     findings = tuple(findings)
     allowed = set(allowed)
-    passed = {test for test, outcome in outcomes.items() if outcome.status == PASSED}
+    racy = {test for test in outcomes if any(finding.race and finding.covers(test) for finding in findings)}
+    passed = {test for test, outcome in outcomes.items() if outcome.status == PASSED} - racy
     missed = outcomes.keys() - passed
     causes = {test: [finding for finding in findings if finding.covers(test)] for test in missed}
     used = {finding.pattern for found in causes.values() for finding in found}
     return Verdict(
         outcomes=outcomes,
-        regressions=tuple(sorted(allowed - passed - set(passed_again))),
+        regressions=tuple(sorted(allowed - passed - racy)),
         unexplained=tuple(sorted(test for test in missed - allowed if not causes[test])),
         gained=tuple(sorted(passed - allowed)),
         stale=tuple(finding.pattern for finding in findings if finding.pattern not in used),
+        racy=tuple(sorted(racy)),
         later=sum(any(finding.later for finding in found) for found in causes.values()),
     )

@@ -3,10 +3,9 @@
     python -m tests.conformance.run [SUITE...] [--factor 3] [--update] [--jobs N]
 
 Each suite runs in a process of its own, in the environment of `sources`, with a cluster of its own. The totals come from
-the suites' own reports: a test that was skipped, could not be set up or was not collected counts as not passed. Exit
-status 1: a test of an allow-list did not pass (not even when it was run again, with those that failed with it), or one
-that did not pass has no cause in the findings. `--update` rewrites the allow-lists from what passed, and the tables of
-docs/testing.md.
+the suites' own reports: a test that was skipped, could not be set up or was not collected counts as not passed. No
+test runs twice. Exit status 1: a test of an allow-list did not pass, or one that did not pass has no cause in the findings.
+`--update` rewrites the allow-lists from what passed, and the tables of docs/testing.md.
 
 With `--factor 3` the suites' clusters have three brokers, and their topics three replicas.
 """
@@ -45,7 +44,6 @@ RUNS: Final = sources.CACHE / "runs"
 PAGE: Final = sources.REPOSITORY / "docs" / "testing.md"
 _PROGRAM: Final = Path(sys.executable).with_name("strandline")
 _SHOWN: Final = 40
-_ATTEMPTS: Final = 3  # at most; clients have races of their own (docs/testing.md)
 _GRACE_S: Final = 60.0
 
 
@@ -55,7 +53,6 @@ class Result(NamedTuple):
     suite: Suite
     verdict: Verdict | None
     seconds: float
-    second_attempts: tuple[str, ...] = ()
     missing: str = ""
 
 
@@ -90,32 +87,19 @@ def run_suite(suite: Suite, factor: int) -> Result:
     except sources.SourceMissingError as missing:
         return Result(suite, None, time.monotonic() - started, missing=str(missing))
     allowed = read_allow_list(_allow_list(suite, factor))
-    failed = [test for test in allowed if test in outcomes and outcomes[test].status != "passed"]
-    again: list[str] = []
-    for attempt in range(2, _ATTEMPTS + 1):
-        if not failed:
-            break
-        more = _run(suite, directory / f"attempt-{attempt}", factor, only=failed)
-        again += [test for test in failed if test in more and more[test].status == "passed"]
-        failed = [test for test in failed if test not in again]
-    verdict = judge(outcomes, allowed, _findings(suite, factor), again)
-    return Result(suite, verdict, time.monotonic() - started, tuple(again))
+    return Result(suite, judge(outcomes, allowed, _findings(suite, factor)), time.monotonic() - started)
 
 
-def _run(suite: Suite, directory: Path, factor: int, only: list[str] | None = None) -> Mapping[str, Outcome]:
-    """Run a suite in an empty directory; scripts of our own are always run all. Raises SourceMissingError."""
+def _run(suite: Suite, directory: Path, factor: int) -> Mapping[str, Outcome]:
+    """Run a suite in an empty directory. Raises SourceMissingError."""
     shutil.rmtree(directory, ignore_errors=True)
     directory.mkdir(parents=True)
-    return (
-        _run_pytest(suite, directory, factor, only)
-        if suite.kind == "pytest"
-        else scripts.run(suite, directory)
-    )
+    return _run_pytest(suite, directory, factor) if suite.kind == "pytest" else scripts.run(suite, directory)
 
 
-def _run_pytest(suite: Suite, directory: Path, factor: int, only: list[str] | None) -> Mapping[str, Outcome]:
-    environment = sources.python_environment()
+def _run_pytest(suite: Suite, directory: Path, factor: int) -> Mapping[str, Outcome]:
     tree = sources.fresh_tree(suite, directory / "tree")
+    environment = sources.python_environment(suite)
     junit = directory / "report.xml"
     # fmt: off
     command = [
@@ -124,15 +108,13 @@ def _run_pytest(suite: Suite, directory: Path, factor: int, only: list[str] | No
         f"--junit-xml={junit}", "-o", "junit_family=xunit2", "--continue-on-collection-errors",
         # A suite may ask for the other method, which ends the whole run with the first test that is too slow.
         "--timeout-method=signal",
-        "-o", "console_output_style=classic", *suite.options,
-        *(node_ids(only, tree) if only else suite.tests),
+        "-o", "console_output_style=classic", *suite.options, *suite.tests,
     ]
     # fmt: on
     variables = {
         **os.environ,
         **dict(suite.environment),
         "PYTHONPATH": str(HERE / "plugins"),
-        "PYTHONDONTWRITEBYTECODE": "1",
         "PATH": _path(environment),
         "CONFORMANCE_PROGRAM": str(_PROGRAM),
         "CONFORMANCE_RUN": str(directory),
@@ -182,20 +164,6 @@ def _path(environment: Path) -> str:
     return os.pathsep.join([str(environment / "bin"), os.environ.get("PATH", ""), str(HERE / "shims")])
 
 
-def node_ids(tests: list[str], tree: Path) -> list[str]:
-    """Return pytest's node ids for ids of a report (`package.module.Class::test`)."""
-    found = []
-    for test in tests:
-        names, _, function = test.partition("::")
-        parts = names.split(".")
-        for length in range(len(parts), 0, -1):
-            file = Path(*parts[:length]).with_suffix(".py")
-            if (tree / file).is_file():
-                found.append("::".join([str(file), *parts[length:], function]))
-                break
-    return found
-
-
 def _allow_list(suite: Suite, factor: int) -> Path:
     return HERE / "allow" / f"factor-{factor}" / f"{suite.name}.txt"
 
@@ -220,7 +188,7 @@ def report(result: Result) -> None:
     for title, tests in (
         ("REGRESSIONS (allowed, not passed)", verdict.regressions),
         ("NO CAUSE GIVEN (not passed, in no finding)", verdict.unexplained),
-        ("passed only when run again", result.second_attempts),
+        ("not counted, because the suite has a race", verdict.racy),
         ("passed, not in the allow-list yet", verdict.gained),
         ("findings that explain nothing any more", verdict.stale),
     ):
@@ -259,8 +227,7 @@ def update(results: list[Result], factor: int) -> None:
     """Rewrite the allow-lists from what passed, and these suites' rows of the factor's table on the page."""
     for result in results:
         if result.verdict is not None:
-            passed = {test for test, o in result.verdict.outcomes.items() if o.status == "passed"}
-            kept = {*passed, *result.second_attempts}
+            kept = {test for test, o in result.verdict.outcomes.items() if o.status == "passed"}
             for finding in _findings(result.suite, factor):  # it passed by chance
                 kept = {test for test in kept if not finding.covers(test)}
             file = _allow_list(result.suite, factor)

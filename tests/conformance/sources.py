@@ -13,16 +13,14 @@ import shutil
 import subprocess
 import sys
 import tarfile
-import threading
 from pathlib import Path
 from typing import Final
 
-from tests.conformance.suites import PIP_TEST_TOOLS, SUITES, Suite
+from tests.conformance.suites import PIP_TEST_TOOLS, Suite
 
 REPOSITORY: Final = Path(__file__).resolve().parents[2]
 CACHE: Final = REPOSITORY / ".cache" / "conformance"
 _INSTALL_TIMEOUT_S: Final = 600
-_INSTALLING: Final = threading.Lock()  # suites run side by side, and share one virtualenv
 
 
 class SourceMissingError(Exception):
@@ -73,26 +71,20 @@ def _source_distribution(suite: Suite) -> Path:
     return archive
 
 
-def python_environment() -> Path:
-    """Return a virtualenv with the clients under test and what their suites import; made once per set of versions."""
-    wanted = sorted(
-        {*PIP_TEST_TOOLS, *_clients(), *(r for suite in SUITES.values() for r in suite.requirements)}
-    )
+def python_environment(suite: Suite) -> Path:
+    """Return a virtualenv with the suite's client and requirements. It is created once for each set of versions."""
+    wanted = sorted({*PIP_TEST_TOOLS, f"{suite.package}=={suite.version}", *suite.requirements})
     digest = hashlib.sha256("\n".join([sys.version, *wanted]).encode()).hexdigest()[:12]
     environment = CACHE / f"venv-{digest}"
     stamp = environment / ".installed"
-    with _INSTALLING:
-        if not stamp.exists():
-            shutil.rmtree(environment, ignore_errors=True)
-            _run([sys.executable, "-m", "venv", str(environment)])
-            pip = [str(environment / "bin" / "python"), "-m", "pip", "install"]
-            _run([*pip, "--quiet", "--disable-pip-version-check", *wanted])
-            stamp.touch()
+    if not stamp.exists():
+        shutil.rmtree(environment, ignore_errors=True)
+        # Installing another pip and compiling unused modules would take longer than all the rest.
+        _run([sys.executable, "-m", "venv", "--without-pip", str(environment)])
+        pip = [sys.executable, "-m", "pip", "--python", str(environment), "install", "--no-compile"]
+        _run([*pip, "--quiet", "--disable-pip-version-check", *wanted])
+        stamp.touch()
     return environment
-
-
-def _clients() -> list[str]:
-    return [f"{suite.package}=={suite.version}" for suite in SUITES.values() if suite.kind == "pytest"]
 
 
 def node_environment(suite: Suite) -> Path:

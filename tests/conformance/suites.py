@@ -40,7 +40,7 @@ class Suite:
 KAFKA_PYTHON: Final = Suite(
     name="kafka-python",
     package="kafka-python",
-    version="3.0.12",
+    version="3.0.13",
     tests=("test/integration",),
     plugin="kafka_python_suite",
     environment=(("KAFKA_VERSION", "4.2.0"),),
@@ -56,7 +56,7 @@ AIOKAFKA: Final = Suite(
     tests=("tests",),
     plugin="aiokafka_suite",
     options=("--docker-image", "strandline:2.13_4.2.0", "--timeout", "180"),
-    requirements=("cramjam",),
+    requirements=("cramjam", "confluent-kafka"),
     reference=(167, 197),
 )
 

@@ -4,6 +4,8 @@ The suite's KafkaFixture keeps its interface; only what runs a Kafka process, wr
 shell scripts is replaced. The source distribution also leaves out two files that its own conftest imports:
 `test/__init__.py` (Python would import its standard library's `test` package instead) and `test/service.py` (which runs
 Java processes).
+
+Consumers get a lower default of `metadata_max_age_ms`, because of a race that findings/kafka-python.md describes.
 """
 
 from __future__ import annotations
@@ -15,10 +17,12 @@ import types
 from pathlib import Path
 from typing import Any
 
+import kafka
 import py
 from strandline_dev import FACTOR, WITH_RULES, Broker, make_certificates, reserve_port
 
 _PLAINTEXT = "PLAINTEXT"
+_METADATA_MAX_AGE_MS = 1000
 
 
 class _Child:
@@ -96,6 +100,7 @@ def _install() -> None:
     for name in ("ExternalService", "SpawnedService"):
         setattr(service, name, type(name, (), {}))
     sys.modules["test.service"] = service
+    kafka.KafkaConsumer.DEFAULT_CONFIG["metadata_max_age_ms"] = _METADATA_MAX_AGE_MS
     fixtures = importlib.import_module("test.integration.fixtures")
     for name in ("open", "start", "stop", "close", "get_topic_names"):
         setattr(fixtures.KafkaFixture, name, globals()[f"_{name}"])

@@ -42,11 +42,11 @@ def test_what_is_allowed_must_pass(how: str) -> None:
     assert judge(outcomes(b="passed"), ["a"], []).regressions == ("a",), "a test that is gone"
 
 
-def test_what_passes_when_it_is_run_again_is_told_apart() -> None:
-    once, never = "passes the second time", "never passes"
-    verdict = judge(outcomes(**{once: "failed", never: "failed"}), [once, never], [], [once])
-    assert (verdict.regressions, verdict.unexplained, verdict.passed) == ((never,), (), 0)
-    assert judge(outcomes(**{once: "failed"}), [once], [], [once]).good
+@pytest.mark.parametrize("how", ["passed", "failed"])
+def test_a_known_race_neither_fails_the_run_nor_counts_as_passed(how: str) -> None:
+    verdict = judge(outcomes(a=how, b="passed"), ["b"], [Finding("a", "cause (race) (factor 3)")])
+    assert (verdict.good, verdict.passed, verdict.racy) == (True, 1, ("a",))
+    assert (verdict.gained, verdict.stale) == ((), ())
 
 
 @pytest.mark.parametrize("how", ["failed", "error", "skipped"])
@@ -80,7 +80,7 @@ def test_rows_of_suites_that_did_not_run_stay(tmp_path: Path, monkeypatch: pytes
     assert (lines[0], lines[-1]) == ("begin", "end")
     rows = [line.split("|")[1:5] for line in lines if line.startswith("| k")]
     assert [[cell.strip() for cell in row] for row in rows] == [
-        ["kafka-python", "3.0.12", "1", "2"],
+        ["kafka-python", SUITES["kafka-python"].version, "1", "2"],
         ["kcat", "any", "2", "2"],
     ]
     assert (tmp_path / "allow" / "factor-3" / "kafka-python.txt").read_text() == "b\n"
