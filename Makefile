@@ -79,7 +79,7 @@ test-s3: $(STAMP) ## the object store against a real S3 server [micromamba; or A
 
 .PHONY: test-browser
 test-browser: $(STAMP) ## the page about the cluster, clicked through in a browser [chromium; a package index]
-	@$(BIN)/pip install --quiet --disable-pip-version-check --editable '.[browser]'
+	@$(BIN)/pip install --quiet --disable-pip-version-check '$(shell grep -o 'playwright>=[0-9.]*' pyproject.toml)'
 	$(BIN)/python -m pytest tests/browser -m browser
 
 .PHONY: e2e-lab
@@ -126,7 +126,7 @@ bench-scale: $(STAMP) ## 100, 1,000 and 10,000 partitions; millions of small rec
 
 .PHONY: foreign
 foreign: $(STAMP) ## real clients from elsewhere: kcat, Kafka's Java tools, Debezium; FACTOR=3 [kcat, java, mvn, postgres]
-	FOREIGN_FACTOR=$(FACTOR) $(BIN)/python -m pytest tests/foreign -m foreign
+	FOREIGN_FACTOR=$(FACTOR) $(BIN)/python -m pytest tests/foreign -m foreign --numprocesses $(WAITING_WORKERS) --maxprocesses 4 --dist worksteal
 
 .PHONY: conformance
 conformance: $(STAMP) ## suites written by others, each with its allow-list; FACTOR=3 [openssl; kcat, node, npm]

@@ -7,6 +7,7 @@ from.
 
 from __future__ import annotations
 
+import fcntl
 import re
 import shutil
 import subprocess
@@ -34,8 +35,15 @@ def ensure_jars(pom: Path = TOOLS) -> Path:
 
     """
     _require_java()
-    wanted = pom.read_text()
     jars = REPOSITORY / ".cache" / f"{pom.parent.name}-{KAFKA_VERSION}"
+    jars.parent.mkdir(exist_ok=True)
+    with (jars.parent / "maven.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # tests run in several processes
+        return _fetch_jars(pom, jars)
+
+
+def _fetch_jars(pom: Path, jars: Path) -> Path:
+    wanted = pom.read_text()
     complete = jars / "complete"  # the pom, written last: an interrupted or outdated copy is repeated
     if complete.exists() and complete.read_text() == wanted:
         return jars

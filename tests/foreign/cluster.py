@@ -12,10 +12,10 @@ from pathlib import Path
 
 import confluent_kafka
 import pytest
-from benchmarks.kafka_jars import KafkaUnavailableError, java_command
 from benchmarks.systems import Broker
 from confluent_kafka.admin import AdminClient, NewTopic  # type: ignore[attr-defined]
 from examples.real_data import Confluent, Record, find_source, record_of
+from tests.harness.kafka_tools import tool_command
 
 RECORDS = 500
 _SHOWN_BYTES = 2_000
@@ -84,10 +84,12 @@ class Cluster:
 
     def java_alone(self, main_class: str, *arguments: str, stdin: bytes = b"", ok: bool = True) -> bytes:
         """Run a class of Apache Kafka's tools; return its standard output."""
-        try:
-            command = java_command(main_class, arguments)
-        except KafkaUnavailableError as missing:
-            pytest.skip(str(missing))
+        return run_tool(main_class, arguments, stdin=stdin, ok=ok)
+
+
+def run_tool(main_class: str, arguments: Sequence[str], *, stdin: bytes = b"", ok: bool = True) -> bytes:
+    """Run one of Apache Kafka's tools and return its standard output."""
+    with tool_command(main_class, arguments) as command:
         return run(command, stdin=stdin, shown_from=command.index(main_class), ok=ok)
 
 

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from tests.foreign.cluster import Cluster
 
 REPOSITORY = Path(__file__).resolve().parents[2]
+SMALL_INTERNAL_TOPICS = {"offsets.topic.num.partitions": "3", "transaction.state.log.num.partitions": "3"}
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -51,7 +52,11 @@ def cluster() -> Iterator[Cluster]:
         yield Cluster(bootstrap, None)
         return
     factor = int(os.environ.get("FOREIGN_FACTOR", "1"))
-    config = {"default.replication.factor": str(factor), "min.insync.replicas": str(max(1, factor - 1))}
+    config = {
+        **SMALL_INTERNAL_TOPICS,
+        "default.replication.factor": str(factor),
+        "min.insync.replicas": str(max(1, factor - 1)),
+    }
     cache = REPOSITORY / ".cache"
     cache.mkdir(exist_ok=True)
     directory = Path(tempfile.mkdtemp(prefix="foreign-", dir=cache))
@@ -79,7 +84,7 @@ def three_brokers() -> Iterator[ThreeBrokers]:
     cache = REPOSITORY / ".cache"
     cache.mkdir(exist_ok=True)
     directory = Path(tempfile.mkdtemp(prefix="foreign-three-", dir=cache))
-    config = {"default.replication.factor": "3", "min.insync.replicas": "2"}
+    config = {**SMALL_INTERNAL_TOPICS, "default.replication.factor": "3", "min.insync.replicas": "2"}
     kafka = os.environ.get("STRANDLINE_FOREIGN_SYSTEM") == "kafka"
     brokers: ThreeBrokers = (
         KafkaCluster(directory, "Kafka", config)

@@ -5,28 +5,29 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
-from tests.foreign.test_java_logins import PASSWORD, TOOLS, Guarded
+from tests.foreign.sasl_cluster import PASSWORD, SaslCluster
+from tests.harness.kafka_tools import (
+    ACLS,
+    CONFIGS,
+    TOOLS,
+    TOPICS,
+)
 
 from strandline_broker.server.config import STANDARD_AUTHORIZER
 
 pytestmark = pytest.mark.foreign
 
 PROTOCOL = "SASL_PLAINTEXT"
-ACLS = f"{TOOLS}.AclCommand"
-CONFIGS = "kafka.admin.ConfigCommand"
 
 
-@pytest.fixture
-def closed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Guarded]:
+@pytest.fixture(scope="module")
+def closed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SaslCluster]:
     settings = {"authorizer_class_name": STANDARD_AUTHORIZER, "super_users": "User:alice"}
-    made = Guarded(tmp_path_factory.mktemp("closed"), **settings)
-    try:
-        yield made
-    finally:
-        made.stop()
+    with SaslCluster(tmp_path_factory.mktemp("closed"), **settings) as cluster:
+        yield cluster
 
 
-def test_rules_are_made_listed_obeyed_and_removed(closed: Guarded) -> None:
+def test_rules_are_made_listed_obeyed_and_removed(closed: SaslCluster) -> None:
     alice, bob = (closed.properties(PROTOCOL, "SCRAM-SHA-512", PASSWORD, user) for user in ("alice", "bob"))
 
     def admin(main_class: str, *arguments: str) -> str:
@@ -37,14 +38,14 @@ def test_rules_are_made_listed_obeyed_and_removed(closed: Guarded) -> None:
         return closed.java(PROTOCOL, f"{TOOLS}.ConsoleProducer", *arguments, ok=ok, stdin=b"hello\n")
 
     for topic in ("orders", "secret"):
-        admin(f"{TOOLS}.TopicCommand", "--create", "--topic", topic)
+        admin(TOPICS, "--create", "--topic", topic)
     bobs = ("--allow-principal", "User:bob")
     admin(ACLS, "--add", *bobs, "--producer", "--topic", "ord", "--resource-pattern-type", "prefixed")
     admin(ACLS, "--add", *bobs, "--consumer", "--topic", "orders", "--group", "readers")
     listed = admin(ACLS, "--list", "--principal", "User:bob")
     assert "resourceType=TOPIC, name=ord, patternType=PREFIXED" in listed
     assert "(principal=User:bob, host=*, operation=WRITE, permissionType=ALLOW)" in listed
-    seen = closed.java(PROTOCOL, f"{TOOLS}.TopicCommand", "--command-config", bob, "--list")
+    seen = closed.java(PROTOCOL, TOPICS, "--command-config", bob, "--list")
     assert seen.split() == ["orders"]
     write("orders", ok=True)
     reading = ("--topic", "orders", "--group", "readers", "--from-beginning", "--max-messages", "1")
@@ -67,7 +68,7 @@ def test_rules_are_made_listed_obeyed_and_removed(closed: Guarded) -> None:
     assert "User:bob" not in admin(ACLS, "--list")
 
 
-def test_users_and_quotas_are_made_described_and_removed(closed: Guarded) -> None:
+def test_users_and_quotas_are_made_described_and_removed(closed: SaslCluster) -> None:
     alice = closed.properties(PROTOCOL, "SCRAM-SHA-512", PASSWORD)
     carol = closed.properties(PROTOCOL, "SCRAM-SHA-512", "secret", "carol")
 
@@ -80,6 +81,6 @@ def test_users_and_quotas_are_made_described_and_removed(closed: Guarded) -> Non
     described = configs("--describe")
     assert "producer_byte_rate=1048576" in described
     assert "SCRAM-SHA-512=iterations=4096" in described
-    closed.java(PROTOCOL, f"{TOOLS}.TopicCommand", "--command-config", carol, "--list")
+    closed.java(PROTOCOL, TOPICS, "--command-config", carol, "--list")
     configs("--alter", "--delete-config", "SCRAM-SHA-512")
-    closed.java(PROTOCOL, f"{TOOLS}.TopicCommand", "--command-config", carol, "--list", ok=False)
+    closed.java(PROTOCOL, TOPICS, "--command-config", carol, "--list", ok=False)

@@ -14,17 +14,18 @@ from pathlib import Path
 
 import pytest
 from tests.foreign.cluster import Cluster, real_records
+from tests.harness.kafka_tools import (
+    CONFIGS,
+    ELECTION,
+    LOG_DIRS,
+    OFFSETS,
+    REASSIGN,
+    TOOLS,
+    TOPICS,
+    TRANSACTIONS,
+)
 
 pytestmark = pytest.mark.foreign
-
-TOOLS = "org.apache.kafka.tools"
-TOPICS = f"{TOOLS}.TopicCommand"
-CONFIGS = "kafka.admin.ConfigCommand"
-LOG_DIRS = f"{TOOLS}.LogDirsCommand"
-ELECTION = f"{TOOLS}.LeaderElectionCommand"
-REASSIGN = f"{TOOLS}.reassign.ReassignPartitionsCommand"
-TRANSACTIONS = f"{TOOLS}.TransactionsCommand"
-OFFSETS = f"{TOOLS}.GetOffsetShell"
 
 
 def refused(cluster: Cluster, main_class: str, *arguments: str) -> str:
@@ -118,7 +119,7 @@ def test_a_change_of_a_topic_takes_effect(cluster: Cluster) -> None:
     assert cluster.end_offset(topic) == 10
 
 
-def test_configurations_of_brokers(cluster: Cluster, broker_id: str) -> None:
+def test_configurations_of_brokers(cluster: Cluster, broker_id: str, tmp_path: Path) -> None:
     alter(cluster, "brokers", broker_id, "--add-config", "max.connections=900")
     assert described(cluster, "brokers", broker_id)["max.connections"][0] == "900"
     alter(cluster, "brokers", None, "--add-config", "max.connections=800")
@@ -133,7 +134,19 @@ def test_configurations_of_brokers(cluster: Cluster, broker_id: str) -> None:
     alter(cluster, "brokers", None, "--delete-config", "max.connections")
     assert described(cluster, "brokers", None).keys() <= {"min.insync.replicas"}
     alter(cluster, "brokers", broker_id, "--add-config", "node.id=77", ok=False)
-    alter(cluster, "brokers", "4711", "--add-config", "max.connections=1", ok=False)
+    # The tool waits for an unknown broker until its timeout, which is one minute by default.
+    client = tmp_path / "client.properties"
+    client.write_text("default.api.timeout.ms=2000\nrequest.timeout.ms=2000\n")
+    alter(
+        cluster,
+        "brokers",
+        "4711",
+        "--add-config",
+        "max.connections=1",
+        "--command-config",
+        str(client),
+        ok=False,
+    )
 
 
 def test_a_default_for_all_topics(cluster: Cluster) -> None:

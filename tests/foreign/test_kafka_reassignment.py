@@ -12,7 +12,12 @@ from pathlib import Path
 
 import pytest
 from tests.foreign.cluster import Cluster, real_records
-from tests.foreign.test_kafka_admin_tools import ELECTION, LOG_DIRS, REASSIGN, TOPICS
+from tests.harness.kafka_tools import (
+    ELECTION,
+    LOG_DIRS,
+    REASSIGN,
+    TOPICS,
+)
 
 pytestmark = pytest.mark.foreign
 

@@ -10,17 +10,19 @@ from pathlib import Path
 import pytest
 from examples.real_data import Record
 from tests.foreign.cluster import Cluster, folder, one_line, real_records
+from tests.harness.kafka_tools import (
+    CONFIGS,
+    CONSUMER,
+    DELETE_RECORDS,
+    DUMP_LOG,
+    OFFSETS,
+    PRODUCER,
+    TOOLS,
+    TOPICS,
+)
 
 pytestmark = pytest.mark.foreign
 
-TOOLS = "org.apache.kafka.tools"
-TOPICS = f"{TOOLS}.TopicCommand"
-PRODUCER = f"{TOOLS}.ConsoleProducer"
-CONSUMER = f"{TOOLS}.consumer.ConsoleConsumer"
-OFFSETS = f"{TOOLS}.GetOffsetShell"
-DELETE_RECORDS = f"{TOOLS}.DeleteRecordsCommand"
-CONFIGS = "kafka.admin.ConfigCommand"
-DUMP_LOG = "kafka.tools.DumpLogSegments"
 
 # Not in the data, and nothing that the tools' regular expressions would read another way.
 KEY_END, HEADERS_END, HEADER_SEPARATOR, NAME_END = "~~", "@@", "%%", "::="

@@ -8,13 +8,13 @@ from collections.abc import Iterator
 import pytest
 from examples.real_data import Client, Confluent, DifferenceError, Record, Run, find_source
 from tests.foreign.cluster import Cluster, run
-from tests.foreign.conftest import REPOSITORY
+from tests.harness.examples import EXAMPLES
 
 pytestmark = pytest.mark.foreign
 
 
 def test_the_example_program(cluster: Cluster) -> None:
-    script = REPOSITORY / "examples" / "real_data.py"
+    script = EXAMPLES / "real_data.py"
     said = run([sys.executable, str(script), "--bootstrap", cluster.bootstrap, "--limit", "5000"])
     assert b"every byte came back" in said
 

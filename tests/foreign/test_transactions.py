@@ -18,8 +18,10 @@ from confluent_kafka import Producer
 from tests.crash.transactions import await_ends, read_all
 from tests.foreign.cluster import Cluster
 from tests.foreign.java_programs import JavaProgram
-from tests.foreign.test_kafka_admin_tools import TRANSACTIONS
-from tests.foreign.test_kafka_tools import DUMP_LOG
+from tests.harness.kafka_tools import (
+    DUMP_LOG,
+    TRANSACTIONS,
+)
 
 pytestmark = pytest.mark.foreign
 PATIENCE_S = 300.0

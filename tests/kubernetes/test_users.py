@@ -99,7 +99,7 @@ def test_brokers_change_the_credentials_of_their_own_cluster_and_see_no_other_se
         await own.create(SECRET, new_secret("other", {"password": "eA=="}))
         async with as_account(admin, namespace, "demo-broker") as api:
             store = KubernetesStore(api, namespace)
-            async with asyncio.timeout(10):
+            async with asyncio.timeout(60):
                 while True:  # the server's authorizer learns of the Role a moment later
                     with contextlib.suppress(Unavailable):
                         assert await read_credentials(store, "demo")

@@ -17,6 +17,7 @@ pytestmark = pytest.mark.package
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 BUILD_S = 600
+PIP = (sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check")
 TOPIC = """\
 apiVersion: strandline.io/v1alpha1
 kind: Topic
@@ -42,10 +43,8 @@ def run(*command: object, folder: Path) -> str:
 def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The wheel that `python -m build` makes from the source distribution that it makes first."""
     folder = tmp_path_factory.mktemp("build")
-    run(sys.executable, "-m", "venv", "tools", folder=folder)
-    python = folder / "tools" / "bin" / "python"
-    run(python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "build", folder=folder)
-    run(python, "-m", "build", "--outdir", folder / "dist", REPOSITORY, folder=folder)
+    run(*PIP, "install", "--target", "tools", "build", folder=folder)
+    run(sys.executable, "-m", "build", "--outdir", folder / "dist", REPOSITORY, folder=folder / "tools")
     assert len(list((folder / "dist").glob("*.tar.gz"))) == 1
     (found,) = (folder / "dist").glob("*.whl")
     return found
@@ -59,9 +58,9 @@ def test_the_wheel_holds_every_module_and_definition(wheel: Path) -> None:
 
 
 def test_it_runs_in_an_empty_folder(wheel: Path, tmp_path: Path) -> None:
-    run(sys.executable, "-m", "venv", "venv", folder=tmp_path)
-    python, strandline = (tmp_path / "venv" / "bin" / name for name in ("python", "strandline"))
-    run(python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", wheel, folder=tmp_path)
+    run(sys.executable, "-m", "venv", "--without-pip", "venv", folder=tmp_path)
+    run(*PIP, "--python", "venv", "install", "--no-compile", wheel, folder=tmp_path)
+    strandline = tmp_path / "venv" / "bin" / "strandline"
     folder = tmp_path / "empty"
     folder.mkdir()
     environment = {**os.environ, "AWS_EC2_METADATA_DISABLED": "true"}
