@@ -8,6 +8,8 @@ from collections.abc import Coroutine
 from typing import Any, TypeVar
 from uuid import UUID
 
+from tests.harness.net import idle_clock
+
 from strandline_broker.cluster.model import (
     TOPIC,
     BrokerIdentity,
@@ -30,7 +32,7 @@ def run(coroutine: Coroutine[Any, Any, T], *, timeout_s: float = 30.0) -> T:
         async with asyncio.timeout(timeout_s):
             return await coroutine
 
-    return asyncio.run(limited())
+    return idle_clock.run(limited())
 
 
 def rng() -> random.Random:

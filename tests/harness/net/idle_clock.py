@@ -5,6 +5,10 @@ from __future__ import annotations
 import asyncio
 import selectors
 import time
+from collections.abc import Coroutine
+from typing import Any, TypeVar
+
+T = TypeVar("T")
 
 # Each iteration takes this long, so timers also expire on a loop that never waits.
 _ITERATION_S = 1e-5
@@ -34,3 +38,9 @@ class IdleClockLoop(asyncio.SelectorEventLoop):
 
     def time(self) -> float:
         return self._timed_selector.now
+
+
+def run(main: Coroutine[Any, Any, T]) -> T:
+    """Like `asyncio.run`, on an `IdleClockLoop`."""
+    with asyncio.Runner(loop_factory=IdleClockLoop) as runner:
+        return runner.run(main)

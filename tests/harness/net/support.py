@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, cast
 
-from tests.harness.net.idle_clock import IdleClockLoop
+from tests.harness.net import idle_clock
 
 from strandline_broker.net.buffers import Response
 from strandline_broker.net.connection import HOLD, Connection, Pending
@@ -274,6 +274,5 @@ def run(test: Callable[[], Coroutine[Any, Any, None]] | Callable[[], Awaitable[N
         async with asyncio.timeout(TIMEOUT_S):
             await test()
 
-    with asyncio.Runner(loop_factory=IdleClockLoop) as runner:
-        runner.run(main())
+    idle_clock.run(main())
     assert not problems

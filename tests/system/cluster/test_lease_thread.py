@@ -9,6 +9,7 @@ from pathlib import Path
 
 from tests.harness.cluster.lease_holder import Broker, read
 from tests.harness.cluster.support import run
+from tests.harness.waiting import wait_for
 
 from strandline_broker.cluster.lease_keeper import LeaseThread
 from strandline_broker.cluster.model import (
@@ -17,35 +18,36 @@ from strandline_broker.cluster.model import (
 from strandline_broker.cluster.sqlite_store import SqliteStore
 
 
-def _renewed_while_busy(path: Path, still_s: float, limit_s: float) -> int:
-    """Block the event loop until no renewal comes for `still_s`; return how many came before."""
-    renewals, seen, changed_at = 0, "", time.monotonic()
-    deadline = changed_at + limit_s
+def renewals(path: Path) -> int:
+    """The test's keeper writes a counter in place of the time, as in `one-7`."""
     with contextlib.closing(sqlite3.connect(path)) as connection:
-        while time.monotonic() < min(changed_at + still_s, deadline):
-            (renewed,) = connection.execute(
-                "SELECT json_extract(body, '$.spec.renewTime') FROM objects WHERE kind=?", (LEASE,)
-            ).fetchone()
-            if renewed != seen:
-                renewals, seen, changed_at = renewals + 1, renewed, time.monotonic()
-    assert time.monotonic() < deadline, "a loop that stands still is renewed for ever"
-    return renewals - 1
+        query = "SELECT json_extract(body, '$.spec.renewTime') FROM objects WHERE kind=?"
+        return int(connection.execute(query, (LEASE,)).fetchone()[0].removeprefix("one-"))
 
 
-def test_the_lease_of_a_busy_loop_is_renewed_in_a_thread_but_not_for_ever(tmp_path: Path) -> None:
+def test_a_thread_renews_the_lease_of_a_busy_loop_but_not_of_a_blocked_one(tmp_path: Path) -> None:
     path = tmp_path / "cluster.db"
+
+    def renewals_have_stopped() -> bool:
+        before = renewals(path)
+        time.sleep(0.5)
+        # The query itself uses CPU time, which allows a renewal or two. A busy loop would get sixteen.
+        return renewals(path) - before <= 3
 
     async def open_store() -> SqliteStore:
         return SqliteStore(path)
 
     async def body() -> None:
         store = await open_store()
-        broker = Broker(store, "one", renew_interval_ms=30, lease_duration_ms=200)
+        broker = Broker(store, "one", renew_interval_ms=30, lease_duration_ms=600_000)
         thread = LeaseThread(open_store)
         thread.start(broker.keeper)
         try:
             await broker.keeper.acquire()
-            assert _renewed_while_busy(path, still_s=0.5, limit_s=20.0) >= 2
+            acquired = renewals(path)
+            # Polling without a pause keeps the loop busy: it uses CPU time and runs no callback.
+            wait_for(lambda: renewals(path) >= acquired + 5, interval_s=0)
+            wait_for(renewals_have_stopped)
             assert await read(store) != broker.keeper.lease
         finally:
             thread.stop()

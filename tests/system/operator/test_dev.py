@@ -156,6 +156,12 @@ def alive(pid: int) -> bool:
     return state not in "ZX"
 
 
+@pytest.fixture(autouse=True)
+def scale_returns_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    """These tests watch the supervisor themselves, so `strandline scale` need not wait for a plan."""
+    monkeypatch.setattr("strandline_operator.cli.scaling.PLAN_TIMEOUT_S", 0.0)
+
+
 def test_ready_restart_and_graceful_end(tmp_path: Path) -> None:
     with running(tmp_path, "--brokers", "2") as dev:
         assert re.fullmatch(r"ready bootstrap=127\.0\.0\.1:\d+,127\.0\.0\.1:\d+", dev.lines[-1])

@@ -13,6 +13,7 @@ import aiohttp
 import pytest
 from aiohttp import web
 from tests.harness.cluster.support import partition_set
+from tests.harness.net import idle_clock
 
 from strandline_broker.cluster.model import BrokerLease, Endpoint, PartitionState, ReplicaRef, http_endpoint
 from strandline_operator.controller import tier_poller
@@ -139,7 +140,7 @@ def test_the_sum_of_two_brokers_is_told() -> None:
             three.view.cluster = None
             assert await three.look() is None
 
-    asyncio.run(scenario())
+    idle_clock.run(scenario())
 
 
 def test_a_topic_without_a_bucket_has_a_size() -> None:
@@ -150,7 +151,7 @@ def test_a_topic_without_a_bucket_has_a_size() -> None:
             one.view.leases = {0: lease(0, endpoint)}
             assert await one.look() == TopicBytes(1000)
 
-    asyncio.run(scenario())
+    idle_clock.run(scenario())
 
 
 @pytest.mark.parametrize("handler", [hang, refuse, redirect, garbage, flood])
@@ -168,4 +169,4 @@ def test_a_broker_that_does_not_answer_leaves_what_was_known(
             assert await three.look() == TopicBytes(220, 20, 200)
         assert await three.look() == TopicBytes(220, 20, 200), "nobody is there"
 
-    asyncio.run(scenario())
+    idle_clock.run(scenario())

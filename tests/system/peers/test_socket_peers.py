@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.harness.net import idle_clock
 from tests.harness.peers.support import OTHER_TOKEN, TOKEN, answer, between_brokers, peers_with
 
 from strandline_broker.net.connection import Pending
@@ -31,7 +32,7 @@ def run(scenario: Coroutine[Any, Any, None]) -> None:
         async with asyncio.timeout(30):
             await scenario
 
-    asyncio.run(main())
+    idle_clock.run(main())
 
 
 def test_requests_and_answers_of_every_size(tmp_path: Path) -> None:

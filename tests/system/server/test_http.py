@@ -10,6 +10,7 @@ from typing import Any
 import aiohttp
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
+from tests.harness.net import idle_clock
 from tests.harness.server.fake_broker import Replicas, fake_broker
 
 from strandline_broker.cluster.model import (
@@ -88,7 +89,7 @@ async def serving(broker: Any) -> AsyncIterator[Any]:
 
 
 def run(main: Coroutine[Any, Any, None]) -> None:
-    asyncio.run(main)
+    idle_clock.run(main)
 
 
 def samples(text: str) -> dict[tuple[str, tuple[tuple[str, str], ...]], float]:

@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 from cryptography import x509
+from tests.harness.net import idle_clock
 from tests.harness.peers.support import EXECUTOR, TOKEN, Handler
 
 from strandline_broker.cluster.model import ANNOTATION_CERTIFICATE, BrokerLease
@@ -162,7 +163,7 @@ def run(scenario: Coroutine[Any, Any, None]) -> None:
         async with asyncio.timeout(60):
             await scenario
 
-    asyncio.run(main())
+    idle_clock.run(main())
 
 
 def test_brokers_that_their_leases_name_encrypt(

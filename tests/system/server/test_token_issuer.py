@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 from pathlib import Path
 
 import pytest
 import yaml
 from aiohttp import web
+from tests.harness.net import idle_clock
 from tests.harness.security.issuer import TOKEN, Issuer
 from tests.harness.security.tokens import AUDIENCE, EC_KEY, ISSUER, KEY_SET, NAME, NOW, public, token
 
@@ -49,7 +49,7 @@ def test_kubernetes_is_the_issuer(tmp_path: Path) -> None:
             await other.open()
             assert other.verifier is None
 
-    asyncio.run(scenario())
+    idle_clock.run(scenario())
 
 
 def test_an_issuer_is_found_by_its_name_and_may_change_its_keys(tmp_path: Path) -> None:
@@ -76,7 +76,7 @@ def test_an_issuer_is_found_by_its_name_and_may_change_its_keys(tmp_path: Path) 
             await issuer.refresh()
             assert verifier.verify(token(**claims), NOW).name == NAME, "it is away, its keys are known"
 
-    asyncio.run(scenario())
+    idle_clock.run(scenario())
 
 
 @pytest.mark.parametrize("answer", ["[]", "{", '{"keys": []}', "x" * (2 << 20)])
@@ -92,5 +92,5 @@ def test_answers_that_are_no_keys(tmp_path: Path, answer: str, caplog: pytest.Lo
             await issuer.open()
             assert issuer.verifier is None
 
-    asyncio.run(scenario())
+    idle_clock.run(scenario())
     assert "nobody can log in by OAUTHBEARER" in caplog.text

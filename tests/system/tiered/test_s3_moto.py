@@ -154,7 +154,7 @@ def test_a_read_survives(endpoint: str, bucket: str, harm: Harm) -> None:
         direct = store_of(endpoint, bucket)
         await direct.put("a", [data])
         await direct.close()
-        script = [harm] if harm is Harm.TWICE else [harm, harm]
+        script = [harm] if harm in (Harm.TWICE, Harm.STALL) else [harm, harm]
         proxy = S3FaultProxy(endpoint, script, of_method("GET"))
         async with proxy.serving() as address:
             store = quick(store_of(address, bucket))
@@ -189,8 +189,10 @@ def test_a_flipped_bit_in_a_whole_object_is_noticed(endpoint: str, bucket: str) 
 def test_an_upload_survives(endpoint: str, bucket: str, harm: Harm, size: int) -> None:
     async def scenario() -> None:
         data = pattern(size)
+        # Each stall costs one attempt timeout of real time.
+        repeated = [harm] if harm is Harm.STALL else [harm, harm]
         proxy = S3FaultProxy(
-            endpoint, [None, harm, harm] if size > MIN_PART_BYTES else [harm], of_method("PUT")
+            endpoint, [None, *repeated] if size > MIN_PART_BYTES else [harm], of_method("PUT")
         )
         async with proxy.serving() as address:
             store = quick(store_of(address, bucket))

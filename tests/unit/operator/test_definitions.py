@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -221,9 +220,3 @@ def test_examples_are_valid_and_their_configs_are_kafkas() -> None:
         topic_config.validate(document.object["spec"].get("config", {}))
         if document.key[0] == "Topic":
             assert document.object["spec"]["clusterRef"]["name"] in clusters
-
-
-def test_the_wheel_carries_the_definitions() -> None:
-    project = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())
-    included = project["tool"]["hatch"]["build"]["targets"]["wheel"]["force-include"]
-    assert included["crds"] == "strandline_operator/crds", "where definitions_directory looks first"

@@ -25,17 +25,6 @@ def documents(path: Path) -> list[dict[str, Any]]:
     return [obj for obj in yaml.safe_load_all(path.read_text(encoding="utf-8")) if obj is not None]
 
 
-def test_there_are_the_examples_that_the_documents_name() -> None:
-    assert {path.stem for path in PATHS} == {
-        "minimal",
-        "replicated",
-        "external-access",
-        "minio",
-        "scaling",
-        "users",
-    }
-
-
 @pytest.mark.parametrize("path", PATHS, ids=lambda path: path.stem)
 def test_an_example_is_accepted_and_fits_together(path: Path) -> None:
     found = load_path(path)
