@@ -350,6 +350,12 @@ spec:
                       - rule: "!has(self.authentication) || self.authentication.type != 'oauth' || has(self.tls)"
                         reason: FieldValueInvalid
                         message: whoever sees a token has it, so type oauth needs an encrypted listener; add tls.secretName
+                      - rule: "!has(self.nodePort) || (has(self.type) && self.type == 'NodePort')"
+                        reason: FieldValueInvalid
+                        message: nodePort applies only to type NodePort; remove it, or change the type
+                      - rule: "!has(self.advertisedPort) || has(self.nodePort)"
+                        reason: FieldValueInvalid
+                        message: advertisedPort must be forwarded to a fixed node port; set nodePort too
                     properties:
                       name:
                         description: Name of the listener as the Kafka protocol knows it, in capitals.
@@ -375,6 +381,22 @@ spec:
                         pattern: ^([A-Za-z0-9._:-]|%d)+$
                         minLength: 1
                         maxLength: 253
+                      nodePort:
+                        description: >-
+                          Node port of broker 0, for type NodePort; broker i has nodePort + i. Unset means that Kubernetes
+                          chooses the ports.
+                        type: integer
+                        format: int32
+                        minimum: 1
+                        maximum: 65000
+                      advertisedPort:
+                        description: >-
+                          Port that broker 0 advertises instead of its node port; broker i advertises advertisedPort + i.
+                          Use it when a port mapping or a proxy forwards to the node ports.
+                        type: integer
+                        format: int32
+                        minimum: 1
+                        maximum: 65000
                       tls:
                         description: Encrypt this listener.
                         type: object

@@ -17,6 +17,7 @@ from strandline_broker.cluster.model import Object
 from strandline_operator.kubernetes.blueprint import (
     CLUSTER_IP,
     LOAD_BALANCER,
+    NO_LOGIN,
     NODE_PORT,
     Blueprint,
     ClientListener,
@@ -62,6 +63,11 @@ def needs_node(blueprint: Blueprint) -> bool:
     )
 
 
+def needs_placement(blueprint: Blueprint) -> bool:
+    """Return whether a broker should wait for its placement, because it would start with a wrong rack or address."""
+    return needs_node(blueprint) or any(listener.node_port is not None for listener in blueprint.listeners)
+
+
 def placement(
     blueprint: Blueprint, broker_id: int, node: Object | None, services: Mapping[str, Object]
 ) -> str | None:
@@ -98,6 +104,8 @@ def _address(
         host, port = host or balancer_host(service), listener.port
     else:
         host, port = host or (node_address(node) if node is not None else None), _node_port(service)
+        if listener.advertised_port is not None:
+            port = listener.advertised_port + broker_id
     return {"host": host, "port": port} if host and port else None
 
 
@@ -145,6 +153,19 @@ def cluster_bootstrap(blueprint: Blueprint) -> str:
     """Return the address for clients inside the Kubernetes cluster: of one listener, because protocols may differ."""
     inside = [listener for listener in blueprint.listeners if listener.type == CLUSTER_IP]
     return _inside(blueprint, (inside or list(blueprint.listeners))[0])
+
+
+def command_line_bootstrap(blueprint: Blueprint) -> str:
+    """Return the address for `strandline` commands in a broker's pod.
+
+    The best listener advertises the pods' own names and needs neither credentials nor a CA certificate.
+    """
+
+    def obstacles(listener: ClientListener) -> tuple[bool, bool, bool]:
+        advertised_elsewhere = listener.external or listener.advertised_host is not None
+        return advertised_elsewhere, listener.authentication != NO_LOGIN, listener.tls_secret is not None
+
+    return _inside(blueprint, min(blueprint.listeners, key=obstacles))
 
 
 def _addresses(

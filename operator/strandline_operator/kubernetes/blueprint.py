@@ -164,7 +164,7 @@ class ClientListener:
     """One entry of `spec.listeners`. `tls_secret` is set if connections are encrypted.
 
     `authentication` is how clients show who they are; `client_ca_secret` has the authority that signs their certificates,
-    and `issuer` signs their tokens, unless Kubernetes does.
+    and `issuer` signs their tokens, unless Kubernetes does. `node_port` and `advertised_port` are those of broker 0.
     """
 
     name: str
@@ -175,6 +175,8 @@ class ClientListener:
     authentication: str = NO_LOGIN
     client_ca_secret: str | None = None
     issuer: str | None = None
+    node_port: int | None = None
+    advertised_port: int | None = None
 
     @property
     def slug(self) -> str:
@@ -215,6 +217,8 @@ def client_listeners(spec: Mapping[str, Any]) -> tuple[ClientListener, ...]:
             authentication=(entry.get("authentication") or {}).get("type", NO_LOGIN),
             client_ca_secret=((entry.get("authentication") or {}).get("clientCa") or {}).get("secretName"),
             issuer=(entry.get("authentication") or {}).get("issuer"),
+            node_port=entry.get("nodePort"),
+            advertised_port=entry.get("advertisedPort"),
         )
         for entry in spec.get("listeners") or (_DEFAULT_LISTENER,)
     )

@@ -32,7 +32,8 @@ from strandline_operator.kubernetes.addresses import (
     DEFAULT_RACK_KEY,
     HOST_KEY,
     broker_service_name,
-    needs_node,
+    command_line_bootstrap,
+    needs_placement,
     refused_rack_key,
 )
 from strandline_operator.kubernetes.blueprint import (
@@ -134,7 +135,7 @@ def broker_settings(blueprint: Blueprint) -> dict[str, Any]:
         "shutdown_timeout_ms": SHUTDOWN_TIMEOUT_MS,
         "placement_file": f"{PLACEMENT_DIRECTORY}/{PLACEMENT_FILE}",
         # Long enough for an operator that is there; a broker starts without, too.
-        "placement_wait_ms": PLACEMENT_WAIT_MS if needs_node(blueprint) else 0,
+        "placement_wait_ms": PLACEMENT_WAIT_MS if needs_placement(blueprint) else 0,
         "termination_message_file": TERMINATION_MESSAGE_FILE,
     }
     if blueprint.cluster.spec.get("interBrokerEncryption") == "None" and blueprint.same_version:
@@ -254,6 +255,8 @@ def _of_broker(blueprint: Blueprint, listener: ClientListener, broker_id: int) -
     spec["selector"] = {LABEL_CLUSTER: blueprint.name, POD_NAME_LABEL: pod}
     # Clients were sent to this broker and no other: it says itself if it cannot serve them.
     spec["publishNotReadyAddresses"] = True
+    if listener.node_port is not None:
+        spec["ports"][0]["nodePort"] = listener.node_port + broker_id
     if listener.type == NODE_PORT and listener.advertised_host is None:
         # What is advertised is the pod's own node: no second hop.
         spec["externalTrafficPolicy"] = "Local"
@@ -571,6 +574,8 @@ def _environment(blueprint: Blueprint) -> list[dict[str, Any]]:
     if blueprint.same_version:
         node = {"fieldRef": {"apiVersion": "v1", "fieldPath": "spec.nodeName"}}
         environment.append({"name": "STRANDLINE_NODE", "valueFrom": node})
+        # For `kubectl exec ... strandline produce`. An older broker would reject it as an unknown setting.
+        environment.append({"name": "STRANDLINE_SERVER", "value": command_line_bootstrap(blueprint)})
     secret = ((blueprint.cluster.spec.get("tiering") or {}).get("credentialsSecret") or {}).get("name")
     if secret and not blueprint.same_version:
         environment += [

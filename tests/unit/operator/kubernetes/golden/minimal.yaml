@@ -439,6 +439,8 @@ spec:
             fieldRef:
               apiVersion: v1
               fieldPath: spec.nodeName
+        - name: STRANDLINE_SERVER
+          value: demo-bootstrap.shop.svc:9092
         ports:
         - name: l-0
           containerPort: 9092
