@@ -264,6 +264,20 @@ def test_a_stalled_copy_starts_over_if_the_leader_stopped_waiting(tmp_path, monk
     run(scenario())
 
 
+def test_a_copy_starts_over_when_another_replica_becomes_the_leader(tmp_path, monkeypatch):
+    async def scenario():
+        async with replicas(tmp_path, monkeypatch) as topic:
+            leader, copier, other = await begin_slow_copy(topic)
+            await topic.put(b"first", None)
+            await topic.clean(other)
+            await topic.crash(leader)
+            assert topic.leader_id == other
+            await topic.assert_views({b"replaced": b"new"})
+            assert (topic.restarts(copier), topic.restarts(other)) == (1, 0)
+
+    run(scenario())
+
+
 def test_an_unclean_election_does_not_leave_a_follower_with_compacted_gaps(tmp_path, monkeypatch):
     async def scenario():
         async with replicas(tmp_path, monkeypatch) as topic:

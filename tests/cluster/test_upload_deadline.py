@@ -127,6 +127,24 @@ def test_a_replica_that_copied_the_record_later_knows_its_age(tmp_path):
     run(scenario())
 
 
+def test_a_move_does_not_delay_the_upload(tmp_path):
+    async def scenario():
+        async with tiered(tmp_path, 1) as topic:
+            three = topic.three
+            await topic.assert_uploaded_at_deadline(await topic.write())
+            written_at = await topic.write()
+            await asyncio.sleep(10)
+            target = (topic.leader_id + 1) % 3
+            partitions = ({"partition_index": 0, "replicas": (target,)},)
+            request = {"topics": ({"name": TOPIC, "partitions": partitions},), "timeout": 5000}
+            async with three.client(three.leader()) as client:
+                await client.ask(ApiKey.ALTER_PARTITION_REASSIGNMENTS, 0, request)
+            await until(lambda: three.isr() == (target,))
+            await topic.assert_uploaded_at_deadline(written_at, segments=2)
+
+    run(scenario())
+
+
 def test_a_new_leader_counts_from_the_first_record_after_the_bucket(tmp_path):
     async def scenario():
         async with tiered(tmp_path, 3) as topic:
