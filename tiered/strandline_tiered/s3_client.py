@@ -202,9 +202,15 @@ def foreign_errors(operation: str, key: str) -> Iterator[None]:
         if "CERTIFICATE_VERIFY_FAILED" in str(error):
             said = "the server's certificate comes from nobody who is trusted here: name its CA in tiering_ca_file"
             raise Refused("UntrustedCertificate", f"{operation} {key}: {said}") from None
-        raise Unavailable(f"{operation} {key}: {type(error).__name__}") from None
+        raise Unavailable(f"{operation} {key}: {type(error).__name__}{_host_of(error)}") from None
     except (HttpError, TimeoutError, OSError) as error:
         raise Unavailable(f"{operation} {key}: {type(error).__name__}") from None
+
+
+def _host_of(error: Any) -> str:
+    """Return the host that a failed request went to, for a message. It depends on `path_style`."""
+    host = urlsplit(str(error.kwargs.get("endpoint_url") or "")).hostname
+    return f" (host {host})" if host else ""
 
 
 def of_response(operation: str, key: str, response: dict[str, Any]) -> ObjectStoreError:

@@ -15,6 +15,10 @@ from strandline_operator.cli.processes import normal_key
 _EFFECTS = {
     "authorizer_class_name": "ACLs are not enforced unless the Cluster has spec.authorization",
     "offsets_retention_minutes": "committed offsets expire after the default time",
+    "tiering_region": "the bucket's region comes from the AWS environment",
+    "tiering_path_style": "the bucket is addressed in the default style",
+    "tiering_ca_file": "the bucket's certificate must come from a public CA",
+    "tiering_credentials_directory": "the bucket's credentials come from the AWS environment",
 }
 
 

@@ -6,8 +6,10 @@ import asyncio
 import os
 
 import pytest
+from botocore.exceptions import EndpointConnectionError
 
-from strandline_tiered.s3_client import ClientHolder, S3Config
+from strandline_tiered.object_store import Unavailable
+from strandline_tiered.s3_client import ClientHolder, S3Config, foreign_errors
 
 
 class Intercepted(Exception):  # noqa: N818
@@ -62,6 +64,11 @@ def test_path_style_decides_where_the_bucket_is_named(endpoint_url, path_style, 
     )
     assert request.url == url
     assert b"/eu-west-1/s3/" in request.headers["Authorization"]
+
+
+def test_a_failed_connection_names_the_host():
+    with pytest.raises(Unavailable, match=r"\(host records\.minio\.test\)$"), foreign_errors("GET", "key"):
+        raise EndpointConnectionError(endpoint_url="http://records.minio.test:9000/key?uploadId=1")
 
 
 def test_an_endpoint_from_the_environment_follows_the_same_rule(monkeypatch):
