@@ -128,6 +128,8 @@ class LogManager:
         # Held while one of several threads that open logs looks whose data has a name.
         self._renaming = threading.Lock()
         self.checkpoint_round = 0
+        self.names_round = 0
+        """Incremented whenever a log gives up its name."""
 
     def _path(self, name: str) -> str:
         return f"{self._root}/{name}" if self._root else name
@@ -384,7 +386,7 @@ class LogManager:
         self._fresh.discard(old)
         self.offline.pop(old, None)
         with self.checkpoint_lock:
-            self.checkpoint_round += 1
+            self.names_round += 1
             for offsets in (
                 self._recovery_points,
                 self._starts,
@@ -495,7 +497,7 @@ class LogManager:
             self._high_watermarks.pop(key, None)
             self.offline.pop(key, None)
         with self.checkpoint_lock:
-            self.checkpoint_round += 1
+            self.names_round += 1
             for key in self.cleaned.keys() & keys:
                 del self.cleaned[key]
         self._forgets = True
@@ -670,9 +672,10 @@ class Checkpoint:
     `write` blocks and may run on another.
     """
 
-    __slots__ = ("_high_watermarks", "_manager", "_recovery_points", "_round", "_starts")
+    __slots__ = ("_high_watermarks", "_manager", "_names_round", "_recovery_points", "_round", "_starts")
 
     def __init__(self, manager: LogManager, high_watermarks: Mapping[TopicPartition, int]) -> None:
+        self._names_round = manager.names_round
         # A thread may be adding logs meanwhile.
         logs = manager.logs.copy().items()
         points, starts = manager.offsets_of_closed()
@@ -686,6 +689,8 @@ class Checkpoint:
         """Write the three files. Raises DiskError."""
         manager = self._manager
         with manager.checkpoint_lock:
+            if self._names_round != manager.names_round:
+                return  # a new log with a reused name must not inherit these offsets
             # A truncation since then has written lower recovery points: these would undo it.
             if self._round == manager.checkpoint_round:
                 manager.write_offsets(RECOVERY_POINTS, self._recovery_points)

@@ -696,7 +696,7 @@ class ReplicaManager:
                 has_group_offsets=topic.topic_name == CONSUMER_OFFSETS,
             ),
         )
-        if begins and (topic.deleting or topic.slices[0].topic_epoch >= _UNDELETED_TOPIC_EPOCH):
+        if begins and _may_have_been_hidden(topic):
             partition.inherit_transactions()
             self._inheriting[topic.topic_id, index] = None
 
@@ -945,6 +945,12 @@ class _Scope(NamedTuple):
 
     has_retired: bool
     serves_hidden: bool
+
+
+def _may_have_been_hidden(topic: TopicView) -> bool:
+    if topic.topic_name in INTERNAL_TOPICS:
+        return False
+    return topic.deleting or topic.slices[0].topic_epoch >= _UNDELETED_TOPIC_EPOCH
 
 
 def _log_key(partition: Partition) -> TopicPartition:
