@@ -31,6 +31,8 @@ logger = logging.getLogger(__name__)
 
 OPENINGS_AT_ONCE = 8
 Work: TypeAlias = Callable[[], Coroutine[object, object, None]]
+MAX_FIRST_DELAY_S: Final = 30.0
+"""As Kafka's `log.initial.task.delay.ms`. Otherwise a broker that restarts often would never apply retention."""
 FIRST_PAUSE_S: Final = 0.2
 LONGEST_PAUSE_S: Final = 30.0
 """Work that ran for longer than this before it failed begins again after the first pause."""
@@ -52,7 +54,7 @@ class Tasks:
         self.spawn(self._keep(work), name_of(work))
 
     def every(self, interval_s: float, work: Work) -> None:
-        """Run `work` again and again, `interval_s` seconds after its last end."""
+        """Run `work` repeatedly, `interval_s` seconds after its last end; the first time within `MAX_FIRST_DELAY_S`."""
         self.spawn(self._repeat(interval_s, work), name_of(work))
 
     def spawn(self, work: Coroutine[object, object, None], name: str = "") -> None:
@@ -84,8 +86,10 @@ class Tasks:
 
     async def _repeat(self, interval_s: float, work: Work) -> None:
         backoff = self._backoff()
+        delay_s = min(interval_s, MAX_FIRST_DELAY_S)
         while True:
-            await asyncio.sleep(interval_s)
+            await asyncio.sleep(delay_s)
+            delay_s = interval_s
             try:
                 await work()
             except Exception as error:  # noqa: BLE001 # logged by `_pause`
