@@ -6,14 +6,16 @@
 - on the listener between brokers: whoever logged in there is a broker. No rule can make somebody one, nor a name;
 - who is a super user.
 
-While nobody has told this broker which rules there are, only super users get in. `Cluster.spec.kafkaAdmin` judges as well:
-what clients administer takes both.
+Authorization fails closed. Until the broker has read the ACLs, it serves only super users. The settings of a deleted
+Cluster stay in effect. A broker that has not seen the final version of a deleted Cluster cannot know that authorization was
+off, so it allows only what ACLs allow. Administrative requests must also pass `Cluster.spec.kafkaAdmin`.
 
 Whoever lacks a right must not learn what exists. So handlers ask before they look anything up, and leave out what a client
 did not name itself. A refusal has Kafka's error code, is counted, and is logged at a bounded rate.
 
-`Rights` are those of one connection. Its decisions are kept until the rules change, because Produce and Fetch need one for
-every topic. In their answers, rights are also shown as bit fields (KIP-430).
+`Rights` holds the permissions of one connection. Produce and Fetch need a decision for every topic, so the connection
+caches grants until the ACLs change. It never caches a denial, or a topic that does not exist: the client chooses those names.
+Responses also report permissions as bit fields (KIP-430).
 
 Source: Apache Kafka 4.2, `AuthHelper`, `KafkaApis`, `ControllerApis`.
 """
@@ -27,7 +29,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple
 from uuid import UUID
 
-from strandline_broker.cluster.model import ACCESS_RULES, CLUSTER, Authorization, Cluster
+from strandline_broker.cluster.model import ACCESS_RULES, CLUSTER, Authorization
 from strandline_broker.errors import ErrorCode, KafkaError, quoted
 from strandline_broker.limits import RateLimitedLog
 from strandline_broker.security.acl import (
@@ -48,7 +50,10 @@ logger = logging.getLogger(__name__)
 NOT_REQUESTED: Final = -(1 << 31)
 """Authorized operations that the client did not ask for."""
 MAX_DECISIONS: Final = 20_000
-"""Kept for one connection."""
+"""Existing topics that one connection caches as readable, and as writable."""
+MAX_RECENT_GRANTS: Final = 32
+"""Other allowed operations that one connection caches, such as those on its group and its transactional id."""
+_MAX_CACHED_NAME_LENGTH: Final = 255
 
 TopicKey = str | bytes
 """A topic's name or id."""
@@ -107,29 +112,29 @@ _SERVICE_ACCOUNT: Final = re.compile("system:serviceaccount:([^:]+):([^:]+)")
 class Rights:
     """What one connection may do, as long as neither the rules nor its principal change."""
 
-    __slots__ = ("_decided", "_host", "authorizer", "has_all", "principal", "readable", "writable")
+    __slots__ = ("_granted", "_host", "authorizer", "has_all", "principal", "readable", "writable")
 
     def __init__(self, authorizer: Authorizer, principal: str, host: str) -> None:
         self.authorizer = authorizer
         self.principal = principal
         self.has_all = authorizer.is_super_user(principal)
         self._host = host
-        self._decided: dict[tuple[Right, str], bool] = {}
+        self._granted: set[tuple[Right, str]] = set()
         self.readable: set[TopicKey] = set()
         """Topics that are known to be allowed, as requests name them."""
         self.writable: set[TopicKey] = set()
 
     def may(self, right: Right, name: str) -> bool:
         """Say whether the connection has a right on the resource of that name."""
-        wish = (right, name)
-        decision = self._decided.get(wish)
-        if decision is None:
-            if len(self._decided) >= MAX_DECISIONS:
-                self._decided.clear()
-            decision = self._decided[wish] = self.authorizer.allows(
-                self.principal, self._host, right.operation, right.resource_type, name
-            )
-        return decision
+        if (right, name) in self._granted:
+            return True
+        if not self.authorizer.allows(self.principal, self._host, right.operation, right.resource_type, name):
+            return False
+        if len(name) <= _MAX_CACHED_NAME_LENGTH:
+            if len(self._granted) >= MAX_RECENT_GRANTS:
+                self._granted.clear()
+            self._granted.add((right, name))
+        return True
 
     def may_some(self, right: Right) -> bool:
         """Say whether there may be a resource on which the connection has a right."""
@@ -142,8 +147,6 @@ class Access:
     def __init__(self, view: ClusterView, configured: Authorization | None, now: Callable[[], float]) -> None:
         self._view = view
         self._configured = configured
-        # What the Cluster said last: one that is deleted leaves nobody in whom it kept out.
-        self._declared: Authorization | None = None
         # None where nobody needs rights, and while what decides has changed and nobody has asked since.
         self._authorizer: Authorizer | None = None
         self._is_current = False
@@ -157,13 +160,16 @@ class Access:
     def _on_change(self, change: Change) -> None:
         if change.substantial and change.kind in (ACCESS_RULES, CLUSTER):
             self._authorizer, self._is_current, self.is_on = None, False, True
-            if isinstance(change.new, Cluster):
-                self._declared = change.new.authorization
+
+    def _settings(self) -> Authorization | None:
+        """Return the authorization settings in effect, or None if authorization is off."""
+        cluster = self._view.last_cluster
+        if cluster is not None:
+            return cluster.authorization or self._configured
+        return Authorization(self._configured.super_users if self._configured is not None else frozenset())
 
     def _renew(self) -> None:
-        if self._view.cluster is not None:
-            self._declared = self._view.cluster.authorization
-        wanted = self._declared or self._configured
+        wanted = self._settings()
         self.is_on = wanted is not None
         if wanted is None:
             self._authorizer, self._is_current = None, True
@@ -265,13 +271,13 @@ class Access:
             if name is None:
                 continue
             refusal = self.refusal(connection, right, name)
-            if refusal is None:
+            if refusal is not None:
+                refused = refused if refused is not None else {}
+                refused[key] = refusal
+            elif name in self._view.topics:
                 if len(allowed) >= MAX_DECISIONS:
                     allowed.clear()
                 allowed.add(key)
-            else:
-                refused = refused if refused is not None else {}
-                refused[key] = refusal
         return refused if refused is not None else _NONE_REFUSED
 
     def _name_of(self, topic_id: bytes) -> str | None:

@@ -19,6 +19,7 @@ from collections import OrderedDict
 from typing import TYPE_CHECKING, cast
 
 from strandline_broker.api.brokers import leader_endpoints
+from strandline_broker.api.topics import MAX_NAME_LENGTH
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import LimitReached
 from strandline_broker.wire.fetch import NEVER_COMPACTED, encode_fetch_response
@@ -50,6 +51,11 @@ MAX_TARGETS = 200_000
 _MAX_EPOCH = 2**31 - 1
 _MAX_SESSION_ID = 2**31 - 1
 TopicKey = str | bytes
+
+
+def can_name_topic(key: TopicKey) -> bool:
+    """Return whether a key is short enough for a topic. Caches reject other keys, which limits their size in bytes."""
+    return isinstance(key, bytes) or (len(key) <= MAX_NAME_LENGTH and key.isascii())
 
 
 class FetchTarget:
@@ -175,7 +181,9 @@ class FetchSessionCache:
             if former is not None and former.owner == owner:
                 self._drop(former)
             targets = [FetchTarget(key, entry) for key, entries in request.topics for entry in entries]
-            if epoch == FINAL_EPOCH or not targets or not self._make_room(len(targets), now):
+            if epoch == FINAL_EPOCH or not targets or not _has_only_topic_names(request):
+                return None, targets
+            if not self._make_room(len(targets), now):
                 return None, targets
             session = FetchSession(self._new_id(), owner, targets, now, uses_topic_ids=version >= 13)
             self._sessions[session.id] = session
@@ -193,6 +201,10 @@ class FetchSessionCache:
             raise KafkaError(ErrorCode.INVALID_FETCH_SESSION_EPOCH)
         if session.uses_topic_ids != (version >= 13):
             raise KafkaError(ErrorCode.FETCH_SESSION_TOPIC_ID_ERROR)
+        if not (session.uses_topic_ids or _has_only_topic_names(request)):
+            # The client retries with a full request, which is served without a session.
+            self._drop(session)
+            raise KafkaError(ErrorCode.FETCH_SESSION_ID_NOT_FOUND)
         before = len(session.targets)
         session.update(request)
         self._target_count += len(session.targets) - before
@@ -239,6 +251,13 @@ class FetchSessionCache:
             session_id = self._rng.randint(1, _MAX_SESSION_ID)
             if session_id not in self._sessions:
                 return session_id
+
+
+def _has_only_topic_names(request: FetchRequest) -> bool:
+    for key, _ in request.topics:  # noqa: SIM110 - a generator would slow down every fetch
+        if not can_name_topic(key):
+            return False
+    return True
 
 
 def encode_rows(

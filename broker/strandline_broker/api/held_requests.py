@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from strandline_broker.api.fetch_sessions import can_name_topic
 from strandline_broker.wire.apis import ApiKey
 
 if TYPE_CHECKING:
@@ -109,7 +110,7 @@ class HeldRequests:
         """Return until when requests for a partition wait; 0 for one that nobody has to wait for."""
         if self._replicas.is_coming(*name):
             patience_s = COMING_S
-        elif self._replicas.is_unheard_of(*name):
+        elif can_name_topic(name[0]) and self._replicas.is_unheard_of(*name):
             name = (name[0], _ANY)  # once for all of them: a producer may ask for one after the other
             patience_s = UNHEARD_S
         else:

@@ -104,9 +104,15 @@ def check_collision(name: str, existing: Iterable[str], is_shown: Callable[[str]
             raise KafkaError(ErrorCode.INVALID_TOPIC_EXCEPTION, f"Topic '{name}' collides with {which}")
 
 
+def kafka_admin(view: ClusterCache) -> str:
+    """Return the `kafkaAdmin` policy in effect. The policy of a deleted Cluster still applies."""
+    cluster = view.last_cluster
+    return cluster.kafka_admin if cluster is not None else "None"
+
+
 def may_create(view: ClusterCache) -> bool:
     """Say whether Kafka clients may create topics."""
-    return view.cluster is None or view.cluster.kafka_admin != "None"
+    return kafka_admin(view) != "None"
 
 
 def check_create(view: ClusterCache) -> None:
@@ -124,7 +130,7 @@ def check_change(view: ClusterCache, topic: Topic | None) -> None:
 
     `topic` is its Topic object, or None for a topic that has none. Raises KafkaError(POLICY_VIOLATION).
     """
-    policy = view.cluster.kafka_admin if view.cluster is not None else "All"
+    policy = kafka_admin(view)
     if policy == "All" or (policy == "CreatedByKafka" and topic is not None and topic.created_by_kafka_admin):
         return
     why = (
@@ -142,7 +148,7 @@ def check_admin(view: ClusterCache, what: str) -> None:
 
     `what` says what they may not do. Raises KafkaError(POLICY_VIOLATION).
     """
-    if view.cluster is not None and view.cluster.kafka_admin == "None":
+    if kafka_admin(view) == "None":
         raise KafkaError(
             ErrorCode.POLICY_VIOLATION, f"Kafka clients may not {what} of this cluster (kafkaAdmin: None)"
         )
@@ -150,13 +156,13 @@ def check_admin(view: ClusterCache, what: str) -> None:
 
 def is_open(view: ClusterCache) -> bool:
     """Say whether clients may change every topic."""
-    return view.cluster is None or view.cluster.kafka_admin == "All"
+    return kafka_admin(view) == "All"
 
 
 def check_brokers(view: ClusterCache) -> None:
     """Refuse to change settings of running brokers, which reach every client. Raises KafkaError(POLICY_VIOLATION)."""
     if not is_open(view):
-        policy = view.cluster.kafka_admin if view.cluster is not None else "All"
+        policy = kafka_admin(view)
         raise KafkaError(
             ErrorCode.POLICY_VIOLATION,
             f"Kafka clients may not change settings of brokers (kafkaAdmin: {policy}), because they apply to all clients",
@@ -166,7 +172,7 @@ def check_brokers(view: ClusterCache) -> None:
 def check_rules(view: ClusterCache, what: str = "access rules") -> None:
     """Refuse to change who may do what, or how much, which reaches every client. Raises KafkaError(POLICY_VIOLATION)."""
     if not is_open(view):
-        policy = view.cluster.kafka_admin if view.cluster is not None else "All"
+        policy = kafka_admin(view)
         raise KafkaError(
             ErrorCode.POLICY_VIOLATION,
             f"Kafka clients may not change {what} (kafkaAdmin: {policy}), because they apply to all clients",
@@ -178,7 +184,7 @@ def check_defaults(view: ClusterCache) -> None:
 
     Raises KafkaError(POLICY_VIOLATION).
     """
-    policy = view.cluster.kafka_admin if view.cluster is not None else "All"
+    policy = kafka_admin(view)
     if policy != "All":
         raise KafkaError(
             ErrorCode.POLICY_VIOLATION,

@@ -27,6 +27,7 @@ Names and ids of objects are made here alone, so that no two writers spell the s
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import json
 import re
@@ -41,7 +42,7 @@ from uuid import UUID, uuid5
 import orjson
 
 from strandline_broker.cluster.topic_config import texts_of
-from strandline_broker.security.acl import AclRule
+from strandline_broker.security.acl import AclRule, read_fail_closed
 from strandline_broker.security.quotas import Quota
 
 # A Kubernetes-shaped object: apiVersion, kind, metadata, spec, status as nested JSON values.
@@ -349,15 +350,19 @@ class Cluster(DeclaredObject):
 
     @property
     def authorization(self) -> Authorization | None:
-        """What the Cluster says about rights of clients; None where it says nothing."""
+        """The value of `spec.authorization`, or None if it is unset.
+
+        A malformed value yields the strictest one: ACLs apply, and there are no super users.
+        """
         given = self.spec.get("authorization")
         if given is None:
             return None
-        users = (str(user) for user in given.get("superUsers") or ())
-        return Authorization(
-            frozenset(user if user.startswith("User:") else f"User:{user}" for user in users),
-            given.get("allowEveryoneIfNoAclFound", False),
-        )
+        if not isinstance(given, dict) or given.get("type", "simple") != "simple":
+            return Authorization()
+        users, allow = given.get("superUsers") or [], given.get("allowEveryoneIfNoAclFound", False)
+        if not (isinstance(users, list) and isinstance(allow, bool)):
+            return Authorization()
+        return Authorization(frozenset(f"User:{str(user).removeprefix('User:')}" for user in users), allow)
 
     @classmethod
     def from_object(cls, obj: Object) -> Cluster:
@@ -1327,6 +1332,33 @@ class AccessRules:
             rules=tuple(AclRule.from_object(rule) for rule in spec.get("rules") or ()),
             part=spec.get("part", 0),
             quotas=tuple(Quota.from_object(quota) for quota in spec.get("quotas") or ()),
+            uid=metadata.get("uid", ""),
+            resource_version=metadata.get("resourceVersion", ""),
+        )
+
+    @classmethod
+    def fail_closed(cls, obj: Object) -> AccessRules:
+        """Read a stored object for enforcement. Ignoring a malformed one would drop its Deny rules.
+
+        Malformed rules are replaced by `acl.read_fail_closed`, and malformed quotas are skipped.
+        """
+        metadata = obj["metadata"]
+        spec: Object = obj["spec"] if isinstance(obj.get("spec"), dict) else {"rules": [None]}
+        rules, given_quotas = spec.get("rules") or [], spec.get("quotas")
+        quotas = []
+        for quota in given_quotas if isinstance(given_quotas, list) else ():
+            with contextlib.suppress(*MALFORMED):
+                quotas.append(Quota.from_object(quota))
+        return cls(
+            cluster=(metadata.get("labels") or {}).get(LABEL_CLUSTER) or metadata["name"].partition(".")[0],
+            managed_by=str(spec.get("managedBy", "")),
+            rules=tuple(
+                rule
+                for one in (rules if isinstance(rules, list) else [None])
+                for rule in read_fail_closed(one)
+            ),
+            part=spec.get("part", 0),
+            quotas=tuple(quotas),
             uid=metadata.get("uid", ""),
             resource_version=metadata.get("resourceVersion", ""),
         )

@@ -56,6 +56,20 @@ from strandline_broker.cluster.store import ClusterStore, Event, EventType, Gone
 
 logger = logging.getLogger(__name__)
 
+
+def _read_access_rules(obj: Object) -> AccessRules:
+    """Return the rules to enforce, and log an object that is malformed."""
+    enforced = AccessRules.fail_closed(obj)
+    with contextlib.suppress(*MALFORMED):
+        if AccessRules.from_object(obj) == enforced:
+            return enforced
+    logger.error(
+        "AccessRules %s is malformed; brokers deny all that its invalid rules could deny until you correct or delete it",
+        obj["metadata"]["name"],
+    )
+    return enforced
+
+
 Typed = Cluster | ClusterState | Topic | PartitionSet | BrokerLease | Rebalance | AccessRules | User
 _PARSERS: Final[dict[str, Any]] = {
     CLUSTER: Cluster.from_object,
@@ -64,13 +78,14 @@ _PARSERS: Final[dict[str, Any]] = {
     PARTITION_SET: PartitionSet.from_object,
     LEASE: BrokerLease.from_object,
     REBALANCE: Rebalance.from_object,
-    ACCESS_RULES: AccessRules.from_object,
+    ACCESS_RULES: _read_access_rules,
     USER: User.from_object,
 }
 # Kinds of the on-disk copy: what a broker needs to go on serving. Topics are read only to answer admin requests.
 _SAVED_KINDS: Final = (CLUSTER, CLUSTER_STATE, PARTITION_SET, LEASE, ACCESS_RULES)
 # The on-disk copy begins with it.
 _MAGIC: Final = b"strandline-view 1"
+_DELETED_CLUSTER: Final = "deletedCluster"
 
 # Changes that are remembered: brokers look after each of them, or after a few that came together.
 _CHANGES_MAX: Final = 4_096
@@ -177,6 +192,10 @@ class ClusterCache:
         self._listed: set[str] = set()
         # As stored, for the on-disk copy: JSON takes less memory than objects, and is written as it is.
         self._encoded: dict[str, dict[str, orjson.Fragment]] = {kind: {} for kind in _SAVED_KINDS}
+        # The last Cluster that was seen, parsed and encoded. It outlives the object's deletion.
+        self._last_cluster: tuple[Cluster, orjson.Fragment] | None = None
+        # UIDs of the objects whose current version cannot be parsed, by kind and name.
+        self._malformed: dict[str, dict[str, str]] = {kind: {} for kind in _PARSERS}
         self._leases: dict[int, BrokerLease] = {}
         self._slices: dict[UUID, dict[int, PartitionSet]] = {}
         self._ids_by_name: dict[str, dict[UUID, None]] = {}
@@ -196,6 +215,15 @@ class ClusterCache:
         found = self._objects[CLUSTER].get(self.cluster_name)
         assert found is None or isinstance(found, Cluster)
         return found
+
+    @property
+    def last_cluster(self) -> Cluster | None:
+        """The Cluster object, or its final version if a watch saw its deletion. Its restrictions stay in effect."""
+        return self._last_cluster[0] if self._last_cluster is not None else None
+
+    def malformed(self, kind: str) -> Mapping[str, str]:
+        """Return the UIDs, by name, of the objects of a kind that exist but cannot be parsed."""
+        return MappingProxyType(self._malformed[kind])
 
     @property
     def state(self) -> ClusterState | None:
@@ -294,12 +322,15 @@ class ClusterCache:
         changes = []
         seen = set()
         self._listed.add(kind)
+        self._malformed[kind].clear()
         for obj in objects:
             seen.add(obj["metadata"]["name"])
             change = self._put(kind, obj)
             if change is not None:
                 changes.append(change)
         for name in [name for name in self._objects[kind] if name not in seen]:
+            if kind == CLUSTER:
+                self._last_cluster = None  # it may have changed before it was deleted
             change = self._remove(kind, name)
             if change is not None:
                 changes.append(change)
@@ -318,7 +349,9 @@ class ClusterCache:
         except MALFORMED as error:
             # Keep what was known: a mistake in one object must not take a topic or a broker away.
             logger.error("%s %s cannot be read and is ignored: %r", kind, name, error)
+            self._malformed[kind][name] = obj["metadata"].get("uid", "")
             return None
+        self._malformed[kind].pop(name, None)
         if _cluster_of(new) != self.cluster_name:
             # Another cluster's; or one that was this cluster's, so that it must not stay.
             return self._remove(kind, name)
@@ -328,14 +361,20 @@ class ClusterCache:
         self._objects[kind][name] = new
         if kind in self._encoded:
             self._encoded[kind][name] = _encode(obj)
+        if isinstance(new, Cluster):
+            self._last_cluster = new, self._encoded[kind][name]
         change = Change(kind, name, old, new, old is None or not _same_substance(old, new))
         self._index(change)
         return change
 
     def _remove(self, kind: str, name: str) -> Change | None:
+        was_malformed = self._malformed[kind].pop(name, None) is not None
         old = self._objects[kind].pop(name, None)
         if old is None:
-            return None
+            # A User that could never be parsed may still have a credential to revoke.
+            return (
+                Change(kind, name, None, None, substantial=True) if was_malformed and kind == USER else None
+            )
         if kind in self._encoded:
             del self._encoded[kind][name]
         change = Change(kind, name, old, None, substantial=True)
@@ -425,7 +464,7 @@ class ClusterCache:
             for kind, encoded in self._encoded.items()
             if kind != ACCESS_RULES or kind in self._listed
         }
-        body = orjson.dumps({"cluster": self.cluster_name, "objects": objects})
+        body = orjson.dumps({"cluster": self.cluster_name, "objects": objects, **self._deleted_cluster()})
         return b"%s %08x\n%s" % (_MAGIC, zlib.crc32(body), body)
 
     def changes_to_bytes(self, changes: Iterable[Changed]) -> bytes:
@@ -438,8 +477,19 @@ class ClusterCache:
                 gone.setdefault(kind, []).append(name)
             else:
                 objects.setdefault(kind, []).append(encoded)
-        line = orjson.dumps({"objects": objects, "gone": gone})
+        line = orjson.dumps({"objects": objects, "gone": gone, **self._deleted_cluster()})
         return b"\n%08x %s" % (zlib.crc32(line), line)
+
+    def _deleted_cluster(self) -> dict[str, orjson.Fragment]:
+        """Return the field that saves the last version of a deleted Cluster. Older brokers ignore the field."""
+        if self.cluster is not None or self._last_cluster is None:
+            return {}
+        return {_DELETED_CLUSTER: self._last_cluster[1]}
+
+    def _load_deleted_cluster(self, saved: Mapping[str, Any]) -> None:
+        if self.cluster is None:
+            obj = saved.get(_DELETED_CLUSTER)
+            self._last_cluster = (Cluster.from_object(obj), _encode(obj)) if obj else None
 
     def from_bytes(self, data: bytes) -> list[Change]:
         """Fill the cache from `to_bytes`, with what was appended to it.
@@ -456,6 +506,7 @@ class ClusterCache:
         # What an older version saved has no AccessRules, and says nothing about them.
         found = {kind: saved["objects"][kind] for kind in _SAVED_KINDS if kind in saved["objects"]}
         changes = [change for kind, objects in found.items() for change in self.replace(kind, objects)]
+        self._load_deleted_cluster(saved)
         for number, line in enumerate(lines, 1):
             if line[:9] != b"%08x " % zlib.crc32(line[9:]):
                 if number == len(lines):
@@ -470,6 +521,7 @@ class ClusterCache:
             yield from filter(None, (self._put(kind, obj) for obj in objects))
         for kind, names in saved["gone"].items():
             yield from filter(None, (self._remove(kind, name) for name in names))
+        self._load_deleted_cluster(saved)
 
 
 def _encode(obj: Object) -> orjson.Fragment:

@@ -17,21 +17,26 @@ Source: Apache Kafka 4.2, `StandardAuthorizerData`, `Authorizer.authorizeByResou
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from enum import IntEnum
+from functools import cache
 from ipaddress import IPv6Address, ip_address
-from typing import Any, Final, NamedTuple, Self
+from typing import Any, Final, NamedTuple, Self, TypeVar
 
 from strandline_broker.security.principals import deny_spellings, spellings
 
 WILDCARD: Final = "*"
 EVERYBODY: Final = "User:*"
+NO_PRINCIPAL: Final = "User:__placeholder"
+"""A reserved name that no client authenticates as. See `placeholder`."""
 CLUSTER_NAME: Final = "kafka-cluster"
 """The one resource of type Cluster."""
 GROUPLESS_CONSUMER: Final = "strandline-consume"
 """The group id of `strandline consume` without `--group`. librdkafka requires one, and looks up its coordinator."""
 MAX_NAME_BYTES: Final = 512
 """Of a principal and of a resource in a rule."""
+
+_Field = TypeVar("_Field")
 
 
 class _Named(IntEnum):
@@ -45,11 +50,15 @@ class _Named(IntEnum):
     @classmethod
     def parse(cls, text: str) -> Self:
         """Return the member of that word, in whatever letter case. Raises ValueError, whose text is for the user."""
-        wanted = text.lower()
-        for member in cls:
-            if member.text.lower() == wanted:
-                return member
-        raise ValueError(f"{text!r} is not one of {', '.join(member.text for member in cls)}")
+        member = _members_by_word(cls).get(text.lower())
+        if member is None:
+            raise ValueError(f"{text!r} is not one of {', '.join(member.text for member in cls)}")
+        return cls(member)
+
+
+@cache
+def _members_by_word(names: type[_Named]) -> dict[str, _Named]:
+    return {member.text.lower(): member for member in names}
 
 
 class Operation(_Named):
@@ -242,6 +251,51 @@ def check_rule(rule: AclRule) -> AclRule:
         return rule._replace(host=str(ip_address(rule.host)))
     except ValueError:
         raise ValueError(f"host {rule.host!r} is neither an IP address nor {WILDCARD}") from None
+
+
+def placeholder(rule: AclRule) -> AclRule:
+    """Return a rule for the same resources that allows and denies nothing.
+
+    Under `allow_if_no_rule`, resources are open to all clients once no rule names them. A placeholder prevents that.
+    """
+    return rule._replace(
+        principal=NO_PRINCIPAL, operation=Operation.ALL, permission=Permission.DENY, host=WILDCARD
+    )
+
+
+def read_fail_closed(obj: object) -> list[AclRule]:
+    """Read a stored rule. If the rule is malformed, return rules that deny at least what it could have denied.
+
+    Each unreadable field takes its widest value. A malformed Allow rule becomes a placeholder.
+    """
+    fields: Mapping[str, Any] = obj if isinstance(obj, Mapping) else {}
+    kind = _field(ResourceType.parse, fields.get("resourceType"))
+    name = _field(str, fields.get("resourceName"))
+    principal = _field(lambda text: text if ":" in text else None, fields.get("principal"))
+    operation = _field(Operation.parse, fields.get("operation"))
+    permission = _field(Permission.parse, fields.get("permission", "Allow" if fields else None))
+    pattern = _field(PatternType.parse, fields.get("patternType", "Literal"))
+    host = _field(_checked_host, fields.get("host", WILDCARD))
+    if kind and name and principal and operation and permission and pattern and host:
+        return [AclRule(kind, name, principal, operation, permission, pattern, host)]
+    if not (name and pattern):
+        name, pattern = WILDCARD, PatternType.LITERAL
+    widest = (principal or EVERYBODY, operation or Operation.ALL, Permission.DENY, pattern, host or WILDCARD)
+    denials = [AclRule(one, name, *widest) for one in ([kind] if kind else ResourceType)]
+    return [placeholder(rule) for rule in denials] if permission is Permission.ALLOW else denials
+
+
+def _field(parse: Callable[[str], _Field], value: object) -> _Field | None:
+    try:
+        return parse(value) if isinstance(value, str) else None
+    except ValueError:
+        return None
+
+
+def _checked_host(host: str) -> str:
+    if host != WILDCARD:
+        ip_address(host)
+    return host
 
 
 def normal_host(host: str) -> str:

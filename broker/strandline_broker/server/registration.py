@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 from strandline_broker.cluster.lease_keeper import LeaseKeeper, LeaseLost, micro_time
 from strandline_broker.cluster.model import (
+    ACCESS_RULES,
     FORMAT_VERSION,
     PARTITION_SET,
     BrokerLease,
@@ -70,9 +71,19 @@ async def hear_of_cluster(view: ClusterView, *, knows_cluster: bool) -> None:
 
 
 async def hear_of_rules(view: ClusterView) -> None:
-    """Learn which access rules there are, before any client can ask: until then only super users would get in."""
+    """Wait briefly for the current ACLs before clients connect. Saved ACLs suffice only while the store is unavailable."""
     with contextlib.suppress(TimeoutError):
-        await view.wait_until(lambda view: view.access_rules() is not None, STALE_AFTER_S)
+        await view.wait_until(
+            lambda view: (
+                view.follows(ACCESS_RULES) or (view.fresh_since is None and view.knows(ACCESS_RULES))
+            ),
+            STALE_AFTER_S,
+        )
+    if view.last_cluster is None:
+        logger.error(
+            "Cluster %s does not exist, so clients may do only what ACLs allow; apply the Cluster again",
+            view.cluster_name,
+        )
     if view.access_rules() is None:
         logger.error(
             "no access rules can be read, so only super users are served; apply the definitions in crds/, and look at what "

@@ -424,7 +424,7 @@ def _encode_flexible_response(
     tail = encode_uvarint(len(topics) + 1)
     for key, partitions in topics:
         if version < FIRST_WITH_TOPIC_IDS:
-            name = encode_compact_string(key)
+            name = encode_compact_string(key)  # type: ignore[arg-type]  # these versions use names
         elif type(key) is bytes and len(key) == 16:
             name = key
         else:
@@ -523,7 +523,7 @@ def _encode_legacy_response(
     pending = [_pack_int32(len(topics))]
     append = pending.append
     for key, partitions in topics:
-        append(encode_string(key))
+        append(encode_string(key))  # type: ignore[arg-type]  # these versions use names
         append(_pack_int32(len(partitions)))
         for partition in partitions:
             index, error, high, stable, start, aborted, preferred, records = partition[:8]

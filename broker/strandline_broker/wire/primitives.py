@@ -11,7 +11,7 @@ Source: https://kafka.apache.org/protocol#protocol_types, KIP-482 (compact types
 from __future__ import annotations
 
 import struct
-from functools import lru_cache
+from collections.abc import Callable
 from typing import Final
 
 from strandline_broker.errors import DecodeError, EncodeError
@@ -26,6 +26,8 @@ NO_UUID: Final = bytes(16)
 Buffer = bytes | bytearray | memoryview
 _MAX_VARINT_SHIFT = 28
 _MAX_STRING = 0x7FFF
+_MAX_CACHED_STRINGS = 4096
+_MAX_CACHED_STRING_BYTES = 256
 _ONE_BYTE: Final = tuple(bytes((value,)) for value in range(0x80))
 
 
@@ -189,22 +191,43 @@ def encode_varint(value: int) -> bytes:
     return encode_uvarint(value << 1 if value >= 0 else (-value << 1) - 1)
 
 
-@lru_cache(maxsize=4096)
-def encode_string(value: str) -> bytes:
-    """Encode a string with an int16 length. Cached: the same topic names appear in every response."""
+class _EncodedStrings(dict[str, bytes]):
+    """A cache of encoded strings, because the same topic names appear in every response.
+
+    Responses also echo names that a client made up, so long strings are not cached.
+    """
+
+    def __init__(self, encode: Callable[[str], bytes]) -> None:
+        super().__init__()
+        self._encode = encode
+
+    def __missing__(self, value: str) -> bytes:
+        encoded = self._encode(value)
+        if len(encoded) <= _MAX_CACHED_STRING_BYTES:
+            if len(self) >= _MAX_CACHED_STRINGS:
+                self.clear()
+            self[value] = encoded
+        return encoded
+
+
+def _encode_string(value: str) -> bytes:
     data = value.encode()
     if len(data) > _MAX_STRING:
         raise EncodeError(f"string of {len(data)} bytes exceeds {_MAX_STRING}")
     return INT16.pack(len(data)) + data
 
 
-@lru_cache(maxsize=4096)
-def encode_compact_string(value: str) -> bytes:
-    """Encode a compact string. Cached: the same topic names appear in every response."""
+def _encode_compact_string(value: str) -> bytes:
     data = value.encode()
     if len(data) > _MAX_STRING:
         raise EncodeError(f"string of {len(data)} bytes exceeds {_MAX_STRING}")
     return encode_uvarint(len(data) + 1) + data
+
+
+encode_string: Callable[[str], bytes] = _EncodedStrings(_encode_string).__getitem__
+"""Encode a string with an int16 length."""
+encode_compact_string: Callable[[str], bytes] = _EncodedStrings(_encode_compact_string).__getitem__
+"""Encode a compact string."""
 
 
 def encode_nullable_string(value: str | None) -> bytes:

@@ -36,6 +36,7 @@ if TYPE_CHECKING:
 KEY = ApiKey.API_VERSIONS
 
 TRANSACTION_VERSION = "transaction.version"
+_MAX_SOFTWARE_LENGTH = 255
 _UNKNOWN_VERSION = -1
 
 
@@ -68,7 +69,10 @@ class ApiVersionsHandler:
         if FIRST_FLEXIBLE <= version <= MAX_VERSION:
             if not is_valid_software(software):
                 return answer_api_versions(version, header.correlation_id, software, ranges)
-            connection.client_software = (software.name, software.version)
+            connection.client_software = (
+                software.name[:_MAX_SOFTWARE_LENGTH],
+                software.version[:_MAX_SOFTWARE_LENGTH],
+            )
         if self._seen != self._broker.view.version:
             self._seen = self._broker.view.version
             self._frames.clear()
