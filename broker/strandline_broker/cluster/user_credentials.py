@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import base64
 import binascii
+import contextlib
 import hashlib
 import json
 import logging
@@ -30,9 +31,11 @@ from typing import Any, Final
 from strandline_broker.cluster.json_patch import pointer
 from strandline_broker.cluster.model import (
     ANNOTATION_USERS_VERSION,
+    CLUSTER_STATE,
     LABEL_CLUSTER,
     SECRET,
     Object,
+    cluster_state_name,
     new_secret,
 )
 from strandline_broker.cluster.patches import annotate_state
@@ -55,6 +58,8 @@ OF_CLIENT: Final = "client."
 SALT_SECRET: Final = "salt-secret"  # noqa: S105 - the name of an entry
 MAX_BYTES: Final = 900_000
 """All entries together: some 2,000 users. The store takes no larger object."""
+# Room above MAX_BYTES for existing users, so that a full Secret does not prevent a password change.
+_RESERVE_BYTES: Final = 100_000
 _SECRET_BYTES: Final = 32
 _NAME: Final = "name"
 _SOURCE: Final = "source"
@@ -169,7 +174,7 @@ async def change_credentials(
 def _operations(data: Mapping[str, str], changes: Mapping[str, UserEntry | None]) -> list[Operation]:
     operations: list[Operation] = []
     size = sum(map(len, data.values())) + sum(map(len, data))
-    grows = False
+    grows = adds_user = False
     for key, entry in changes.items():
         path = pointer("data", key)
         if entry is None:
@@ -183,12 +188,25 @@ def _operations(data: Mapping[str, str], changes: Mapping[str, UserEntry | None]
             more = len(text) - len(data[key]) if key in data else len(key) + len(text)
             size += more
             grows |= more > 0
-    if grows and size > MAX_BYTES:
+            adds_user |= key not in data
+    if grows and size > MAX_BYTES + (0 if adds_user else _RESERVE_BYTES):
         raise TooManyUsersError("the cluster has as many users as fit: remove some that are not needed")
     if operations and not data:
         # Somebody emptied the Secret, and the API server leaves out what is empty.
         operations.insert(0, {"op": "add", "path": "/data", "value": {}})
     return operations
+
+
+async def announce_credentials(store: ClusterStore, cluster: str) -> None:
+    """Make sure that brokers are told of the Secret's current version. Raises StoreError.
+
+    `change_credentials` does not tell them if the response to its write is lost, or if the announcement itself fails.
+    """
+    with contextlib.suppress(NotFound):
+        version = (await store.get(SECRET, credentials_secret_name(cluster)))["metadata"]["resourceVersion"]
+        metadata = (await store.get(CLUSTER_STATE, cluster_state_name(cluster)))["metadata"]
+        if (metadata.get("annotations") or {}).get(ANNOTATION_USERS_VERSION) != version:
+            await annotate_state(store, cluster, ANNOTATION_USERS_VERSION, version)
 
 
 async def _tell(store: ClusterStore, cluster: str, version: str) -> None:

@@ -21,7 +21,14 @@ from typing import TYPE_CHECKING
 
 import click
 
-from strandline_broker.cluster.model import CLUSTER, CLUSTER_STATE, BrokerPhase, http_endpoint, new_object
+from strandline_broker.cluster.model import (
+    ACCESS_RULES,
+    CLUSTER,
+    CLUSTER_STATE,
+    BrokerPhase,
+    http_endpoint,
+    new_object,
+)
 from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_broker.cluster.store import AlreadyExists, Conflict, NotFound, StoreError
 from strandline_broker.cluster.view import Change, ClusterView
@@ -199,6 +206,11 @@ class DevSession:
                 }
                 if defaults:
                     spec["config"] = defaults
+                if (await self.store.list(ACCESS_RULES))[0]:
+                    spec["authorization"] = {"type": "simple"}
+                    self.note(
+                        f"Cluster {name} was deleted but has ACLs, so authorization is on: apply the Cluster again"
+                    )
                 with contextlib.suppress(AlreadyExists):
                     await self.store.create(CLUSTER, new_object(CLUSTER, name, spec))
                     return

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from strandline_broker.cluster.store import Unavailable
-from strandline_operator.controller.users import Connection, Kept
+from strandline_operator.controller.user_passwords import Connection, Kept
 
 if TYPE_CHECKING:
     from strandline_broker.cluster.model import User
@@ -22,7 +22,7 @@ _SUFFIX = ".properties"
 
 
 class FolderPasswords:
-    """See `controller.users.Passwords`."""
+    """See `controller.user_passwords.Passwords`."""
 
     advice = "start strandline dev with --listener SASL_PLAINTEXT://localhost:9093, for example"
 
@@ -65,7 +65,7 @@ class FolderPasswords:
 
     async def keep_only(self, users: Iterable[User]) -> None:
         """See `Passwords.keep_only`."""
-        names = {f"{user.name}{_SUFFIX}" for user in users if user.has_password}
+        names = {f"{user.name}{_SUFFIX}" for user in users}
         for file in self._folder.glob(f"*{_SUFFIX}"):
             if file.name not in names:
                 file.unlink(missing_ok=True)
@@ -75,8 +75,10 @@ class FolderPasswords:
         try:
             with self._file(user).open(encoding="ascii", errors="replace") as file:
                 found = json.loads(file.readline().removeprefix("#"))
-        except (OSError, ValueError):
+        except (FileNotFoundError, ValueError):
             return {}
+        except OSError as error:
+            raise Unavailable(f"{self._file(user)} cannot be read: {error.strerror}") from error
         ours = isinstance(found, dict) and found.keys() == {"user", "version", "settings", "password"}
         return found if ours and found["user"] == user.uid else {}
 

@@ -43,7 +43,8 @@ async def delete_cluster(client: KubernetesClient, cluster: Object, events: Even
     if cluster["spec"].get("deletionPolicy", "Retain") != "Delete":
         message = (
             "volumes, partitions and their records stay (deletionPolicy Retain); apply a Cluster of this name again to go "
-            "on with them, or delete the PersistentVolumeClaims, PartitionSets and the ClusterState labelled "
+            "on with them, or delete the PersistentVolumeClaims, PartitionSets, ClusterState, AccessRules and Secret "
+            "labelled "
             f"{LABEL_CLUSTER}={name} to erase them"
         )
         events.post(namespace, Notice(CLUSTER, name, "Retained", message), uid)

@@ -1,7 +1,8 @@
 """Topics and Users whose Cluster does not exist, or does not want them: no controller looks after them.
 
 Of Topics, the finalizer must not hold them for ever: the same pure decision as the controller's, over a world without a
-Cluster, lets go with an Event what is being deleted. All others say in their status what is wrong.
+Cluster, lets go with an Event what is being deleted. All others say in their status what is wrong. Deleted
+Users lose their credentials and ACLs.
 """
 
 from __future__ import annotations
@@ -18,10 +19,12 @@ from strandline_broker.cluster.backoff import Backoff
 from strandline_broker.cluster.kubernetes_api import ApiRefusal
 from strandline_broker.cluster.model import CLUSTER, MALFORMED, TOPIC, USER, Cluster, Topic, User
 from strandline_broker.cluster.store import ClusterStore, StoreError
+from strandline_broker.cluster.view import ClusterCache
 from strandline_operator.controller.actions import Patch
 from strandline_operator.controller.conditions import Reason, Trouble
 from strandline_operator.controller.decisions import decide
-from strandline_operator.controller.users import write_status
+from strandline_operator.controller.user_writes import Enforcement
+from strandline_operator.controller.users import declared_users, write_status
 from strandline_operator.controller.world import World
 from strandline_operator.kopf_app.events import EventPoster
 from strandline_operator.kubernetes.client import KubernetesClient
@@ -101,17 +104,18 @@ class Orphans:
         decision = decide(World(cluster_name, now_ms=time.time_ns() // 1_000_000, topics=tuple(topics)))
         message = f"there is no Cluster {cluster_name} in this namespace; make it, or another User for the right one"
         trouble = Trouble(Reason.CLUSTER_NOT_FOUND, message, stalled=True)
+        clean = await self._revoke_deleted_users(namespace, (namespace, cluster_name))
         await _tell_users(store, namespace, (namespace, cluster_name), trouble)
         uids = {topic.name: topic.uid for topic in topics}
-        clean = True
         for action in (*decision.actions, *(status.patch for status in decision.statuses)):
             assert isinstance(action, Patch), "without a Cluster nothing is made or deleted"
             clean &= await self._write(store, namespace, action, uids.get(action.name, ""))
         return clean
 
     async def _look_from(self, namespace: str, key: ClusterKey) -> bool:
-        """Tell Users that belong to a Cluster in another namespace, if it does not take them. Return True."""
+        """Tell Users that belong to a Cluster in another namespace, if it does not take them. See `_look`."""
         found = await self._client.get(CLUSTER, *key)
+        clean = found is not None or await self._revoke_deleted_users(namespace, key)
         if found is None or namespace not in Cluster.from_object(found).allowed_namespaces:
             # Who may write Users here need not know what there is elsewhere.
             message = (
@@ -120,7 +124,16 @@ class Orphans:
             )
             trouble = Trouble(Reason.NAMESPACE_NOT_ALLOWED, message, stalled=True)
             await _tell_users(self._open_store(namespace), namespace, key, trouble)
-        return True
+        return clean
+
+    async def _revoke_deleted_users(self, namespace: str, cluster: ClusterKey) -> bool:
+        """Revoke the deleted Users of a namespace, because brokers may outlive their Cluster. Return whether it is done."""
+        users = ClusterCache(cluster[1])
+        users.replace(USER, (await self._open_store(namespace).list(USER))[0])
+        views = {"" if namespace == cluster[0] else namespace: users}
+        enforcement = Enforcement(self._open_store(cluster[0]), cluster[1])
+        await enforcement.run(declared_users(views, cluster[0], all_namespaces=False), revoke_only=True)
+        return not enforcement.needs_retry
 
     async def _write(self, store: ClusterStore, namespace: str, patch: Patch, uid: str) -> bool:
         try:

@@ -7,7 +7,8 @@ which the API server sends without the content. Kubernetes removes a Secret with
 from __future__ import annotations
 
 import base64
-from collections.abc import Iterable, Mapping
+import contextlib
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 from strandline_broker.cluster.kubernetes_api import ApiRefusal
@@ -21,7 +22,7 @@ from strandline_broker.cluster.model import (
     new_secret,
 )
 from strandline_broker.cluster.store import Conflict, Invalid
-from strandline_operator.controller.users import Connection, Kept, TakenError
+from strandline_operator.controller.user_passwords import Connection, Kept, TakenError
 from strandline_operator.kubernetes.blueprint import CLUSTER_IP, FIELD_MANAGER, SCRAM, client_listeners
 from strandline_operator.kubernetes.client import KubernetesClient
 
@@ -37,7 +38,7 @@ def login_connection(cluster: Cluster) -> Connection | None:
 
 
 class SecretPasswords:
-    """See `controller.users.Passwords`."""
+    """See `controller.user_passwords.Passwords`."""
 
     advice = "give one authentication.type scram-sha-512"
 
@@ -50,7 +51,8 @@ class SecretPasswords:
 
     async def look(self, user: User) -> Kept | None:
         """See `Passwords.look`."""
-        found = await self._client.metadata("Secret", user.meta.namespace, user.name)
+        with _as_store_error(user):
+            found = await self._client.metadata("Secret", user.meta.namespace, user.name)
         if found is None:
             return None
         if not any(owner.get("uid") == user.uid for owner in found["metadata"].get("ownerReferences") or ()):
@@ -64,7 +66,8 @@ class SecretPasswords:
         """See `Passwords.read`."""
         if await self.look(user) is None:
             return ""
-        found = await self._client.get("Secret", user.meta.namespace, user.name)
+        with _as_store_error(user):
+            found = await self._client.get("Secret", user.meta.namespace, user.name)
         text = ((found or {}).get("data") or {}).get("password", "")
         return base64.b64decode(text).decode(errors="replace").rstrip("\r\n")
 
@@ -85,7 +88,7 @@ class SecretPasswords:
             "annotations": {ANNOTATION_SETTINGS: settings},
             "ownerReferences": [owner],
         }
-        try:
+        with _as_store_error(user):
             if old is None:
                 stored = await self._client.create(secret)
             else:
@@ -97,16 +100,22 @@ class SecretPasswords:
                 }
                 patch = {"metadata": metadata, "data": data}
                 stored = await self._client.merge("Secret", user.meta.namespace, user.name, patch)
-        except ApiRefusal as refusal:
-            if refusal.code in (404, 409):
-                raise Conflict("Secret", user.name, ()) from None
-            raise Invalid(f"Secret {user.name}: {refusal}") from None
         if stored is None:
             raise Conflict("Secret", user.name, ())
         return _kept(stored)
 
     async def keep_only(self, users: Iterable[User]) -> None:
         """See `Passwords.keep_only`. Kubernetes removes what belonged to a User that is gone."""
+
+
+@contextlib.contextmanager
+def _as_store_error(user: User) -> Iterator[None]:
+    try:
+        yield
+    except ApiRefusal as refusal:
+        if refusal.code in (404, 409):
+            raise Conflict("Secret", user.name, ()) from None
+        raise Invalid(str(refusal)) from None
 
 
 def _kept(secret: Object) -> Kept:

@@ -29,9 +29,6 @@ from strandline_broker.cluster.model import (
 )
 from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_broker.cluster.user_credentials import (
-    UserEntry,
-    change_credentials,
-    client_key,
     entries_of,
     read_credentials,
 )
@@ -40,7 +37,8 @@ from strandline_operator.cli import client_settings as settings_file
 from strandline_operator.cli import passwords as files
 from strandline_operator.cli.passwords import FolderPasswords
 from strandline_operator.controller import users as module
-from strandline_operator.controller.users import Connection, Kept, UserKeeper, client_settings
+from strandline_operator.controller.user_passwords import Connection, Kept, client_settings
+from strandline_operator.controller.users import UserKeeper
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.passwords import SecretPasswords, login_connection
 
@@ -339,20 +337,6 @@ def test_nothing_is_removed_because_a_namespace_cannot_be_read(monkeypatch: pyte
             return sorted(await b.rules()) == ["User/apps/alice", "User/bob"]
 
         await b.until(both)
-
-    play(scenario)
-
-
-def test_a_user_takes_over_a_name_that_a_client_made() -> None:
-    async def scenario(b: Bench) -> None:
-        made = {client_key(name): UserEntry(name, {"SCRAM-SHA-512": {}}) for name in ("alice", "carol")}
-        await change_credentials(b.store, "demo", lambda _: made)
-        await b.declare("alice")
-
-        async def taken() -> bool:
-            return await b.names() == {client_key("carol"): "carol", "user.alice": "alice"}
-
-        await b.until(taken)
 
     play(scenario)
 

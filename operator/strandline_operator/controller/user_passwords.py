@@ -1,0 +1,155 @@
+"""The password of one User, and the SCRAM credential that brokers get for it.
+
+The operator generates a password once and stores it where the User's owner can read it (`Passwords`). A credential records
+the version of the password that it was derived from, so the operator reads a password only after it changed. The owner may
+replace the password, or delete it to get a new one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import secrets
+from collections.abc import Iterable, Mapping
+from typing import Final, NamedTuple, Protocol
+
+from strandline_broker.cluster.model import User
+from strandline_broker.cluster.store import StoreError
+from strandline_broker.cluster.user_credentials import UserEntry
+from strandline_broker.security.users import (
+    DEFAULT_ITERATIONS,
+    SALT_BYTES,
+    ScramMechanism,
+    check_password,
+    derive,
+)
+from strandline_operator.controller.conditions import Reason, Trouble
+from strandline_operator.controller.user_plans import credential_source, password_version, store_problem
+
+_MECHANISM: Final = ScramMechanism.SHA_512
+# 190 bits, in letters that need no quotes anywhere.
+_PASSWORD_CHARACTERS: Final = 32
+_ALPHABET: Final = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789"
+
+
+class Connection(NamedTuple):
+    """How clients with a password reach the brokers; `bootstrap` is empty while there is no address."""
+
+    bootstrap: str
+    security_protocol: str
+
+
+class Kept(NamedTuple):
+    """A stored password. `version` changes with the password; `settings` identifies the client settings stored with it."""
+
+    version: str
+    settings: str
+
+
+class TakenError(Exception):
+    """The Secret for the password belongs to another owner. The message says what to do."""
+
+
+class Passwords(Protocol):
+    """Stores passwords where their owners can read them. All methods raise StoreError."""
+
+    @property
+    def advice(self) -> str:
+        """How to get a listener that asks for passwords."""
+        ...
+
+    def place(self, user: User) -> str:
+        """Return the location of the password, for messages."""
+        ...
+
+    async def look(self, user: User) -> Kept | None:
+        """Return the metadata of a User's password, or None if it has none. Raises TakenError."""
+        ...
+
+    async def read(self, user: User) -> str:
+        """Return the password, empty where there is none."""
+        ...
+
+    async def write(self, user: User, values: Mapping[str, str], settings: str, old: Kept | None) -> Kept:
+        """Store `values` for a User in place of `old`. Raises TakenError, and Conflict after a concurrent write."""
+        ...
+
+    async def keep_only(self, users: Iterable[User]) -> None:
+        """Remove the passwords of all other Users, unless the platform does that."""
+        ...
+
+
+def client_settings(user: str, password: str, connection: Connection) -> dict[str, str]:
+    """Return what a client needs: each setting, and all of them as a file for Kafka's tools."""
+    quoted = [text.replace("\\", "\\\\").replace('"', '\\"') for text in (user, password)]
+    module = "org.apache.kafka.common.security.scram.ScramLoginModule"
+    settings = {
+        "bootstrap.servers": connection.bootstrap,
+        "security.protocol": connection.security_protocol,
+        "sasl.mechanism": str(_MECHANISM),
+        "sasl.jaas.config": f'{module} required username="{quoted[0]}" password="{quoted[1]}";',
+    }
+    lines = (f"{key}={_as_property(value)}\n" for key, value in settings.items())
+    return {"username": user, "password": password, **settings, "client.properties": "".join(lines)}
+
+
+def _as_property(text: str) -> str:
+    """Return a value as Java's properties files have it: Latin-1, with a backslash that escapes."""
+    escaped = text.replace("\\", "\\\\")
+    return "".join(char if " " <= char <= "~" else _utf16(char) for char in escaped)
+
+
+def _utf16(char: str) -> str:
+    units = char.encode("utf-16-be").hex()
+    return "".join(f"\\u{units[at : at + 4]}" for at in range(0, len(units), 4))
+
+
+class Login(NamedTuple):
+    """The credential that a User should have (None: no credential), and the problem to report."""
+
+    credential: UserEntry | None
+    problem: Trouble | None = None
+
+
+async def sync_password(
+    passwords: Passwords, user: User, connection: Connection, current: UserEntry | None
+) -> Login:
+    """Generate the User's password if it has none, and return the credential for it. Never raises because of a store.
+
+    `current` stays valid while the password is unreadable or invalid. It is revoked once the password is known to be gone,
+    even if no new password can be stored, because deleting a password is the way to replace a leaked one.
+    """
+    place = passwords.place(user)
+    try:
+        kept = await passwords.look(user)
+        if kept is None:
+            current = None
+        return Login(await _credential(passwords, user, connection, kept, current))
+    except TakenError as error:
+        return Login(None, Trouble(Reason.RESOURCE_CONFLICT, str(error), stalled=True))
+    except ValueError as error:
+        message = f"{place}: {error}; change it, or delete it for a new one"
+        return Login(current, Trouble(Reason.INVALID_CONFIG, message, stalled=True))
+    except StoreError as error:
+        return Login(current, store_problem(place, error))
+
+
+async def _credential(
+    passwords: Passwords, user: User, connection: Connection, kept: Kept | None, current: UserEntry | None
+) -> UserEntry:
+    settings = f"{user.username} {connection.security_protocol} {connection.bootstrap}"
+    if kept is not None and current is not None and kept == (password_version(current), settings):
+        return dataclasses.replace(current, source=credential_source(user, kept.version))
+    password = await passwords.read(user) if kept is not None else ""
+    if password:
+        check_password(password)
+    if kept is None or not password or kept.settings != settings:
+        password = password or "".join(secrets.choice(_ALPHABET) for _ in range(_PASSWORD_CHARACTERS))
+        kept = await passwords.write(
+            user, client_settings(user.username, password, connection), settings, kept
+        )
+    salt = secrets.token_bytes(SALT_BYTES)
+    derived = await asyncio.to_thread(derive, _MECHANISM, password, salt, DEFAULT_ITERATIONS)
+    return UserEntry(
+        user.username, {str(_MECHANISM): derived.to_mapping()}, credential_source(user, kept.version)
+    )

@@ -1,0 +1,430 @@
+"""Decides which credential and which ACLs each User should have in the cluster store. Pure.
+
+The store is the only record of a User's last valid state: an entry in the credentials Secret and an AccessRules object.
+Both carry the User's UID, so a User that is deleted and created again inherits nothing.
+
+    the User is           its credential           its ACLs and quota
+    valid                 follows the spec         follow the spec
+    invalid, conflicting  stays                    stay
+    deleted               is removed               are removed
+    unknown               stays                    stay              (its namespace or its object cannot be read)
+
+Users are stored one by one, and any write can fail. `next_rules` therefore removes an Allow rule at once, but delays a
+change that would grant access in combination with a write that is still missing (design section 3.6).
+
+A *key* identifies a User throughout: it is the key of the User's entry in the credentials Secret (`key_of`).
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, replace
+from typing import Final, NamedTuple
+
+from strandline_broker.cluster.model import GROUP, MALFORMED, MAX_RULES, USER, AccessRules, Object, User
+from strandline_broker.cluster.store import Invalid, StoreError, Unavailable
+from strandline_broker.cluster.user_credentials import OF_USER, UserEntry, client_key
+from strandline_broker.security import acl
+from strandline_broker.security.acl import AclRule, PatternType, Permission
+from strandline_broker.security.quotas import Quota
+from strandline_broker.security.users import check_new_name, is_reserved
+from strandline_operator.controller.conditions import Reason, Trouble, refusal
+
+MANAGED_BY: Final = f"{USER}/"
+ANNOTATION_USER_UID: Final = f"{GROUP}/user-uid"
+ANNOTATION_USERNAME: Final = f"{GROUP}/username"
+_MAX_KEY_LENGTH: Final = 253
+_MAX_NAMESPACE_LENGTH: Final = 63
+_DIGEST_LENGTH: Final = 12
+
+
+class Declared(NamedTuple):
+    """The Users of a Cluster by owner: the User's name, or `<namespace>/<name>` outside the Cluster's namespace.
+
+    `malformed` holds the UIDs, by key, of Users that cannot be parsed. `is_unlisted` returns whether the Users of a
+    namespace (the empty string for the Cluster's) are unknown.
+    """
+
+    users: Mapping[str, User]
+    malformed: Mapping[str, str]
+    is_unlisted: Callable[[str], bool]
+
+
+class StoredRules(NamedTuple):
+    """The AccessRules object of a User, as stored and as brokers enforce it."""
+
+    obj: Object
+    enforced: AccessRules
+
+    @property
+    def annotations(self) -> dict[str, str]:
+        """The annotations of the object."""
+        return self.obj["metadata"].get("annotations") or {}
+
+    @property
+    def username(self) -> str | None:
+        """The username that the object was written for. Older operators did not annotate it."""
+        names = [rule.principal.removeprefix("User:") for rule in self.enforced.rules[:1]]
+        names += [quota.entity.user or "" for quota in self.enforced.quotas]
+        return self.annotations.get(ANNOTATION_USERNAME) or next(iter(names), None)
+
+    def belongs_to(self, uid: str) -> bool:
+        """Return whether the object was written for this User, and not for a deleted User of the same name."""
+        return self.annotations.get(ANNOTATION_USER_UID, uid) == uid
+
+
+@dataclass(frozen=True, slots=True)
+class Stored:
+    """What the store holds, by key. None means that the read failed."""
+
+    credentials: Mapping[str, UserEntry] | None
+    rules: Mapping[str, StoredRules] | None
+
+    def credential_of(self, key: str, uid: str) -> UserEntry | None:
+        """Return the credential that was written for this User. Older operators did not record a UID."""
+        entry = (self.credentials or {}).get(key)
+        if entry is None or entry.source.partition(" ")[2] not in ("", _digest(uid)):
+            return None
+        return entry
+
+    def rules_of(self, key: str, uid: str) -> StoredRules | None:
+        """Return the AccessRules that were written for this User."""
+        found = (self.rules or {}).get(key)
+        return found if found is not None and found.belongs_to(uid) else None
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """What one User should have. `user` is None for a deleted User.
+
+    `login` is the username that may have a credential. `rules` is None if the stored ACLs and quota must stay.
+    """
+
+    owner: str
+    user: User | None = None
+    login: str | None = None
+    rules: tuple[AclRule, ...] | None = ()
+    quotas: tuple[Quota, ...] = ()
+    problem: Trouble | None = None
+
+
+class Pending(NamedTuple):
+    """Writes that are still missing.
+
+    `logins` holds the usernames whose revoked credentials are still stored. It is None while the operator cannot tell which
+    credentials brokers accept. `rules` holds the rules that are not stored yet, by key.
+    """
+
+    logins: frozenset[str] | None
+    rules: Mapping[str, tuple[AclRule, ...]]
+
+    def has_revoked_login(self, principal: str) -> bool:
+        """Return whether a broker may still accept a revoked password for a principal."""
+        name = principal.removeprefix("User:")
+        return not is_reserved(name) if self.logins is None else name in self.logins
+
+
+def key_of(owner: str) -> str:
+    """Return the key of a User. Kubernetes names have no underscore, and the keys of a Secret have a length limit."""
+    key = f"{OF_USER}{owner.replace('/', '_')}"
+    if len(key) <= _MAX_KEY_LENGTH:
+        return key
+    return f"{key[: _MAX_KEY_LENGTH - _DIGEST_LENGTH - 1]}_{_digest(owner)}"
+
+
+def owner_namespace(key: str) -> str:
+    """Return the namespace in a key, or the empty string for the Cluster's namespace."""
+    namespace, separator, _ = key.removeprefix(OF_USER).partition("_")
+    return namespace if separator and len(namespace) <= _MAX_NAMESPACE_LENGTH else ""
+
+
+def credential_source(user: User, version: str) -> str:
+    """Return the `source` of a credential: the version of its password, and a digest of the User's UID."""
+    return f"{version} {_digest(user.uid)}"
+
+
+def password_version(credential: UserEntry) -> str:
+    """Return the version of the password that a credential was derived from."""
+    return credential.source.partition(" ")[0]
+
+
+def _digest(text: str) -> str:
+    return hashlib.sha256(text.encode()).hexdigest()[:_DIGEST_LENGTH]
+
+
+def store_problem(what: str, error: StoreError) -> Trouble:
+    """Return the condition for a failed request. The condition is stalled if a retry alone cannot help."""
+    if isinstance(error, Invalid) or (isinstance(error, Unavailable) and error.denied):
+        return refusal(what, str(error))
+    return Trouble(Reason.APPLYING, f"a request for {what} failed and will be retried: {error}")
+
+
+# -- the spec of one User --
+
+
+def access_rules(user: User) -> tuple[AclRule, ...]:
+    """Return the rules of a User, whose `acls` have the shape of Strimzi's KafkaUser. Raises ValueError."""
+    found = []
+    for one in user.acls:
+        resource = one["resource"]
+        kind = acl.ResourceType.parse(resource["type"])
+        prefixed = resource.get("patternType", "literal") == "prefix"
+        name = resource.get("name") or (acl.CLUSTER_NAME if kind is acl.ResourceType.CLUSTER else "")
+        found += [
+            acl.check_rule(
+                AclRule(
+                    kind,
+                    name,
+                    f"User:{user.username}",
+                    acl.Operation.parse(operation),
+                    acl.Permission.parse(one.get("type", "allow")),
+                    acl.PatternType.PREFIXED if prefixed else acl.PatternType.LITERAL,
+                    one.get("host", "*"),
+                )
+            )
+            for operation in one["operations"]
+        ]
+    return tuple(dict.fromkeys(found))
+
+
+def quotas(user: User) -> tuple[Quota, ...]:
+    """Return the quota of a User, if it has one. Raises ValueError."""
+    quota = Quota.from_object({**user.quotas, "user": user.username})
+    return (quota,) if quota.limits else ()
+
+
+def _plan_from_spec(owner: str, user: User) -> Plan:
+    try:
+        if user.has_password:
+            check_new_name(user.username)
+        rules = access_rules(user)
+        if len(rules) > MAX_RULES:
+            raise ValueError(
+                f"acls make {len(rules)} rules, and {MAX_RULES} is the limit: name topics by a prefix"
+            )
+        return Plan(owner, user, user.username if user.has_password else None, rules, quotas(user))
+    except MALFORMED as error:
+        return Plan(owner, user, problem=Trouble(Reason.INVALID_CONFIG, str(error), stalled=True))
+
+
+def plan_user(owner: str, user: User, stored: Stored) -> Plan:
+    """Return the plan of one User, without regard to other Users of the same username."""
+    plan = _plan_from_spec(owner, user)
+    if plan.problem is not None:
+        return _keep_last_valid(owner, user, stored, plan.problem)
+    credential = stored.credential_of(key_of(owner), user.uid)
+    owns_login = credential is not None and credential.name == user.username
+    if user.has_password and not owns_login and client_key(user.username) in (stored.credentials or {}):
+        message = (
+            f"a Kafka client created the user {user.username}, whose password stays valid: choose another username, or "
+            "delete that user's SCRAM credentials with kafka-configs first"
+        )
+        return _keep_last_valid(owner, user, stored, Trouble(Reason.RESOURCE_CONFLICT, message, stalled=True))
+    return plan
+
+
+def _keep_last_valid(owner: str, user: User, stored: Stored, problem: Trouble | None) -> Plan:
+    key = key_of(owner)
+    credential, rules = stored.credential_of(key, user.uid), stored.rules_of(key, user.uid)
+    login = credential.name if credential is not None else None
+    if rules is not None and rules.username not in (None, login):
+        login = None  # a rename reached the ACLs, so the old name's credential is already revoked
+    if problem is not None and (login is not None or rules is not None):
+        problem = replace(problem, message=f"{problem.message}; the last valid spec stays in effect")
+    return Plan(owner, user, login, rules=None if rules is not None else (), problem=problem)
+
+
+# -- all Users of a Cluster --
+
+
+def plan_users(declared: Declared, stored: Stored, *, revoke_only: bool = False) -> dict[str, Plan]:
+    """Return a plan, by key, for each User that exists and for each deleted User that left something in the store.
+
+    With `revoke_only`, existing Users keep what they have.
+    """
+    plans = {
+        key_of(owner): _keep_last_valid(owner, user, stored, None)
+        if revoke_only
+        else plan_user(owner, user, stored)
+        for owner, user in declared.users.items()
+    }
+    usernames = {
+        key: entry.name for key, entry in (stored.credentials or {}).items() if key.startswith(OF_USER)
+    }
+    usernames |= {key: rules.username or "" for key, rules in (stored.rules or {}).items()}
+    unknown = {key for key in usernames if key not in plans and _may_exist(key, declared, stored)}
+    if not revoke_only:
+        _resolve_conflicts(plans, stored, {usernames[key] for key in unknown})
+    for key in sorted(usernames.keys() - plans.keys() - unknown):
+        rules = (stored.rules or {}).get(key)
+        plans[key] = Plan(rules.enforced.managed_by.removeprefix(MANAGED_BY) if rules is not None else key)
+    return plans
+
+
+def _may_exist(key: str, declared: Declared, stored: Stored) -> bool:
+    """Return whether stored state may belong to a User that the operator cannot read."""
+    uid = declared.malformed.get(key)
+    if uid is None:
+        return declared.is_unlisted(owner_namespace(key))
+    return stored.credential_of(key, uid) is not None or stored.rules_of(key, uid) is not None
+
+
+def _resolve_conflicts(plans: dict[str, Plan], stored: Stored, reserved: set[str]) -> None:
+    """Give each username to one User: the User that already has it in the store, otherwise the oldest.
+
+    A User that loses keeps its last valid state, including its previous username. Another User may have requested that
+    username, so the assignment repeats until no further User loses.
+    """
+    users = {key: plan.user for key, plan in plans.items() if plan.user is not None}
+    held = {key: _stored_usernames(key, user, stored) for key, user in users.items()}
+
+    def rank(key: str) -> tuple[object, ...]:
+        user = users[key]
+        return *(name != user.username for name in held[key]), user.meta.creation_timestamp, user.uid
+
+    ranked = sorted(users, key=rank)
+    while True:
+        retained = {
+            name: users[key] for key in ranked if plans[key].problem is not None for name in held[key]
+        }
+        winners: dict[str, User] = {}
+        losers: dict[str, Trouble] = {}
+        for key in (key for key in ranked if plans[key].problem is None):
+            user, name = users[key], users[key].username
+            if name not in held[key] and (name in retained or name in reserved):
+                losers[key] = _conflict(user, retained.get(name))
+            elif winners.setdefault(name, user) is not user:
+                losers[key] = _conflict(user, winners[name])
+        if not losers:
+            return
+        for key, problem in losers.items():
+            plans[key] = _keep_last_valid(plans[key].owner, users[key], stored, problem)
+
+
+def _stored_usernames(key: str, user: User, stored: Stored) -> tuple[str | None, str | None]:
+    credential, rules = stored.credential_of(key, user.uid), stored.rules_of(key, user.uid)
+    return credential.name if credential is not None else None, rules.username if rules is not None else None
+
+
+def _conflict(user: User, holder: User | None) -> Trouble:
+    if holder is None:
+        fact = f"a User that the operator cannot read has the name {user.username}"
+    else:
+        place = (
+            "" if holder.meta.namespace == user.meta.namespace else f" of namespace {holder.meta.namespace}"
+        )
+        is_older = holder.meta.creation_timestamp <= user.meta.creation_timestamp
+        fact = f"User {holder.name}{place} {'is older and' if is_older else 'already'} has the name {user.username}"
+    return Trouble(Reason.RESOURCE_CONFLICT, f"{fact}, too: give one of them another username", stalled=True)
+
+
+# -- the next write --
+
+
+def revoked_credentials(plans: Mapping[str, Plan], stored: Stored) -> dict[str, UserEntry]:
+    """Return the stored credentials that must be removed, by key."""
+    credentials = stored.credentials or {}
+    revoked = {}
+    for key, entry in credentials.items():
+        plan = plans.get(key)
+        if plan is None:
+            continue
+        if plan.user is None or plan.login != entry.name or stored.credential_of(key, plan.user.uid) is None:
+            revoked[key] = entry
+        if (shadowed := client_key(entry.name)) in credentials:
+            revoked[shadowed] = credentials[shadowed]  # it would become valid when the User is deleted
+    return revoked
+
+
+def missing_rules(
+    plans: Mapping[str, Plan], stored: Mapping[str, StoredRules]
+) -> dict[str, tuple[AclRule, ...]]:
+    """Return the planned rules that are not stored, by key."""
+    found = {}
+    for key, plan in plans.items():
+        present = set(stored[key].enforced.rules) if key in stored else set()
+        if missing := tuple(rule for rule in plan.rules or () if rule not in present):
+            found[key] = missing
+    return found
+
+
+def next_rules(plan: Plan, key: str, stored: StoredRules | None, pending: Pending) -> tuple[AclRule, ...]:
+    """Return the rules to store now for a User. They equal `plan.rules` unless another write must happen first.
+
+    - A principal gains nothing while a revoked password may be valid for it: Deny rules stay, and new Allow rules wait.
+    - A Deny rule stays until the User that takes over the username has its own rules.
+    - A placeholder keeps a resource closed until another User's rule for that resource is stored.
+    """
+    assert plan.rules is not None, "the stored rules are to change"
+    old = stored.enforced.rules if stored is not None else ()
+    granted = (
+        set(old)
+        if stored is not None and plan.user is not None and stored.belongs_to(plan.user.uid)
+        else set()
+    )
+    wanted = dict.fromkeys(
+        rule
+        if rule.permission is Permission.DENY
+        or rule in granted
+        or not pending.has_revoked_login(rule.principal)
+        else acl.placeholder(rule)
+        for rule in plan.rules
+    )
+    removed = [rule for rule in old if rule not in wanted]
+    if not removed:
+        return tuple(wanted)
+    awaited = [rule for other, rules in pending.rules.items() if other != key for rule in rules]
+    principals = {rule.principal for rule in awaited}
+    held = []
+    for rule in removed:
+        if rule.permission is Permission.DENY and (
+            rule.principal in principals or pending.has_revoked_login(rule.principal)
+        ):
+            held.append(rule)
+        elif any(_overlap(rule, other) for other in awaited):
+            held.append(acl.placeholder(rule))
+    return _within_limit(wanted, held, granted)
+
+
+def _within_limit(
+    wanted: Iterable[AclRule], held: list[AclRule], granted: set[AclRule]
+) -> tuple[AclRule, ...]:
+    rules = tuple(dict.fromkeys([*wanted, *held]))
+    if len(rules) <= MAX_RULES:
+        return rules
+    # New Allow rules are the first to wait for room.
+    by_priority = sorted(wanted, key=lambda rule: (rule not in granted, rule.permission is Permission.ALLOW))
+    return tuple(dict.fromkeys([*held, *by_priority]))[:MAX_RULES]
+
+
+def _overlap(one: AclRule, other: AclRule) -> bool:
+    """Return whether some resource matches the patterns of both rules."""
+    return one.resource_type is other.resource_type and (_covers(one, other) or _covers(other, one))
+
+
+def _covers(wide: AclRule, narrow: AclRule) -> bool:
+    if wide.pattern_type is PatternType.PREFIXED:
+        return narrow.resource_name.startswith(wide.resource_name)
+    return wide.resource_name in (acl.WILDCARD, narrow.resource_name)
+
+
+def may_issue_credential(plan: Plan, key: str, stored: Stored) -> bool:
+    """Return whether a User may get or renew a credential.
+
+    A first credential waits until the User's Deny rules are stored and a previous holder of the username has lost its
+    credential and its Allow rules.
+    """
+    if plan.user is None or plan.login is None or stored.credentials is None:
+        return False
+    current = stored.credential_of(key, plan.user.uid)
+    if current is not None:
+        return current.name == plan.login
+    if stored.rules is None or any(entry.name == plan.login for entry in stored.credentials.values()):
+        return False
+    principal, planned = f"User:{plan.login}", set(plan.rules or ())
+    return not missing_rules({key: plan}, stored.rules) and not any(
+        rule.principal == principal and rule.permission is Permission.ALLOW and rule not in planned
+        for rules in stored.rules.values()
+        for rule in rules.enforced.rules
+    )

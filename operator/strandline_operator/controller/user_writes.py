@@ -1,0 +1,339 @@
+"""Writes the plans of `user_plans` to the cluster store, revocations first.
+
+    1. remove revoked credentials, in a write that adds nothing, and announce the change to the brokers
+    2. write each User's AccessRules, as far as `next_rules` allows; repeat once for what the first round made safe
+    3. add credentials (`store_credentials`), after the caller has read the passwords
+
+No function here raises because of the store. A failed request becomes a problem of the Users that it concerns.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping
+from typing import Any, Final, TypeVar
+
+from strandline_broker.cluster.model import ACCESS_RULES, LABEL_CLUSTER, AccessRules, Object
+from strandline_broker.cluster.store import ClusterStore, NotFound, Operation, StoreError, Unavailable
+from strandline_broker.cluster.user_credentials import (
+    TooManyUsersError,
+    UserEntry,
+    announce_credentials,
+    change_credentials,
+    entries_of,
+    read_credentials,
+)
+from strandline_broker.security.acl import AclRule
+from strandline_operator.controller.conditions import Reason, Trouble
+from strandline_operator.controller.user_plans import (
+    ANNOTATION_USER_UID,
+    ANNOTATION_USERNAME,
+    MANAGED_BY,
+    Declared,
+    Pending,
+    Plan,
+    Stored,
+    StoredRules,
+    key_of,
+    may_issue_credential,
+    missing_rules,
+    next_rules,
+    plan_users,
+    revoked_credentials,
+    store_problem,
+)
+
+logger = logging.getLogger(__name__)
+
+_CONCURRENT_USERS: Final = 8
+# After this time, a new change cancels writes of ACLs that are still in flight.
+_WRITE_GRACE_S: Final = 0.5
+_CREDENTIALS: Final = "the credentials of users"
+_WAITING: Final = Trouble(
+    Reason.APPLYING,
+    "waiting until the ACLs of other Users are stored and revoked credentials are removed; see the operator's log",
+)
+_Result = TypeVar("_Result")
+
+
+async def for_each(keys: Iterable[str], work: Callable[[str], Awaitable[_Result]]) -> dict[str, _Result]:
+    """Run `work` for several Users at once, so that one slow request does not delay the other Users."""
+    queue = list(keys)[::-1]
+    results: dict[str, _Result] = {}
+
+    async def worker() -> None:
+        while queue:
+            key = queue.pop()
+            results[key] = await work(key)
+
+    async with asyncio.TaskGroup() as group:
+        for _ in range(min(len(queue), _CONCURRENT_USERS)):
+            group.create_task(worker())
+    return results
+
+
+@contextlib.asynccontextmanager
+async def in_background(work: Coroutine[Any, Any, _Result]) -> AsyncIterator[asyncio.Task[_Result]]:
+    """Run `work` as a task that is cancelled at the end of the block."""
+    task = asyncio.create_task(work)
+    try:
+        yield task
+    finally:
+        task.cancel()
+        await asyncio.wait((task,))
+
+
+async def is_done_before(task: asyncio.Task[Any], event: asyncio.Event) -> bool:
+    """Wait until a task is done or an event is set. Return whether the task is done."""
+    async with in_background(event.wait()) as waiting:
+        await asyncio.wait((task, waiting), return_when=asyncio.FIRST_COMPLETED)
+    return task.done()
+
+
+class Enforcement:
+    """One attempt to bring the store in line with the declared Users. `plans` and `problems` are by key."""
+
+    def __init__(self, store: ClusterStore, cluster: str, changed: asyncio.Event | None = None) -> None:
+        """Prepare an attempt. The caller sets `changed` when a User changes during the attempt."""
+        self._changed = changed or asyncio.Event()
+        self._store = store
+        self._cluster = cluster
+        self._credentials: dict[str, UserEntry] | None = None
+        self._rules: dict[str, StoredRules] | None = None
+        self._revoked_logins: frozenset[str] | None = None
+        self._credentials_denied = False
+        self.plans: dict[str, Plan] = {}
+        self.problems: dict[str, Trouble] = {}
+        self.needs_retry = False
+
+    @property
+    def stored(self) -> Stored:
+        """What the store holds after the writes so far."""
+        return Stored(self._credentials, self._rules)
+
+    async def run(self, declared: Declared, *, revoke_only: bool = False) -> None:
+        """Remove revoked credentials and write ACLs. With `revoke_only`, change nothing of Users that exist."""
+        unreadable, unlisted = await asyncio.gather(self._read_credentials(), self._list_rules())
+        self.plans = plan_users(declared, self.stored, revoke_only=revoke_only)
+        unsettled = unreadable or await self._revoke_credentials()
+        if unsettled is not None:
+            self.problems |= {
+                key: unsettled for key, plan in self.plans.items() if plan.user and plan.user.has_password
+            }
+        if unlisted is not None:
+            self.problems |= dict.fromkeys(self.plans, unlisted)
+            return
+        async with in_background(self._write_all_rules()) as writing:
+            await asyncio.wait((writing,), timeout=_WRITE_GRACE_S)
+            if await is_done_before(writing, self._changed):
+                self.problems |= writing.result()
+            else:
+                self.needs_retry = True
+        for key, plan in self.plans.items():
+            waits_for_login = plan.login is not None and not may_issue_credential(plan, key, self.stored)
+            if waits_for_login or (plan.rules is not None and not self._is_stored(key, plan.rules)):
+                self.problems.setdefault(key, _WAITING)
+
+    def _failed(self, what: str, error: StoreError) -> Trouble:
+        logger.warning(
+            "Cluster %s: a request for %s failed and will be retried: %s", self._cluster, what, error
+        )
+        self.needs_retry = True
+        return store_problem(what, error)
+
+    # -- credentials --
+
+    async def _read_credentials(self) -> Trouble | None:
+        try:
+            self._credentials = entries_of(await read_credentials(self._store, self._cluster))
+        except StoreError as error:
+            # An installation may deny the operator all Secrets, so this is no reason to retry or to log.
+            self._credentials_denied = isinstance(error, Unavailable) and error.denied
+            return (
+                store_problem(_CREDENTIALS, error)
+                if self._credentials_denied
+                else self._failed(_CREDENTIALS, error)
+            )
+        return None
+
+    async def _revoke_credentials(self) -> Trouble | None:
+        """Remove revoked credentials. Return a problem if the operator cannot tell which credentials brokers accept."""
+        revoked = revoked_credentials(self.plans, self.stored)
+        if revoked:
+            self.problems |= await self._remove(revoked)
+        try:
+            await announce_credentials(self._store, self._cluster)
+        except StoreError as error:
+            return self._failed("the ClusterState", error)
+        self._revoked_logins = frozenset(
+            entry.name for key, entry in revoked.items() if key in (self._credentials or {})
+        )
+        return None
+
+    async def _remove(self, revoked: Mapping[str, UserEntry]) -> dict[str, Trouble]:
+        assert self._credentials is not None, "they were read"
+        try:
+            await change_credentials(
+                self._store,
+                self._cluster,
+                lambda entries: {key: None for key, entry in revoked.items() if entries.get(key) == entry},
+            )
+        except StoreError as error:
+            return dict.fromkeys(revoked, self._failed(_CREDENTIALS, error))
+        for key in revoked:
+            del self._credentials[key]
+        return {}
+
+    async def store_credentials(self, wanted: Mapping[str, UserEntry | None]) -> None:
+        """Remove (None), replace and add the credentials of Users for which `may_issue_credential` holds."""
+        current = self._credentials or {}
+        revoked = {key: current[key] for key, entry in wanted.items() if entry is None and key in current}
+        changed = {
+            key: entry for key, entry in wanted.items() if entry is not None and entry != current.get(key)
+        }
+        if revoked:
+            self.problems |= await self._remove(revoked)
+        # A new password revokes the old one, so replacements do not share a write with new Users.
+        await self._put({key: entry for key, entry in changed.items() if key in current})
+        await self._put({key: entry for key, entry in changed.items() if key not in current})
+        if revoked or changed:
+            try:
+                await announce_credentials(self._store, self._cluster)
+            except StoreError as error:
+                self._failed("the ClusterState", error)
+
+    async def _put(self, batch: Mapping[str, UserEntry]) -> None:
+        """Write credentials in one request. If the store rejects it, split the batch to isolate the cause."""
+        if not batch:
+            return
+        taken: list[str] = []
+
+        def decide(entries: Mapping[str, UserEntry]) -> dict[str, UserEntry]:
+            # A Kafka client may have created a user of the same name since the plan was made.
+            holders = {entry.name: key for key, entry in entries.items()}
+            taken[:] = (key for key, entry in batch.items() if holders.get(entry.name, key) != key)
+            return {key: entry for key, entry in batch.items() if key not in taken}
+
+        try:
+            await change_credentials(self._store, self._cluster, decide)
+        except TooManyUsersError as error:
+            problem = Trouble(Reason.REQUEST_REFUSED, str(error), stalled=True)
+        except StoreError as error:
+            problem = self._failed(_CREDENTIALS, error)
+        else:
+            self.problems |= dict.fromkeys(taken, _WAITING)
+            self.needs_retry |= bool(taken)
+            return
+        if len(batch) == 1 or not problem.stalled:
+            self.problems |= dict.fromkeys(batch, problem)
+            return
+        items = list(batch.items())
+        await self._put(dict(items[: len(items) // 2]))
+        await self._put(dict(items[len(items) // 2 :]))
+
+    # -- ACLs and quotas --
+
+    async def _list_rules(self) -> Trouble | None:
+        try:
+            objects, _ = await self._store.list(ACCESS_RULES)
+        except StoreError as error:
+            return self._failed("the list of AccessRules", error)
+        self._rules = {}
+        for obj in objects:
+            enforced = AccessRules.fail_closed(obj)
+            if enforced.cluster == self._cluster and enforced.managed_by.startswith(MANAGED_BY):
+                self._rules[key_of(enforced.managed_by.removeprefix(MANAGED_BY))] = StoredRules(obj, enforced)
+        return None
+
+    async def _write_all_rules(self) -> dict[str, Trouble]:
+        failed = await self._write_rules(skip=())
+        return failed | await self._write_rules(skip=failed)
+
+    async def _write_rules(self, skip: Iterable[str]) -> dict[str, Trouble]:
+        """Write the next rules of each User, deleted Users first and new Users last. Return the problems by key."""
+        stored = self._rules
+        assert stored is not None, "they were listed"
+        missing = missing_rules(self.plans, stored)
+        changes = {}
+        for key in self.plans.keys() - set(skip):
+            plan = self.plans[key]
+            if plan.rules is None:
+                continue
+            # Without access to Secrets the operator manages no passwords, and other Users must not wait for it forever.
+            is_exempt = self._credentials_denied and plan.user is not None and not plan.user.has_password
+            pending = Pending(frozenset() if is_exempt else self._revoked_logins, missing)
+            rules = next_rules(plan, key, stored.get(key), pending)
+            if not self._is_stored(key, rules):
+                changes[key] = rules
+        order = sorted(changes, key=lambda key: (self.plans[key].user is not None, key not in stored, key))
+        results = await for_each(order, lambda key: self._write(key, changes[key]))
+        return {key: problem for key, problem in results.items() if problem is not None}
+
+    def _object(self, key: str, rules: tuple[AclRule, ...]) -> Object:
+        plan = self.plans[key]
+        obj = AccessRules(self._cluster, f"{MANAGED_BY}{plan.owner}", rules, quotas=plan.quotas).to_object()
+        # Rules that remain of a deleted User belong to no UID, so a later User of that name does not inherit them.
+        user = plan.user if plan.problem is None else None
+        obj["metadata"]["annotations"] = {
+            ANNOTATION_USER_UID: user.uid if user is not None else "",
+            ANNOTATION_USERNAME: user.username if user is not None else "",
+        }
+        return obj
+
+    def _is_stored(self, key: str, rules: tuple[AclRule, ...]) -> bool:
+        old = (self._rules or {}).get(key)
+        if not rules and not self.plans[key].quotas:
+            return old is None or (_is_empty(old) and "deletionTimestamp" in old.obj["metadata"])
+        new = self._object(key, rules)
+        return (
+            old is not None
+            and old.obj["spec"] == new["spec"]
+            and old.annotations.items() >= new["metadata"]["annotations"].items()
+        )
+
+    async def _write(self, key: str, rules: tuple[AclRule, ...]) -> Trouble | None:
+        assert self._rules is not None, "they were listed"
+        old, new = self._rules.get(key), self._object(key, rules)
+        is_empty = not rules and not self.plans[key].quotas
+        try:
+            if old is None:
+                written = await self._store.create(ACCESS_RULES, new)
+            elif is_empty and (_is_empty(old) or not old.obj["metadata"].get("finalizers")):
+                await self._delete(old)
+                del self._rules[key]
+                return None
+            else:  # also before a deletion that a finalizer would delay, because brokers enforce the object until then
+                written = await self._replace(old, new)
+        except StoreError as error:
+            return self._failed(f"AccessRules {new['metadata']['name']}", error)
+        self._rules[key] = StoredRules(written, AccessRules.fail_closed(written))
+        return None
+
+    async def _delete(self, old: StoredRules) -> None:
+        tests = [("/metadata/resourceVersion", old.enforced.resource_version)]
+        with contextlib.suppress(NotFound):
+            await self._store.delete_if(
+                ACCESS_RULES, old.obj["metadata"]["name"], uid=old.enforced.uid, tests=tests
+            )
+
+    async def _replace(self, old: StoredRules, new: Object) -> Object:
+        metadata = old.obj["metadata"]
+        values = {
+            "/spec": new["spec"],
+            "/metadata/annotations": old.annotations | new["metadata"]["annotations"],
+            "/metadata/labels": (metadata.get("labels") or {}) | {LABEL_CLUSTER: self._cluster},
+        }
+        operations: list[Operation] = [
+            {"op": "add", "path": path, "value": value} for path, value in values.items()
+        ]
+        # The test stops a delayed request from restoring rules that were revoked in the meantime.
+        tests = [("/metadata/resourceVersion", old.enforced.resource_version)]
+        return await self._store.patch_if(
+            ACCESS_RULES, metadata["name"], uid=old.enforced.uid, tests=tests, operations=operations
+        )
+
+
+def _is_empty(rules: StoredRules) -> bool:
+    return not rules.enforced.rules and not rules.enforced.quotas
