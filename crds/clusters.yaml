@@ -339,6 +339,12 @@ spec:
                         a.authentication.issuer : '') == (has(b.authentication.issuer) ? b.authentication.issuer : '')))
                       reason: FieldValueInvalid
                       message: listeners of type oauth need the same issuer; brokers take the tokens of one
+                    - rule: >-
+                        self.all(a, self.all(b, !has(a.authentication) || !has(b.authentication) || a.authentication.type !=
+                        'oauth' || b.authentication.type != 'oauth' || a.authentication == b.authentication ||
+                        !(has(a.authentication.audience) || has(a.authentication.caBundle))))
+                      reason: FieldValueInvalid
+                      message: listeners of type oauth need the same audience and caBundle
                   items:
                     description: One listener.
                     type: object
@@ -423,6 +429,9 @@ spec:
                           - rule: self.type == 'oauth' || !has(self.issuer)
                             reason: FieldValueInvalid
                             message: issuer is for type oauth alone; remove it, or change the type
+                          - rule: has(self.issuer) || !(has(self.audience) || has(self.caBundle))
+                            reason: FieldValueInvalid
+                            message: audience and caBundle are for an external issuer; set issuer, or remove them
                         properties:
                           type:
                             description: >-
@@ -438,6 +447,39 @@ spec:
                             type: string
                             pattern: ^https://[^\s]+$
                             maxLength: 1024
+                          audience:
+                            description: >-
+                              The aud claim that tokens of the issuer must have. Choose a value that no other service
+                              accepts. Unset means strandline:<namespace>/<cluster>.
+                            type: string
+                            minLength: 1
+                            maxLength: 512
+                          caBundle:
+                            description: >-
+                              The CAs that sign the HTTPS certificate of the issuer, in PEM form, in a Secret or a
+                              ConfigMap of this namespace. Unset means the public CAs. Brokers reload a changed bundle.
+                            type: object
+                            x-kubernetes-validations:
+                              - rule: has(self.secretName) != has(self.configMapName)
+                                reason: FieldValueInvalid
+                                message: name either a Secret (secretName) or a ConfigMap (configMapName) with the issuer's CAs
+                            properties:
+                              secretName:
+                                description: Name of the Secret.
+                                type: string
+                                minLength: 1
+                                maxLength: 253
+                              configMapName:
+                                description: Name of the ConfigMap.
+                                type: string
+                                minLength: 1
+                                maxLength: 253
+                              key:
+                                description: Key that holds the certificates.
+                                type: string
+                                minLength: 1
+                                maxLength: 253
+                                default: ca.crt
                           clientCa:
                             description: The authority that signs the certificates of clients.
                             type: object

@@ -498,6 +498,12 @@ spec:
                         a.authentication.issuer : '') == (has(b.authentication.issuer) ? b.authentication.issuer : '')))
                       reason: FieldValueInvalid
                       message: listeners of type oauth need the same issuer; brokers take the tokens of one
+                    - rule: >-
+                        self.all(a, self.all(b, !has(a.authentication) || !has(b.authentication) || a.authentication.type !=
+                        'oauth' || b.authentication.type != 'oauth' || a.authentication == b.authentication ||
+                        !(has(a.authentication.audience) || has(a.authentication.caBundle))))
+                      reason: FieldValueInvalid
+                      message: listeners of type oauth need the same audience and caBundle
                   items:
                     description: One listener.
                     type: object
@@ -582,6 +588,9 @@ spec:
                           - rule: self.type == 'oauth' || !has(self.issuer)
                             reason: FieldValueInvalid
                             message: issuer is for type oauth alone; remove it, or change the type
+                          - rule: has(self.issuer) || !(has(self.audience) || has(self.caBundle))
+                            reason: FieldValueInvalid
+                            message: audience and caBundle are for an external issuer; set issuer, or remove them
                         properties:
                           type:
                             description: >-
@@ -597,6 +606,39 @@ spec:
                             type: string
                             pattern: ^https://[^\s]+$
                             maxLength: 1024
+                          audience:
+                            description: >-
+                              The aud claim that tokens of the issuer must have. Choose a value that no other service
+                              accepts. Unset means strandline:<namespace>/<cluster>.
+                            type: string
+                            minLength: 1
+                            maxLength: 512
+                          caBundle:
+                            description: >-
+                              The CAs that sign the HTTPS certificate of the issuer, in PEM form, in a Secret or a
+                              ConfigMap of this namespace. Unset means the public CAs. Brokers reload a changed bundle.
+                            type: object
+                            x-kubernetes-validations:
+                              - rule: has(self.secretName) != has(self.configMapName)
+                                reason: FieldValueInvalid
+                                message: name either a Secret (secretName) or a ConfigMap (configMapName) with the issuer's CAs
+                            properties:
+                              secretName:
+                                description: Name of the Secret.
+                                type: string
+                                minLength: 1
+                                maxLength: 253
+                              configMapName:
+                                description: Name of the ConfigMap.
+                                type: string
+                                minLength: 1
+                                maxLength: 253
+                              key:
+                                description: Key that holds the certificates.
+                                type: string
+                                minLength: 1
+                                maxLength: 253
+                                default: ca.crt
                           clientCa:
                             description: The authority that signs the certificates of clients.
                             type: object
@@ -2969,6 +3011,37 @@ spec:
                       type: array
                       maxItems: 100
                       x-kubernetes-list-type: atomic
+                      # An unchanged list passes these rules, so a User that was stored without them stays editable.
+                      x-kubernetes-validations:
+                        - rule: >-
+                            oldSelf.orValue([]) == self || self.all(a, a.host == '*' ||
+                            a.host.matches('^((25[0-5]|(2[0-4]|1[0-9]|[1-9]?)[0-9])[.]){3}(25[0-5]|(2[0-4]|1[0-9]|[1-9]?)[0-9])$')
+                            || a.host.matches('^([0-9a-fA-F]{0,4}:){2,8}[0-9a-fA-F.]*(%[^%/]+)?$'))
+                          optionalOldSelf: true
+                          reason: FieldValueInvalid
+                          message: >-
+                            host must be one IP address or "*"; for a range or a DNS name, write one rule per address
+                        - rule: >-
+                            oldSelf.orValue([]) == self || self.all(a, a.resource.type != 'cluster' ||
+                            !has(a.resource.name) || a.resource.name == 'kafka-cluster')
+                          optionalOldSelf: true
+                          reason: FieldValueInvalid
+                          message: >-
+                            a resource of type cluster has no name of its own; remove the name
+                        - rule: >-
+                            oldSelf.orValue([]) == self || self.all(a, !has(a.resource.name) ||
+                            (size(bytes(a.resource.name)) <= 512 &&
+                            a.resource.name.matches('^[\\pL\\pM\\pN\\pP\\pS\\x20]+$')))
+                          optionalOldSelf: true
+                          reason: FieldValueInvalid
+                          message: >-
+                            a resource name must have only printable characters and at most 512 bytes
+                        - rule: >-
+                            oldSelf.orValue([]) == self || self.map(a, size(a.operations)).sum() <= 500
+                          optionalOldSelf: true
+                          reason: FieldValueInvalid
+                          message: >-
+                            acls may have 500 operations in total; name resources by a prefix
                       items:
                         description: Operations on one resource, or on those whose names begin alike.
                         type: object
@@ -3053,6 +3126,14 @@ spec:
                       description: Partitions per second that they may create and delete.
                       type: number
                       minimum: 0
+                      x-kubernetes-validations:
+                        - rule: >-
+                            double(self) > 0.0 || (oldSelf.hasValue() && oldSelf.value() == self)
+                          optionalOldSelf: true
+                          reason: FieldValueInvalid
+                          message: >-
+                            controllerMutationRate must be above 0; to forbid topic changes, deny Create, Alter and
+                            Delete in acls
             status:
               description: What the operator observed.
               type: object

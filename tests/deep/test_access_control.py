@@ -142,6 +142,17 @@ class AccessControl(RuleBasedStateMachine):
         for target, fault in new:
             self.world.fail(target, fault)
 
+    @rule(fault=faults, changes=st.lists(st.tuples(names, st.none() | specs), min_size=2, max_size=3))
+    def change_users_during_a_fault(self, fault, changes):
+        """Reach in one step what needs a fault and several changes. None deletes a User."""
+        self.world.fail(*fault)
+        for name, spec in changes:
+            if spec is None:
+                self.delete_user(name, 0.0)
+            else:
+                self.apply_user(name, spec, 0.0)
+        self.world.run()
+
     @rule(how=st.sampled_from(["stop", "restart", 1, 2, 3]))
     def disturb_operator(self, how):
         if isinstance(how, int) and self.world.operator is not None:

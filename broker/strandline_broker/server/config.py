@@ -326,6 +326,11 @@ class BrokerConfig(TieringConfig):
         "Where the issuer's keys are, also a file:// URL. Unset: where its discovery document says.",
         kafka="sasl.oauthbearer.jwks.endpoint.url",
     )
+    sasl_oauthbearer_ca_file: str | None = key(
+        None,
+        "PEM file with the CAs that sign the HTTPS certificate of an external token issuer. It is read again for each "
+        "request to the issuer. Unset: the CAs of the system.",
+    )
     sasl_oauthbearer_sub_claim_name: str = key(
         "sub", "The claim with the user's name.", kafka="sasl.oauthbearer.sub.claim.name"
     )
@@ -728,10 +733,9 @@ class BrokerConfig(TieringConfig):
         return Authorization(frozenset(self._super_users), self.allow_everyone_if_no_acl_found)
 
     def _check_listeners(self) -> None:
-        if self.sasl_oauthbearer_jwks_endpoint_url and not self.sasl_oauthbearer_expected_issuer:
-            raise ValueError(
-                "sasl_oauthbearer_expected_issuer: needed with sasl_oauthbearer_jwks_endpoint_url"
-            )
+        for name in ("sasl_oauthbearer_jwks_endpoint_url", "sasl_oauthbearer_ca_file"):
+            if getattr(self, name) and not self.sasl_oauthbearer_expected_issuer:
+                raise ValueError(f"sasl_oauthbearer_expected_issuer: needed with {name}")
         for listener in self.resolve_listeners():
             if OAUTHBEARER in listener.sasl_mechanisms and not self.sasl_oauthbearer_expected_audience:
                 raise ValueError(

@@ -169,6 +169,7 @@ async def _open_issuer(
         config.sasl_oauthbearer_expected_issuer,
         config.sasl_oauthbearer_jwks_endpoint_url,
         config.sasl_oauthbearer_sub_claim_name,
+        ca_file=config.sasl_oauthbearer_ca_file,
     )
     issuer = TokenIssuer(settings, Path(config.data_dir), clock.monotonic, objection)
     await issuer.open()

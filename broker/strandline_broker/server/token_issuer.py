@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import ssl
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -49,6 +50,7 @@ class IssuerSettings(NamedTuple):
     keys_url: str | None = None
     name_claim: str = "sub"
     kubeconfig: str | None = None
+    ca_file: str | None = None
 
 
 class TokenIssuer:
@@ -144,6 +146,7 @@ class TokenIssuer:
                 access = await asyncio.to_thread(find_access, settings.kubeconfig)
             except StoreError as error:
                 raise TokenIssuerError(str(error)) from None
+        tls = await asyncio.to_thread(_trust, settings.ca_file) if settings.ca_file else None
         async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=_TIMEOUT_S)) as session:
             if access is not None:
                 document = await _get(session, f"{access.server}{DISCOVERY}", access)
@@ -152,28 +155,47 @@ class TokenIssuer:
             keys_url = settings.keys_url
             if keys_url is None:
                 assert settings.issuer is not None
-                document = await _get(session, f"{settings.issuer.rstrip('/')}{DISCOVERY}")
+                document = await _get(session, f"{settings.issuer.rstrip('/')}{DISCOVERY}", tls=tls)
                 if document.get("issuer") != settings.issuer:
                     raise TokenIssuerError(
                         f"it calls itself {document.get('issuer')!r}, and is configured as {settings.issuer!r}"
                     )
                 keys_url = str(document.get("jwks_uri"))
-            return {"for": self._identity(), "issuer": settings.issuer, "keys": await _get(session, keys_url)}
+            return {
+                "for": self._identity(),
+                "issuer": settings.issuer,
+                "keys": await _get(session, keys_url, tls=tls),
+            }
 
 
-async def _get(session: aiohttp.ClientSession, url: str, access: Access | None = None) -> dict[str, Any]:
+def _trust(ca_file: str) -> ssl.SSLContext:
+    """Return a context that trusts only the CAs in a file. Raises TokenIssuerError."""
+    try:
+        return ssl.create_default_context(cafile=ca_file)
+    except OSError as error:
+        raise TokenIssuerError(
+            f"{ca_file} (sasl_oauthbearer_ca_file) must hold PEM certificates: {error}"
+        ) from None
+
+
+async def _get(
+    session: aiohttp.ClientSession,
+    url: str,
+    access: Access | None = None,
+    *,
+    tls: ssl.SSLContext | None = None,
+) -> dict[str, Any]:
     """Return a JSON object. Raises TokenIssuerError."""
     if url.startswith("file:"):
         return _object(url, await asyncio.to_thread(_read, url))
     headers = dict(_ACCEPT)
-    tls: Any = True
     if access is not None:
-        tls = access.tls or True
+        tls = access.tls
         if access.token is not None:
             headers["Authorization"] = f"Bearer {access.token.current()}"
     try:
         # An answer that sends us elsewhere might send our token there.
-        async with session.get(url, headers=headers, ssl=tls, allow_redirects=False) as answer:
+        async with session.get(url, headers=headers, ssl=tls or True, allow_redirects=False) as answer:
             if answer.status != 200:
                 raise TokenIssuerError(f"{url} answers {answer.status}")
             data = bytearray()

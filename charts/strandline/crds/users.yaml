@@ -148,6 +148,37 @@ spec:
                       type: array
                       maxItems: 100
                       x-kubernetes-list-type: atomic
+                      # An unchanged list passes these rules, so a User that was stored without them stays editable.
+                      x-kubernetes-validations:
+                        - rule: >-
+                            oldSelf.orValue([]) == self || self.all(a, a.host == '*' ||
+                            a.host.matches('^((25[0-5]|(2[0-4]|1[0-9]|[1-9]?)[0-9])[.]){3}(25[0-5]|(2[0-4]|1[0-9]|[1-9]?)[0-9])$')
+                            || a.host.matches('^([0-9a-fA-F]{0,4}:){2,8}[0-9a-fA-F.]*(%[^%/]+)?$'))
+                          optionalOldSelf: true
+                          reason: FieldValueInvalid
+                          message: >-
+                            host must be one IP address or "*"; for a range or a DNS name, write one rule per address
+                        - rule: >-
+                            oldSelf.orValue([]) == self || self.all(a, a.resource.type != 'cluster' ||
+                            !has(a.resource.name) || a.resource.name == 'kafka-cluster')
+                          optionalOldSelf: true
+                          reason: FieldValueInvalid
+                          message: >-
+                            a resource of type cluster has no name of its own; remove the name
+                        - rule: >-
+                            oldSelf.orValue([]) == self || self.all(a, !has(a.resource.name) ||
+                            (size(bytes(a.resource.name)) <= 512 &&
+                            a.resource.name.matches('^[\\pL\\pM\\pN\\pP\\pS\\x20]+$')))
+                          optionalOldSelf: true
+                          reason: FieldValueInvalid
+                          message: >-
+                            a resource name must have only printable characters and at most 512 bytes
+                        - rule: >-
+                            oldSelf.orValue([]) == self || self.map(a, size(a.operations)).sum() <= 500
+                          optionalOldSelf: true
+                          reason: FieldValueInvalid
+                          message: >-
+                            acls may have 500 operations in total; name resources by a prefix
                       items:
                         description: Operations on one resource, or on those whose names begin alike.
                         type: object
@@ -232,6 +263,14 @@ spec:
                       description: Partitions per second that they may create and delete.
                       type: number
                       minimum: 0
+                      x-kubernetes-validations:
+                        - rule: >-
+                            double(self) > 0.0 || (oldSelf.hasValue() && oldSelf.value() == self)
+                          optionalOldSelf: true
+                          reason: FieldValueInvalid
+                          message: >-
+                            controllerMutationRate must be above 0; to forbid topic changes, deny Create, Alter and
+                            Delete in acls
             status:
               description: What the operator observed.
               type: object

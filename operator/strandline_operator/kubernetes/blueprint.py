@@ -165,6 +165,7 @@ class ClientListener:
 
     `authentication` is how clients show who they are; `client_ca_secret` has the authority that signs their certificates,
     and `issuer` signs their tokens, unless Kubernetes does. `node_port` and `advertised_port` are those of broker 0.
+    `audience` and `issuer_ca_bundle` apply to an external issuer.
     """
 
     name: str
@@ -177,6 +178,8 @@ class ClientListener:
     issuer: str | None = None
     node_port: int | None = None
     advertised_port: int | None = None
+    audience: str | None = None
+    issuer_ca_bundle: Mapping[str, str] | None = field(default=None, hash=False)
 
     @property
     def slug(self) -> str:
@@ -219,6 +222,8 @@ def client_listeners(spec: Mapping[str, Any]) -> tuple[ClientListener, ...]:
             issuer=(entry.get("authentication") or {}).get("issuer"),
             node_port=entry.get("nodePort"),
             advertised_port=entry.get("advertisedPort"),
+            audience=(entry.get("authentication") or {}).get("audience"),
+            issuer_ca_bundle=(entry.get("authentication") or {}).get("caBundle"),
         )
         for entry in spec.get("listeners") or (_DEFAULT_LISTENER,)
     )

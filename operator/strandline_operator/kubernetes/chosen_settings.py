@@ -41,6 +41,7 @@ OF_THE_OPERATOR: Final = frozenset(_FIELDS) | {
     "placement_file",
     "placement_wait_ms",
     "sasl_enabled_mechanisms",
+    "sasl_oauthbearer_ca_file",
     "sasl_oauthbearer_expected_audience",
     "sasl_oauthbearer_expected_issuer",
     "sasl_users_directory",

@@ -63,6 +63,7 @@ PLACEMENT_DIRECTORY: Final = "/etc/strandline/pod"
 PLACEMENT_FILE: Final = "placement"
 CLIENT_CA_DIRECTORY: Final = "/etc/strandline/client-ca"
 CA_KEY: Final = "ca.crt"
+ISSUER_CA_DIRECTORY: Final = "/etc/strandline/issuer-ca"
 USERS_DIRECTORY: Final = "/etc/strandline/users"
 BUCKET_KEYS_DIRECTORY: Final = "/etc/strandline/bucket-credentials"
 BUCKET_CA_DIRECTORY: Final = "/etc/strandline/bucket-ca"
@@ -163,9 +164,13 @@ def _login_settings(blueprint: Blueprint) -> dict[str, str]:
     with_token = [one for one in listeners if one.authentication == OAUTH]
     if with_token:
         # Any pod has a token that Kubernetes signed; only those made for this Cluster may let somebody in.
-        settings["sasl_oauthbearer_expected_audience"] = f"strandline:{blueprint.namespace}/{blueprint.name}"
+        settings["sasl_oauthbearer_expected_audience"] = (
+            with_token[0].audience or f"strandline:{blueprint.namespace}/{blueprint.name}"
+        )
         if with_token[0].issuer:
             settings["sasl_oauthbearer_expected_issuer"] = with_token[0].issuer
+        if with_token[0].issuer_ca_bundle:
+            settings["sasl_oauthbearer_ca_file"] = f"{ISSUER_CA_DIRECTORY}/{CA_KEY}"
     with_certificate = [one for one in listeners if one.client_ca_secret]
     if with_certificate:
         settings["ssl_client_auth"] = ",".join(f"{one.name}=required" for one in with_certificate)
@@ -635,6 +640,8 @@ def _login_volumes(blueprint: Blueprint) -> dict[str, dict[str, Any]]:
             }
             path = f"{CLIENT_CA_DIRECTORY}/{listener.slug}"
             volumes[path] = {"name": f"client-ca-{index}", "secret": source}
+        if listener.issuer_ca_bundle:
+            volumes[ISSUER_CA_DIRECTORY] = _ca_bundle_volume("issuer-ca", listener.issuer_ca_bundle, CA_KEY)
     if blueprint.has_users:
         name = credentials_secret_name(blueprint.name)
         source = {"secretName": name, "defaultMode": 0o440, "optional": True}
@@ -657,13 +664,20 @@ def _bucket_volumes(blueprint: Blueprint) -> dict[str, dict[str, Any]]:
         volumes[BUCKET_KEYS_DIRECTORY] = {"name": "bucket-credentials", "secret": source}
     bundle = tiering.get("caBundle") or {}
     if bundle:
-        items = [{"key": bundle.get("key") or BUCKET_CA_FILE, "path": BUCKET_CA_FILE}]
-        if bundle.get("secretName"):
-            place = {"secret": {"secretName": bundle["secretName"], **common, "items": items}}
-        else:
-            place = {"configMap": {"name": bundle["configMapName"], **common, "items": items}}
-        volumes[BUCKET_CA_DIRECTORY] = {"name": "bucket-ca", **place}
+        volumes[BUCKET_CA_DIRECTORY] = _ca_bundle_volume("bucket-ca", bundle, BUCKET_CA_FILE)
     return volumes
+
+
+def _ca_bundle_volume(name: str, bundle: Mapping[str, str], file: str) -> dict[str, Any]:
+    """Return the volume of a `caBundle` field. It is optional, because a broker can start without it."""
+    source = {
+        "defaultMode": 0o440,
+        "optional": True,
+        "items": [{"key": bundle.get("key") or file, "path": file}],
+    }
+    if bundle.get("secretName"):
+        return {"name": name, "secret": {"secretName": bundle["secretName"], **source}}
+    return {"name": name, "configMap": {"name": bundle["configMapName"], **source}}
 
 
 def _volumes(blueprint: Blueprint) -> list[dict[str, Any]]:

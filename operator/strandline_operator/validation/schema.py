@@ -411,6 +411,7 @@ _KUBERNETES_FUNCTIONS: dict[str, Callable[..., Any]] = {
     "replace": str.replace,
     "substring": lambda text, start, end: text[start:end],
     "trim": str.strip,
+    "sum": sum,
     "quantity": _quantity,
     "isQuantity": _is_quantity,
     "compareTo": _compare,

@@ -55,6 +55,19 @@ PLAIN = _manifest("Cluster", "demo", {"storage": {"size": "10Gi"}})
 USER = _manifest(
     "User", "alice", {"clusterRef": {"name": "demo"}, "authentication": {"type": "scram-sha-512"}}
 )
+STORED_INVALID_USER = _manifest(
+    "User",
+    "alice",
+    {
+        **USER["spec"],
+        "authorization": {
+            "type": "simple",
+            "acls": [{"resource": {"type": "cluster", "name": "demo"}, "operations": ["Describe"], "host": "10.0.0.0/8"}],
+        },
+        "quotas": {"controllerMutationRate": 0},
+    },
+)
+"""Earlier versions of the CRD accepted it."""
 SUBJECT = "CN=orders,O=Example"
 
 
@@ -62,6 +75,20 @@ def _acl(**resource: str) -> Change:
     return lambda u: u["spec"].update(
         authorization={"type": "simple", "acls": [{"resource": resource, "operations": ["Read"]}]}
     )
+
+
+def _acls(count: int = 1, **fields: Any) -> Change:
+    one = {"resource": {"type": "topic", "name": "orders"}, "operations": ["Read"], **fields}
+    return lambda u: u["spec"].update(authorization={"type": "simple", "acls": [one] * count})
+
+
+def _issuer(**fields: Any) -> Change:
+    return _login({"type": "oauth", **fields}, tls={"secretName": "s"})
+
+
+def _two_audiences(cluster: Object) -> None:
+    for listener, more in zip(cluster["spec"]["listeners"], ({}, {"audience": "kafka"}), strict=True):
+        listener.update(authentication={"type": "oauth", "issuer": "https://x", **more}, tls={"secretName": "s"})
 
 
 def _by_token(**fields: str) -> Change:
@@ -72,6 +99,7 @@ def _config(**config: str | int) -> Change:
     return lambda t: t["spec"].update(config={key.replace("_", "."): value for key, value in config.items()})
 
 
+FIVE_OPERATIONS = ["Read", "Write", "Create", "Delete", "Alter"]
 BY_CERTIFICATE = {"type": "tls", "clientCa": {"secretName": "ca"}}
 
 
@@ -118,6 +146,21 @@ CASES = [
     Case("an account with a password", USER, lambda u: u["spec"].update(serviceAccountName="x"), "authentication by oauth"),
     Case("rights on a topic", USER, _acl(type="topic", name="orders", patternType="prefix")),
     Case("rights on the cluster", USER, _acl(type="cluster")),
+    *(Case(f"host {host}", USER, _acls(host=host)) for host in ("*", "10.0.255.9", "::1", "2001:DB8::7", "::ffff:1.2.3.4")),
+    *(
+        Case(f"host {host}", USER, _acls(host=host), "host must be one IP address")
+        for host in ("10.0.0.0/8", "10.0.0.256", "10.0.0.01", "10.*", "app.example.org", "fd00::/8", "1.2.3.4:9092")
+    ),
+    Case("Kafka's name of the cluster", USER, _acl(type="cluster", name="kafka-cluster")),
+    Case("a named cluster", USER, _acl(type="cluster", name="demo"), "remove the name"),
+    Case("a group with a space", USER, _acl(type="group", name="caf\u00e9 bar")),
+    Case("a name with a line break", USER, _acl(type="group", name="orders\n"), "only printable characters"),
+    Case("a name of many bytes", USER, _acl(type="group", name="\u4e00" * 200), "at most 512 bytes"),
+    Case("500 operations", USER, _acls(100, operations=FIVE_OPERATIONS)),
+    Case("600 operations", USER, _acls(100, operations=[*FIVE_OPERATIONS, "All"]), "500 operations"),
+    Case("a low mutation rate", USER, lambda u: u["spec"].update(quotas={"controllerMutationRate": 0.5})),
+    Case("a whole mutation rate", USER, lambda u: u["spec"].update(quotas={"controllerMutationRate": 5})),
+    Case("no mutations", USER, lambda u: u["spec"].update(quotas={"controllerMutationRate": 0}), "must be above 0"),
     Case("rights on no topic", USER, _acl(type="topic"), "name the resource"),
     # -- Topic
     Case("topic", TOPIC, lambda t: None),
@@ -216,6 +259,10 @@ CASES = [
     Case("login by token", CLUSTER, _login({"type": "oauth"}, tls={"secretName": "s"})),
     Case("another issuer", CLUSTER, _login({"type": "oauth", "issuer": "https://x"}, tls={"secretName": "s"})),
     Case("tokens without encryption", CLUSTER, _login({"type": "oauth"}), "whoever sees a token has it"),
+    Case("audience and CA", CLUSTER, _issuer(issuer="https://x", audience="kafka", caBundle={"secretName": "ca"})),
+    Case("an audience without an issuer", CLUSTER, _issuer(audience="kafka"), "are for an external issuer"),
+    Case("an issuer's CA from nowhere", CLUSTER, _issuer(issuer="https://x", caBundle={}), "with the issuer's CAs"),
+    Case("two audiences", CLUSTER, _two_audiences, "need the same audience"),
     Case("a password and an issuer", CLUSTER, _login({"type": "scram-sha-512", "issuer": "https://x"}), "for type oauth"),
     Case(
         "tokens of two issuers",

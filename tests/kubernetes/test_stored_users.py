@@ -1,0 +1,61 @@
+"""A User that was stored before the CRD rejected its values can still be edited, reported on and deleted."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+
+import orjson
+import pytest
+from tests.harness.operator.rule_cases import STORED_INVALID_USER
+from tests.kubernetes.api import DEFINITIONS, install_definitions, open_api
+
+from strandline_broker.cluster.kubernetes_store import KubernetesStore
+from strandline_broker.cluster.model import USER
+from strandline_broker.cluster.store import Invalid
+
+pytestmark = pytest.mark.kubernetes
+SPEC = "/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties"
+FIELDS = ("authorization/properties/acls", "quotas/properties/controllerMutationRate")
+
+
+async def store_without_the_rules(api, store):
+    removals = [{"op": "remove", "path": f"{SPEC}/{field}/x-kubernetes-validations"} for field in FIELDS]
+    path = f"{DEFINITIONS}/users.strandline.io"
+    await api.request("PATCH", path, body=orjson.dumps(removals), content_type="application/json-patch+json")
+    try:
+        while True:  # the API server loads a changed CRD asynchronously
+            with contextlib.suppress(Invalid):
+                return await store.create(USER, STORED_INVALID_USER)
+            await asyncio.sleep(0.1)
+    finally:
+        await install_definitions(api)
+
+
+async def wait_for_the_rules(store):
+    with contextlib.suppress(Invalid):
+        while True:
+            probe = await store.create(USER, {**STORED_INVALID_USER, "metadata": {"name": "probe"}})
+            await store.delete_if(USER, "probe", uid=probe["metadata"]["uid"])
+            await asyncio.sleep(0.1)
+
+
+def test_a_stored_user_with_invalid_values_stays_editable(kubeconfig, namespace):
+    async def scenario():
+        async with contextlib.AsyncExitStack() as stack, asyncio.timeout(120):
+            api = open_api(kubeconfig)
+            stack.push_async_callback(api.close)
+            store = KubernetesStore(api, namespace)
+            uid = (await store_without_the_rules(api, store))["metadata"]["uid"]
+            await wait_for_the_rules(store)
+            for path, value, subresource in (
+                ("/spec/quotas/producerByteRate", 1024, None),
+                ("/status", {"username": "alice"}, "status"),
+            ):
+                operations = [{"op": "add", "path": path, "value": value}]
+                await store.patch_if(
+                    USER, "alice", uid=uid, tests=[], operations=operations, subresource=subresource
+                )
+            await store.delete_if(USER, "alice", uid=uid)
+
+    asyncio.run(scenario())
