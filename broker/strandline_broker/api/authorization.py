@@ -14,8 +14,8 @@ Whoever lacks a right must not learn what exists. So handlers ask before they lo
 did not name itself. A refusal has Kafka's error code, is counted, and is logged at a bounded rate.
 
 `Rights` holds the permissions of one connection. Produce and Fetch need a decision for every topic, so the connection
-caches grants until the ACLs change. It never caches a denial, or a topic that does not exist: the client chooses those names.
-Responses also report permissions as bit fields (KIP-430).
+caches grants until the ACLs change. It never caches a denial, or a topic that does not exist: the client chooses those
+names. Responses also report permissions as bit fields (KIP-430).
 
 Source: Apache Kafka 4.2, `AuthHelper`, `KafkaApis`, `ControllerApis`.
 """
