@@ -8,7 +8,7 @@ from __future__ import annotations
 import logging
 
 import pytest
-from hypothesis import Phase, settings
+from hypothesis import Phase, settings  # noqa: TID251 - a mutant is searched until it is found, at every depth
 from hypothesis import strategies as st
 from hypothesis.stateful import (
     RuleBasedStateMachine,

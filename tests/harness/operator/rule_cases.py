@@ -62,7 +62,13 @@ STORED_INVALID_USER = _manifest(
         **USER["spec"],
         "authorization": {
             "type": "simple",
-            "acls": [{"resource": {"type": "cluster", "name": "demo"}, "operations": ["Describe"], "host": "10.0.0.0/8"}],
+            "acls": [
+                {
+                    "resource": {"type": "cluster", "name": "demo"},
+                    "operations": ["Describe"],
+                    "host": "10.0.0.0/8",
+                }
+            ],
         },
         "quotas": {"controllerMutationRate": 0},
     },
@@ -88,7 +94,9 @@ def _issuer(**fields: Any) -> Change:
 
 def _two_audiences(cluster: Object) -> None:
     for listener, more in zip(cluster["spec"]["listeners"], ({}, {"audience": "kafka"}), strict=True):
-        listener.update(authentication={"type": "oauth", "issuer": "https://x", **more}, tls={"secretName": "s"})
+        listener.update(
+            authentication={"type": "oauth", "issuer": "https://x", **more}, tls={"secretName": "s"}
+        )
 
 
 def _by_token(**fields: str) -> Change:
