@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from strandline_operator.cli import client_settings
+from strandline_operator.cli import advertised, client_settings
 from strandline_operator.cli.layout import DEFAULT_DATA_DIR, DataDir, open_store
 
 if TYPE_CHECKING:
@@ -241,10 +241,7 @@ class Target:
             # HOST:PORT/ID, where a connection to --server has no id yet.
             found = re.match(r"(?:\w+://)?(\S+)/(\d+): (.*)", failure.str())
             if found:
-                return (
-                    f"; broker {found[2]} says that clients reach it at {found[1]}, and from here that fails: "
-                    f"{_reason(found[3])}. Use a listener that advertises an address for this machine"
-                )
+                return f"; {advertised.explain_unreachable(int(found[2]), found[1], _reason(found[3]))}"
         return ""
 
     def admin(self) -> AdminClient:
@@ -254,7 +251,7 @@ class Target:
         # An admin client is a producer inside, and an idempotent one would need permission to write.
         admin = self._create(AdminClient, {**self.settings, "enable.idempotence": False})
         # Describing the cluster names no topic, so it needs no permission.
-        self._reach(admin, lambda: admin.describe_cluster(request_timeout=_LOOK_S).result())
+        self._reach(admin, lambda: admin.describe_cluster(request_timeout=_LOOK_S).result().nodes)
         return admin
 
     def producer(self, topic: str, settings: Mapping[str, Any]) -> Producer:
@@ -262,7 +259,7 @@ class Target:
         from confluent_kafka import Producer
 
         producer = self._create(Producer, {**settings, **self.settings})
-        self._reach(producer, lambda: producer.list_topics(topic, timeout=_LOOK_S))
+        self._reach(producer, lambda: list(producer.list_topics(topic, timeout=_LOOK_S).brokers.values()))
         return producer
 
     @contextlib.contextmanager
@@ -301,7 +298,8 @@ class Target:
         self.clients.append(client)
         return client
 
-    def _reach(self, client: Any, probe: Callable[[], object]) -> None:
+    def _reach(self, client: Any, probe: Callable[[], Iterable[Any]]) -> None:
+        """Repeat `probe`, which returns the brokers, until it succeeds. Raises ClickException."""
         from confluent_kafka import KafkaError, KafkaException
 
         # None of these goes away by waiting.
@@ -314,12 +312,13 @@ class Target:
         end = time.monotonic() + self.patience_s
         while True:
             try:
-                probe()
+                brokers = {broker.id: (broker.host, broker.port) for broker in probe()}
             except KafkaException as error:
                 client.poll(0)
                 if time.monotonic() > end or final & {failure.code() for failure in self.failures}:
                     raise click.ClickException(self._why_not(error.args[0])) from None
             else:
+                advertised.require_reachable(self.addresses, brokers)
                 return
 
     def _why_not(self, error: KafkaError) -> str:
@@ -329,6 +328,8 @@ class Target:
         reason = _reason(told[-1].str())
         if told[-1].code() in (Kafka._AUTHENTICATION, Kafka._SSL):
             step = "check security.protocol, sasl.* and ssl.* in the file of --properties"
+        elif unreachable := self.unreachable():
+            return f"{self.addresses} responds{unreachable}"
         elif self.server is None:
             step = f"look at it with: strandline status --data-dir {self.data_dir}"
         else:

@@ -212,5 +212,5 @@ def test_a_broker_that_is_not_where_it_says_is_named() -> None:
         "demo-broker-0.demo:9092/0: Failed to resolve: Name or service not known (after 1ms in state CONNECT)",
     ):
         target.failures.append(KafkaError(KafkaError._TRANSPORT, text))
-    assert "; broker 0 says that clients reach it at demo-broker-0.demo:9092, and" in target.unreachable()
-    assert "Name or service not known. Use a listener" in target.unreachable()
+    assert "; broker 0 advertises demo-broker-0.demo:9092, which" in target.unreachable()
+    assert "Name or service not known. Kafka clients" in target.unreachable()

@@ -1,0 +1,73 @@
+"""Detects a cluster whose bootstrap address works while the addresses that its brokers advertise do not.
+
+This happens behind `kubectl port-forward`, an SSH tunnel or a changed Docker port. A Kafka client retries such addresses
+forever, so a command would appear to hang.
+"""
+
+from __future__ import annotations
+
+import queue
+import socket
+import threading
+import time
+from collections.abc import Mapping
+from itertools import islice
+
+import click
+
+_TIMEOUT_S = 10.0
+_MAX_PROBES = 16
+
+Address = tuple[str, int]
+
+
+def explain_unreachable(broker_id: int, address: str, reason: str) -> str:
+    """Return the cause and the next step for an advertised address that does not work."""
+    return (
+        f"broker {broker_id} advertises {address}, which is unreachable from here: {reason}. Kafka clients connect "
+        "to the advertised addresses, so kubectl port-forward is not enough. Use a listener that advertises "
+        "addresses for this machine, or run the command in a broker's pod with kubectl exec"
+    )
+
+
+def require_reachable(bootstrap: str, brokers: Mapping[int, Address]) -> None:
+    """Raise ClickException if no broker accepts a connection at its advertised address."""
+    names = {
+        broker_id: f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        for broker_id, (host, port) in brokers.items()
+    }
+    if not names or not set(names.values()).isdisjoint(bootstrap.split(",")):
+        return
+    failure = _connect_to_any(dict(islice(brokers.items(), _MAX_PROBES)))
+    if failure is not None:
+        broker_id, reason = failure
+        raise click.ClickException(
+            f"{bootstrap} responds; {explain_unreachable(broker_id, names[broker_id], reason)}"
+        )
+
+
+def _connect_to_any(brokers: Mapping[int, Address]) -> tuple[int, str] | None:
+    """Return None as soon as one connection succeeds, or else a broker's id and the reason for its failure."""
+    results: queue.SimpleQueue[tuple[int, str] | None] = queue.SimpleQueue()
+
+    def connect(broker_id: int) -> None:
+        try:
+            socket.create_connection(brokers[broker_id], _TIMEOUT_S).close()
+        except (OSError, UnicodeError) as error:  # UnicodeError: the host name is invalid
+            results.put((broker_id, getattr(error, "strerror", None) or str(error)))
+        else:
+            results.put(None)
+
+    # Name resolution has no timeout, so the threads must not delay the exit.
+    for broker_id in brokers:
+        threading.Thread(target=connect, args=(broker_id,), daemon=True).start()
+    deadline = time.monotonic() + _TIMEOUT_S
+    failure: tuple[int, str] | None = (min(brokers), "timed out")
+    for _ in brokers:
+        try:
+            failure = results.get(timeout=max(0.0, deadline - time.monotonic()))
+        except queue.Empty:
+            break
+        if failure is None:
+            break
+    return failure
