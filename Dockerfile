@@ -1,29 +1,45 @@
-# One image for broker and operator. The build stage compiles nothing but wheels; the final stage has no pip cache,
-# no compiler and no shell scripts of ours.
+# One image for the broker, the operator and the command line. It contains no pip and no compiler.
 FROM python:3.13-slim AS build
 WORKDIR /src
+# The dependencies have their own layer, so a change of the source does not download them again.
+COPY requirements.lock ./
+RUN python -m venv --without-pip /opt/strandline \
+    && pip --python /opt/strandline/bin/python install --no-cache-dir --only-binary :all: --require-hashes \
+        --requirement requirements.lock
 COPY pyproject.toml README.md LICENSE ./
 COPY operator operator
 COPY broker broker
 COPY tiered tiered
 COPY crds crds
-RUN python -m venv /opt/strandline && /opt/strandline/bin/pip install --no-cache-dir .
+# With --no-index, the build fails if pyproject.toml needs a package that the lock file lacks. Run `make lock` then.
+RUN pip wheel --no-cache-dir --no-deps --wheel-dir /wheels . \
+    && pip --python /opt/strandline/bin/python install --no-cache-dir --no-index /wheels/*.whl
 
 FROM python:3.13-slim
 LABEL org.opencontainers.image.title="strandline" \
       org.opencontainers.image.description="A Kafka-compatible event log for Kubernetes" \
       org.opencontainers.image.licenses="Apache-2.0"
-RUN useradd --uid 10001 --user-group --no-create-home --shell /usr/sbin/nologin strandline \
+# The base image has pip, and ensurepip has a second copy of it.
+RUN pip="$(python -B -c 'import pip; print(*pip.__path__)')" \
+    && ensurepip="$(python -B -c 'import ensurepip; print(*ensurepip.__path__)')" \
+    && scripts="$(dirname "$(command -v pip)")" \
+    && rm -rf "$pip" "$pip"-*.dist-info "$ensurepip" "$scripts"/pip "$scripts"/pip3* \
+    && useradd --uid 10001 --user-group --no-create-home --shell /usr/sbin/nologin strandline \
     && install -d -o 10001 -g 10001 /var/lib/strandline
 COPY --from=build /opt/strandline /opt/strandline
-# Large buffers stay mapped: without this every megabyte pays its page faults again.
+# PYTHONSAFEPATH: child processes must not import modules from the working directory, which is the data volume.
+# MALLOC_*: large buffers stay mapped, so they do not cause page faults each time they are reused.
+# STRANDLINE_DEV_HOST: Docker forwards published ports to the container's own address, not to its loopback address.
 ENV PATH=/opt/strandline/bin:$PATH \
     PYTHONDONTWRITEBYTECODE=1 \
     PYTHONUNBUFFERED=1 \
+    PYTHONSAFEPATH=1 \
     MALLOC_TRIM_THRESHOLD_=268435456 \
-    MALLOC_MMAP_THRESHOLD_=268435456
+    MALLOC_MMAP_THRESHOLD_=268435456 \
+    STRANDLINE_DEV_HOST=0.0.0.0
 USER 10001:10001
 VOLUME /var/lib/strandline
-EXPOSE 9092 10092
+WORKDIR /var/lib/strandline
+EXPOSE 9092 9093 9094 10092
 ENTRYPOINT ["strandline"]
 CMD ["--help"]

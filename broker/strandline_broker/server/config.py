@@ -35,8 +35,8 @@ LONG_MAX = (1 << 63) - 1
 _METADATA_KEY = "key"
 
 ENVIRONMENT_PREFIX = "STRANDLINE_"
-# The cluster of `strandline consume` and its like; a shell that has them may also start brokers.
-_OF_CLIENTS = ("SERVER", "PROPERTIES")
+# Options of other `strandline` commands, which share their environment with brokers.
+_OF_CLIENTS = ("SERVER", "PROPERTIES", "DEV_HOST")
 # Kubernetes sets such variables in every container for a Service whose name begins with `strandline`.
 _SERVICE_VARIABLE = re.compile(r".*_SERVICE_(HOST|PORT)(_.*)?|.*_PORT_[0-9]+_(TCP|UDP|SCTP)(_.*)?")
 _SERVICE_ADDRESS = re.compile(r"(tcp|udp|sctp)://.*")

@@ -50,7 +50,14 @@ _LISTENER = re.compile(r"([A-Za-z0-9_-]+)://[^/\s,]+:([0-9]{1,5})")
     help="Number of brokers; default: as many as the cluster has, and 3 for a new one. With fewer than before, those with "
     "the highest numbers hand over what they have, and then end.",
 )
-@click.option("--host", default="127.0.0.1", show_default=True, help="Address to listen on.")
+@click.option(
+    "--host",
+    default="127.0.0.1",
+    show_default=True,
+    envvar="STRANDLINE_DEV_HOST",
+    show_envvar=True,
+    help="Address to listen on. In the container image, the default is 0.0.0.0.",
+)
 @click.option(
     "--port",
     type=click.IntRange(0, 65535),

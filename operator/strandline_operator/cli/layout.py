@@ -263,6 +263,11 @@ async def open_store(data_dir: Path) -> AsyncIterator[SqliteStore]:
 
     layout = DataDir(data_dir)
     if not layout.store_file.exists():
+        if server := os.environ.get("STRANDLINE_SERVER"):
+            raise click.ClickException(
+                f"there is no cluster in {data_dir}. This command needs the data directory of strandline dev and "
+                f"cannot use STRANDLINE_SERVER ({server}); on Kubernetes, use kubectl"
+            )
         raise click.ClickException(
             f"there is no cluster in {data_dir}; start one with: strandline dev --data-dir {data_dir}"
         )

@@ -1,0 +1,46 @@
+"""The container image's environment and its lock file."""
+
+from __future__ import annotations
+
+import re
+import tomllib
+from pathlib import Path
+
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
+from tests.harness.commands import invoke
+
+from strandline_broker.server.config import from_environment
+from strandline_operator.cli.dev import dev
+
+ROOT = Path(__file__).resolve().parents[3]
+IMAGE_ENVIRONMENT = dict(re.findall(r"\b(STRANDLINE_\w+)=(\S+)", (ROOT / "Dockerfile").read_text()))
+
+
+def test_the_lock_file_satisfies_every_dependency():
+    pinned = dict(re.findall(r"^(\S+)==(\S+)", (ROOT / "requirements.lock").read_text(), re.MULTILINE))
+    for line in tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]:
+        requirement = Requirement(line)
+        version = pinned.get(canonicalize_name(requirement.name))
+        assert version is not None, f"{line} is not pinned; run `make lock`"
+        assert version in requirement.specifier, f"{line} is pinned to {version}; run `make lock`"
+
+
+def test_dev_listens_on_all_addresses_only_in_the_image(monkeypatch):
+    monkeypatch.delenv("STRANDLINE_DEV_HOST", raising=False)
+    assert dev.make_context("dev", []).params["host"] == "127.0.0.1"
+    for name, value in IMAGE_ENVIRONMENT.items():
+        monkeypatch.setenv(name, value)
+    assert dev.make_context("dev", []).params["host"] == "0.0.0.0"
+    assert dev.make_context("dev", ["--host", "127.0.0.1"]).params["host"] == "127.0.0.1"
+
+
+def test_brokers_take_no_settings_from_the_image():
+    assert IMAGE_ENVIRONMENT
+    assert from_environment(IMAGE_ENVIRONMENT) == {}
+
+
+def test_a_command_that_needs_a_data_directory_points_to_kubectl_in_a_pod(tmp_path):
+    result = invoke("scale", "5", folder=tmp_path, STRANDLINE_SERVER="demo-bootstrap.shop.svc:9092")
+    assert result.exit_code == 1
+    assert "use kubectl" in result.output
