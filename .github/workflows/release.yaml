@@ -1,0 +1,85 @@
+# Publishes the image (amd64 and arm64), the chart and the wheel when a tag such as v0.1.0 is pushed.
+name: release
+on:
+  push:
+    tags: ["v[0-9]+.[0-9]+.[0-9]+"]
+permissions: {}
+concurrency: release-${{ github.ref }}
+defaults:
+  run:
+    shell: bash
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    permissions:
+      contents: read
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - name: Compare the tag with the versions of the package and the chart
+        run: |
+          version=${GITHUB_REF_NAME#v}
+          require() { grep -qxF "$2" "$1" || { echo "::error file=$1::expected the line: $2"; exit 1; }; }
+          require pyproject.toml "version = \"$version\""
+          require charts/strandline/Chart.yaml "version: $version"
+          require charts/strandline/Chart.yaml "appVersion: $version"
+      - run: make lint test test-package
+
+  publish:
+    needs: test
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    permissions:
+      contents: write # the GitHub release
+      packages: write # the image and the chart
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - name: Choose the names
+        # Registries accept only lowercase names.
+        run: |
+          {
+            echo "VERSION=${GITHUB_REF_NAME#v}"
+            echo "IMAGE=ghcr.io/${GITHUB_REPOSITORY_OWNER,,}/strandline"
+            echo "CHARTS=oci://ghcr.io/${GITHUB_REPOSITORY_OWNER,,}/charts"
+          } >> "$GITHUB_ENV"
+      - name: Build the wheel and the source distribution
+        run: pipx run build --outdir dist
+      - uses: azure/setup-helm@v4
+      - name: Package the chart and the plain manifests
+        # A fork's chart must name the fork's image.
+        run: |
+          sed -i "s|ghcr.io/strandline/strandline|$IMAGE|" charts/strandline/values.yaml manifests/install.yaml
+          helm package charts/strandline --destination dist
+          cp manifests/install.yaml dist/
+      - uses: docker/setup-qemu-action@v4
+      - uses: docker/setup-buildx-action@v4
+      - uses: docker/login-action@v4
+        with:
+          registry: ghcr.io
+          username: ${{ github.actor }}
+          password: ${{ github.token }}
+      - name: Build and push the image
+        uses: docker/build-push-action@v7
+        with:
+          context: .
+          platforms: linux/amd64,linux/arm64
+          push: true
+          sbom: true
+          tags: ${{ env.IMAGE }}:${{ env.VERSION }}
+          labels: |
+            org.opencontainers.image.source=${{ github.server_url }}/${{ github.repository }}
+            org.opencontainers.image.revision=${{ github.sha }}
+            org.opencontainers.image.version=${{ env.VERSION }}
+      - name: Push the chart and create the release
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<< "$GH_TOKEN"
+          helm push "dist/strandline-$VERSION.tgz" "$CHARTS"
+          gh release create "$GITHUB_REF_NAME" dist/* --verify-tag \
+            --notes "Read the [changelog]($GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/CHANGELOG.md) before you upgrade."
