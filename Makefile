@@ -46,6 +46,17 @@ setup: $(STAMP) ## create .venv with everything that run, test and lint need
 run: $(if $(wildcard $(STAMP)),$(STAMP),$(PRODUCT)) ## start three brokers on localhost:9092-9094 with the topics of examples/; PORT=19092 OPTIONS="--flush Replicated"
 	@$(BIN)/strandline dev --manifests examples $(if $(PORT),--port $(PORT)) $(OPTIONS)
 
+.PHONY: kind kind-check kind-down
+kind: kind-check $(if $(wildcard $(STAMP)),$(STAMP),$(PRODUCT)) ## three brokers and MinIO on kind, at localhost:9092; PORT=19092 S3_IMAGE=name:tag [docker, kind, kubectl, helm]
+	@$(BIN)/python -m e2e.kind up $(if $(PORT),--port $(PORT))
+
+# Reports a missing program or a busy port before .venv is created.
+kind-check:
+	@$(PYTHON) -m e2e.kind check $(if $(PORT),--port $(PORT))
+
+kind-down: ## delete the cluster of `make kind` with all its records [docker, kind]
+	@$(PYTHON) -m e2e.kind down
+
 # Tests at a time.
 WORKERS ?= auto
 # Tests with real processes wait for about half of their time, so two of them share a core.
@@ -87,8 +98,8 @@ e2e-lab: $(STAMP) ## install, failures and outages on a real control plane and t
 	PYTHON=$(BIN)/python e2e/lab/run
 
 .PHONY: e2e-kind
-e2e-kind: $(STAMP) ## the same on kind [docker, kind, kubectl, helm]
-	PYTHON=$(BIN)/python e2e/kind/run
+e2e-kind: $(STAMP) ## the same on kind, with a bucket; E2E_WORKERS=0 uses one node [docker, kind, kubectl, helm]
+	PYTHON=$(BIN)/python e2e/kind/run $(if $(PORT),--port $(PORT))
 
 .PHONY: lint
 lint: $(STAMP) ## ruff, mypy --strict, import contracts, and the rules in tests/lint
@@ -198,6 +209,11 @@ IMAGE ?= $(shell awk '$$1 == "repository:" {print $$2}' charts/strandline/values
 .PHONY: image
 image: ## build the container image that the chart names, also as strandline:dev; or IMAGE=name:tag [docker]
 	docker build --tag $(IMAGE) --tag strandline:dev .
+
+.PHONY: lock
+lock: ## pin the image's dependencies in requirements.lock; OPTIONS=--upgrade takes the newest versions [uv]
+	uv pip compile pyproject.toml --quiet --python-version 3.13 --python-platform linux --only-binary :all: --generate-hashes \
+	  --custom-compile-command 'make lock' --output-file requirements.lock $(OPTIONS)
 
 .PHONY: clean
 clean: ## remove what `run` and the tools left behind

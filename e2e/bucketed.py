@@ -9,14 +9,15 @@ from typing import Any
 from confluent_kafka import Consumer, Producer, TopicPartition
 from tests.crash.kill_load import CLIENT
 
-from e2e.demo import OUTSIDE, Demo
+from e2e.demo import Demo
+from e2e.environment import Environment
 
 TOPIC = "tiered"
 PARTITIONS = 3
 RECORD_BYTES = 2000
 SEGMENT_BYTES = 1 << 20
 Bucket = dict[str, str]
-"""What E2E_S3_* say: endpoint, bucket, access_key, secret_key."""
+"""What E2E_S3_* say: endpoint, host_endpoint, bucket, access_key, secret_key."""
 
 
 def secret(bucket: Bucket) -> dict[str, Any]:
@@ -32,7 +33,7 @@ def secret(bucket: Bucket) -> dict[str, Any]:
     }
 
 
-def cluster(name: str, bucket: Bucket, prefix: str) -> dict[str, Any]:
+def cluster(environment: Environment, name: str, bucket: Bucket, prefix: str) -> dict[str, Any]:
     """Return a Cluster of three brokers that tiers below a prefix of the bucket, and leaves nothing behind."""
     return {
         "apiVersion": "strandline.io/v1alpha1",
@@ -42,7 +43,7 @@ def cluster(name: str, bucket: Bucket, prefix: str) -> dict[str, Any]:
             "replicas": 3,
             "storage": {"size": "1Gi"},
             "deletionPolicy": "Delete",
-            "listeners": [{"name": "PLAIN", "port": 9092}, OUTSIDE],
+            "listeners": [{"name": "PLAIN", "port": 9092}, environment.outside_listener(slot=1)],
             "tiering": {
                 "bucket": bucket["bucket"],
                 "prefix": prefix,

@@ -117,7 +117,8 @@ def bucket() -> dict[str, str]:
     missing = [name for name in names if not os.environ.get(name)]
     if missing:
         pytest.skip(f"no bucket: {', '.join(missing)} not set")
-    return {name.removeprefix("E2E_S3_").lower(): os.environ[name] for name in names}
+    found = {name.removeprefix("E2E_S3_").lower(): os.environ[name] for name in names}
+    return found | {"host_endpoint": os.environ.get("E2E_S3_HOST_ENDPOINT") or found["endpoint"]}
 
 
 @pytest.fixture

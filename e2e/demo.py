@@ -8,7 +8,6 @@ from typing import Any
 
 from e2e.kube import Kube, is_ready, wait_for
 
-OUTSIDE = {"name": "OUTSIDE", "port": 9094, "type": "NodePort"}
 CONTAINER = "broker"
 READY_S = 300.0
 
@@ -39,7 +38,7 @@ class Demo:
     def add_outside_listener(self) -> None:
         """Let clients outside the cluster in: brokers restart one by one."""
         inside = {"name": "PLAIN", "port": 9092}
-        self.patch({"listeners": [inside, OUTSIDE]})
+        self.patch({"listeners": [inside, self.kube.environment.outside_listener()]})
         wait_for(self._has_outside_service, READY_S, "the Service of the listener")
         self.wait_until_ready()
 
@@ -129,7 +128,12 @@ class Demo:
         return pod, partitions
 
     def outside(self) -> str:
-        """Return where clients outside the cluster connect to first: a port of every node."""
+        """Return where clients outside the cluster connect to first: the mapped ports, or a port of every node."""
+        spec = self.cluster()["spec"]
+        for listener in spec["listeners"]:
+            if "advertisedPort" in listener:
+                host, first = listener["advertisedHost"], listener["advertisedPort"]
+                return ",".join(f"{host}:{first + broker_id}" for broker_id in range(spec["replicas"]))
         service = self.kube.core.read_namespaced_service(
             f"{self.name}-bootstrap-outside", self.namespace, _request_timeout=15
         )

@@ -8,6 +8,9 @@ E2E_HELM_ARGUMENTS    more of them for `helm install`, separated by blanks
 E2E_HOOKS             a program that can do to nodes what the Kubernetes API cannot, see `Hooks`; may be missing
 E2E_S3_ENDPOINT, E2E_S3_BUCKET, E2E_S3_ACCESS_KEY, E2E_S3_SECRET_KEY
                       a bucket that pods can reach; without it tiered storage is not tested
+E2E_S3_HOST_ENDPOINT  the S3 server's address for this machine, if it differs from E2E_S3_ENDPOINT
+E2E_PORT_MAPPING      HOST_PORT:NODE_PORT, the start of a range of ports that 127.0.0.1 forwards to node ports; without
+                      it, clients connect to the nodes' addresses
 E2E_RESULTS           the file in which measured seconds are kept (default .cache/e2e/measured.json)
 E2E_KEEP              not empty: leave everything running at the end
 KUBECTL, HELM         programs, if they are not on the PATH
@@ -22,9 +25,11 @@ import subprocess
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 ROOT = Path(__file__).resolve().parents[1]
 CHART = ROOT / "charts" / "strandline"
+PORTS_PER_CLUSTER = 8
 
 
 class MissingError(Exception):
@@ -61,6 +66,7 @@ class Environment:
     keep: bool
     kubectl: str
     helm: str
+    port_mapping: tuple[int, int] | None = None
 
     @classmethod
     def read(cls, variables: Mapping[str, str] = os.environ) -> Environment:
@@ -71,6 +77,7 @@ class Environment:
         if missing:
             raise MissingError(f"set {', '.join(missing)}; `make e2e-lab` and `make e2e-kind` do")
         hooks = variables.get("E2E_HOOKS")
+        host_port, _, node_port = variables.get("E2E_PORT_MAPPING", "").partition(":")
         return cls(
             kubeconfig=Path(variables["KUBECONFIG"]),
             image=variables["E2E_IMAGE"],
@@ -82,7 +89,16 @@ class Environment:
             keep=bool(variables.get("E2E_KEEP")),
             kubectl=_program(variables, "KUBECTL", "kubectl"),
             helm=_program(variables, "HELM", "helm"),
+            port_mapping=(int(host_port), int(node_port)) if host_port else None,
         )
+
+    def outside_listener(self, slot: int = 0) -> dict[str, Any]:
+        """Return a listener for clients on this machine. Clusters that exist at the same time need different slots."""
+        listener = {"name": "OUTSIDE", "port": 9094, "type": "NodePort"}
+        if self.port_mapping is None:
+            return listener
+        host_port, node_port = (first + slot * PORTS_PER_CLUSTER for first in self.port_mapping)
+        return listener | {"advertisedHost": "127.0.0.1", "advertisedPort": host_port, "nodePort": node_port}
 
     @property
     def repository_and_tag(self) -> tuple[str, str]:

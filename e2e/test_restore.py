@@ -43,7 +43,12 @@ def prefix() -> str:
 @pytest.fixture
 def lost(operator: Kube, demo: Demo, bucket: Bucket, prefix: str, tmp_path: Path) -> Iterator[Demo]:
     """The Cluster that is going to be lost; whatever is left of both in the end is deleted."""
-    _apply(operator, demo.namespace, tmp_path, [secret(bucket), cluster(LOST, bucket, prefix), topic(LOST)])
+    _apply(
+        operator,
+        demo.namespace,
+        tmp_path,
+        [secret(bucket), cluster(operator.environment, LOST, bucket, prefix), topic(LOST)],
+    )
     made = Demo(operator, demo.namespace, LOST)
     made.wait_until_ready()
     yield made
@@ -66,7 +71,7 @@ class Tier:
     def __init__(self, environment: Environment, bucket: Bucket, prefix: str) -> None:
         self._options = (
             "--bucket", f"s3://{bucket['bucket']}/{prefix}",
-            "--endpoint-url", bucket["endpoint"],
+            "--endpoint-url", bucket["host_endpoint"],
             "--region", "us-east-1",
         )  # fmt: skip
         self._environment = {
@@ -125,7 +130,7 @@ def test_a_cluster_comes_back_from_its_bucket(
     assert tier("verify", "--cluster", report["clusterId"], "--deep")["damaged"] == 0
 
     began = time.monotonic()
-    _apply(kube, namespace, tmp_path, [cluster(RESTORED, bucket, prefix)])
+    _apply(kube, namespace, tmp_path, [cluster(environment, RESTORED, bucket, prefix)])
     restored = Demo(kube, namespace, RESTORED)
     restored.wait_until_ready()
     measured.note("restored-ready", time.monotonic() - began)

@@ -38,7 +38,11 @@ CLUSTER = "bucketed"
 @pytest.fixture
 def bucketed(operator: Kube, demo: Demo, bucket: Bucket, tmp_path: Path) -> Iterator[Demo]:
     """A second Cluster beside the first, with the bucket."""
-    objects = [secret(bucket), cluster(CLUSTER, bucket, f"e2e-{time.time_ns()}"), topic(CLUSTER)]
+    objects = [
+        secret(bucket),
+        cluster(operator.environment, CLUSTER, bucket, f"e2e-{time.time_ns()}"),
+        topic(CLUSTER),
+    ]
     manifest = tmp_path / "bucketed.yaml"
     manifest.write_text(yaml.safe_dump_all(objects))
     operator.kubectl("apply", "--namespace", demo.namespace, "--filename", str(manifest))

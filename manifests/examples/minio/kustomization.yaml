@@ -1,4 +1,4 @@
-# A Cluster that moves sealed segments to an S3 server beside it, for trying tiered storage out:
+# A Cluster that moves sealed segments to an S3 server beside it. `make kind` runs it on kind. On another cluster:
 #
 #   kubectl create namespace minio-example
 #   kubectl create secret generic records-credentials --namespace minio-example \
@@ -16,10 +16,9 @@ resources:
   - s3-server.yaml
   - cluster.yaml
 images:
-  # The last release of MinIO's community edition, by its digest as public projects pin it; the digest wins over the tag. This
-  # repository's tests do not pull it, and in autumn 2026 quay.io was reported to ask for a login. Where it does, name a mirror
-  # here, or take another S3 server: the object store's tests also pass on SeaweedFS and on Ceph's gateway (docs/tiering.md).
+  # Silo is a maintained fork of MinIO, whose own images can no longer be pulled anonymously. Any MinIO image with `sh` and
+  # `mc` works. The digest covers amd64 and arm64, and takes precedence over the tag.
   - name: s3-server
-    newName: quay.io/minio/minio
-    newTag: RELEASE.2025-09-07T16-13-09Z
-    digest: sha256:14cea493d9a34af32f524e538b8346cf79f3321eff8e708c1e2960462bd8936e
+    newName: docker.io/pgsty/silo
+    newTag: RELEASE.2026-11-12T00-00-00Z
+    digest: sha256:c20d112390b9a9ce8c11b8af95ad35bcaa62f4759663c09c936cd8d2b511f329

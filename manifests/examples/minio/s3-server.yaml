@@ -38,6 +38,7 @@ spec:
       containers:
         - name: s3-server
           image: s3-server # see kustomization.yaml
+          imagePullPolicy: IfNotPresent
           args: [server, /data]
           env:
             - name: MINIO_ROOT_USER
@@ -92,6 +93,7 @@ spec:
       containers:
         - name: make-bucket
           image: s3-server
+          imagePullPolicy: IfNotPresent
           command:
             - sh
             - -c
