@@ -23,6 +23,7 @@ from tests.harness.dev_cluster import DevCluster
 from strandline_operator.cli import main
 from strandline_operator.cli.words import Commands
 
+pytestmark = pytest.mark.long_running
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = (
     "README.md",

@@ -25,6 +25,7 @@ with warnings.catch_warnings():  # kafka-python's own, on import
 
 import aiokafka  # type: ignore[import-untyped]
 
+pytestmark = pytest.mark.long_running
 PARTITIONS = 4
 OPTIONS = ("--config", "group.initial.rebalance.delay.ms=200", "--config", "offsets.topic.num.partitions=5")
 

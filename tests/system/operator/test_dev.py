@@ -33,6 +33,7 @@ from strandline_operator.cli.processes import (
     BrokerProcess,
 )
 
+pytestmark = pytest.mark.long_running
 HERE = Path(__file__).parent
 FAKE = str(HERE.parents[1] / "harness" / "operator" / "fake_broker.py")
 # Runs the real command line with the fake broker in place of the real one.

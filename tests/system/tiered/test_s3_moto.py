@@ -37,6 +37,9 @@ from strandline_tiered.segment_object import build
 _numbers = itertools.count()
 
 
+pytestmark = pytest.mark.long_running
+
+
 @pytest.fixture(scope="module")
 def endpoint() -> Iterator[str]:
     with moto_server() as address:
