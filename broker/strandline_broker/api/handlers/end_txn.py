@@ -1,7 +1,7 @@
 """EndTxn (key 26), versions 0-5.
 
-Differences from Kafka 4.2: an abort succeeds if the producer's AddPartitionsToTxn was rejected because its previous commit
-was still completing. A v5 commit after the coordinator's abort gets PRODUCER_FENCED, as in later Kafka versions.
+Differences from Kafka: an abort succeeds if the producer's AddPartitionsToTxn was rejected because its previous commit
+was still completing. A v5 commit after the coordinator's abort gets PRODUCER_FENCED, as in Kafka after 4.2.
 The response is sent when the outcome is durable; the markers follow.
 
 Version notes: v2 PRODUCER_FENCED, v3 flexible, v4 TRANSACTION_ABORTABLE, v5 raises the producer's epoch and says it (both
