@@ -53,7 +53,7 @@ async def settled(three: Trio) -> tuple[list[int], int, set[str]]:
     await asyncio.sleep(20)
     topic = await three.made.store.get(TOPIC_KIND, TOPIC)
     conditions = {one["type"] for one in topic["status"]["conditions"] if one["status"] == "True"}
-    return counts(three), topic["spec"]["replicas"], conditions
+    return counts(three), topic["spec"].get("replicas"), conditions
 
 
 def test_the_number_changes_one_partition_at_a_time(tmp_path: Path) -> None:
@@ -67,6 +67,23 @@ def test_the_number_changes_one_partition_at_a_time(tmp_path: Path) -> None:
             assert [list(state.replicas) for state in states(three)] == targets
             await patch_spec(three.made.store, TOPIC_KIND, TOPIC, "replicas", 1)
             assert await settled(three) == ([1, 1], 1, {"Ready"}), "the old override has ended"
+
+    run(scenario())
+
+
+def test_a_topic_that_omits_its_replicas_changes_in_steps_too(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with with_topic(tmp_path, 1) as three:
+            store = three.made.store
+            uid = (await store.get(TOPIC_KIND, TOPIC))["metadata"]["uid"]
+            await store.patch_if(
+                TOPIC_KIND, TOPIC, uid=uid, tests=[], operations=[{"op": "remove", "path": "/spec/replicas"}]
+            )
+            assert await reassign(three, {0: one_more(states(three)[0])}) == OK
+            assert await settled(three) == ([2, 1], None, {"Ready", "ReplicasOverridden"})
+            assert await reassign(three, {1: one_more(states(three)[1])}) == OK
+            assert await settled(three) == ([2, 2], 2, {"Ready"})
+            assert [state.overrides_factor for state in states(three)] == [0, 0]
 
     run(scenario())
 

@@ -27,6 +27,7 @@ from strandline_broker.cluster.model import (
 )
 from strandline_broker.cluster.transitions import Live, effective_min_isr, is_reassigning, required_factor
 from strandline_operator.controller.actions import Notice, Patch, Priority
+from strandline_operator.controller.adoption import current_replicas
 from strandline_operator.controller.conditions import Finding, Reason, Trouble, conditions
 from strandline_operator.controller.reassignments import factor_overrides, progress
 from strandline_operator.controller.slices import replication_factor
@@ -262,7 +263,7 @@ def topic_status(
         found += topic_troubles(world.tier_troubles.get(sets.topic_id, ()))
         if counts.reassigning:
             found.append(progress(world, sets, factor))
-        found += factor_overrides(sets, topic.replicas)
+        found += factor_overrides(sets, topic.replicas if topic.declares_replicas else current_replicas(sets))
         status |= {
             "topicId": str(sets.topic_id),
             "partitions": counts.partitions,

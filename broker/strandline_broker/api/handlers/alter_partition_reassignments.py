@@ -186,7 +186,9 @@ async def _prepare_factor(broker: BrokerApi, topic: TopicView, wishes: Wishes) -
         topics.check_room_for_replicas(await find_room(broker, topic.partition_count), more)
     found = await current_topic(broker, topic)
     if broker.view.format_version >= _FORMAT_WITH_OVERRIDES:
-        return found.replicas
+        if found.declares_replicas:
+            return found.replicas
+        return max(state.overrides_factor or _count(state) for _, state in topic.partitions())
     counts = {resized[n][1] if n in resized else _count(state) for n, state in topic.partitions()}
     if len(counts) > 1 or not _meets_min_isr(found, min(counts)):
         raise KafkaError(
@@ -208,9 +210,8 @@ async def _adopt_uniform_factor(broker: BrokerApi, topic: TopicView, factor: int
     (count,) = counts
 
     def decide(found: Topic) -> list[Operation]:
-        return (
-            _set_replicas(found, count) if found.replicas == factor and _meets_min_isr(found, count) else []
-        )
+        was_edited = found.declares_replicas and found.replicas != factor
+        return _set_replicas(found, count) if not was_edited and _meets_min_isr(found, count) else []
 
     try:
         await write_topic(broker, topic, decide)
@@ -231,7 +232,9 @@ def _meets_min_isr(found: Topic, count: int) -> bool:
 
 
 def _set_replicas(found: Topic, count: int) -> list[Operation]:
-    return [] if found.replicas == count else [{"op": "add", "path": "/spec/replicas", "value": count}]
+    if found.declares_replicas and found.replicas == count:
+        return []
+    return [{"op": "add", "path": "/spec/replicas", "value": count}]
 
 
 def _row(number: int, refusal: KafkaError | None) -> dict[str, Any]:
