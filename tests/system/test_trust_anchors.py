@@ -13,6 +13,7 @@ from tests.harness.net.certificates import Authority
 
 from strandline_broker.cluster.kubernetes_access import _tls
 from strandline_broker.net.tls import TlsConfig, server_context
+from strandline_broker.server.token_issuer import _trust
 from strandline_tiered.object_store import ObjectStoreError
 from strandline_tiered.s3_client import S3Config
 from strandline_tiered.s3_store import S3Store
@@ -69,6 +70,11 @@ def test_kubernetes_api(issued, is_trusted: bool, tmp_path: Path) -> None:
     ca_file, leaf = issued
     client = _tls(tmp_path, {"certificate-authority": str(ca_file)}, {})
     assert asyncio.run(is_served(leaf, client)) == is_trusted
+
+
+def test_token_issuer(issued, is_trusted: bool) -> None:
+    ca_file, leaf = issued
+    assert asyncio.run(is_served(leaf, _trust(str(ca_file)))) == is_trusted
 
 
 def test_bucket(issued, is_trusted: bool, monkeypatch: pytest.MonkeyPatch) -> None:

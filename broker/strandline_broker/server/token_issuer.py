@@ -171,11 +171,13 @@ class TokenIssuer:
 def _trust(ca_file: str) -> ssl.SSLContext:
     """Return a context that trusts only the CAs in a file. Raises TokenIssuerError."""
     try:
-        return ssl.create_default_context(cafile=ca_file)
+        context = ssl.create_default_context(cafile=ca_file)
     except OSError as error:
         raise TokenIssuerError(
             f"{ca_file} (sasl_oauthbearer_ca_file) must hold PEM certificates: {error}"
         ) from None
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the file may contain only an intermediate CA
+    return context
 
 
 async def _get(
