@@ -45,7 +45,7 @@ from strandline_broker.security.users import DEFAULT_ITERATIONS, ScramMechanism,
 from strandline_broker.server.sasl import KnownUsers
 from strandline_operator.controller.users import Connection, UserKeeper
 from strandline_operator.kubernetes.client import KubernetesClient
-from strandline_operator.kubernetes.passwords import SecretPasswords
+from strandline_operator.kubernetes.passwords import SecretPasswords, login_connection
 
 NAME = "demo"
 SECRETS = "/api/v1/namespaces/shop/secrets"
@@ -321,7 +321,7 @@ class AccessWorld:
             FaultyStore(self),
             NAME,
             SecretPasswords(KubernetesClient(self.api)),
-            lambda cluster: Connection("demo:9093", "SASL_SSL"),
+            lambda cluster: login_connection(cluster) or Connection("demo:9093", "SASL_SSL"),
             now_ms=lambda: 1_700_000_000_000,
             rng=random.Random(2),
         )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 
 import orjson
 import pytest
@@ -12,7 +13,7 @@ from tests.kubernetes.api import DEFINITIONS, install_definitions, open_api
 
 from strandline_broker.cluster.kubernetes_store import KubernetesStore
 from strandline_broker.cluster.model import USER
-from strandline_broker.cluster.store import Invalid
+from strandline_broker.cluster.store import Invalid, Unavailable
 
 pytestmark = pytest.mark.kubernetes
 SPEC = "/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties"
@@ -24,8 +25,10 @@ async def store_without_the_rules(api, store):
     path = f"{DEFINITIONS}/users.strandline.io"
     await api.request("PATCH", path, body=orjson.dumps(removals), content_type="application/json-patch+json")
     try:
-        while True:  # the API server loads a changed CRD asynchronously
-            with contextlib.suppress(Invalid):
+        while (
+            True
+        ):  # the API server loads a changed CRD asynchronously, and responds with 503 while it switches
+            with contextlib.suppress(Invalid, Unavailable):
                 return await store.create(USER, STORED_INVALID_USER)
             await asyncio.sleep(0.1)
     finally:
@@ -33,11 +36,13 @@ async def store_without_the_rules(api, store):
 
 
 async def wait_for_the_rules(store):
-    with contextlib.suppress(Invalid):
-        while True:
-            probe = await store.create(USER, {**STORED_INVALID_USER, "metadata": {"name": "probe"}})
-            await store.delete_if(USER, "probe", uid=probe["metadata"]["uid"])
-            await asyncio.sleep(0.1)
+    for number in itertools.count():
+        try:
+            with contextlib.suppress(Unavailable):
+                await store.create(USER, {**STORED_INVALID_USER, "metadata": {"name": f"probe-{number}"}})
+        except Invalid:
+            return
+        await asyncio.sleep(0.1)
 
 
 def test_a_stored_user_with_invalid_values_stays_editable(kubeconfig, namespace):

@@ -7,7 +7,7 @@ from tests.harness import access_control as model
 from tests.harness.access_control import CREDENTIALS, LOST, REJECTED, STATE, AccessWorld, Rule, Spec
 
 from strandline_broker.cluster import user_credentials
-from strandline_broker.cluster.model import ACCESS_RULES, SECRET
+from strandline_broker.cluster.model import ACCESS_RULES, SECRET, AccessRules
 from strandline_operator.controller.user_plans import key_of, owner_namespace
 
 SALARIES = Rule("salaries")
@@ -250,3 +250,25 @@ def test_an_invalid_authorization_allows_only_what_acls_allow(world, value):
     assert_alice_is_unchanged(world)
     assert not world.allows("stranger", "Read", "other")
     assert not world.allows("a", "Read", "other")
+
+
+def test_invalid_listeners_keep_passwords_and_do_not_delay_a_revocation(world):
+    world.set_authorization(allow_everyone=True, listeners=[{"port": 9093}])
+    world.run()
+    assert_alice_is_unchanged(world)
+    assert world.ready("a").startswith("False NoListener: spec.listeners of Cluster demo is invalid")
+    world.delete("a")
+    world.run()
+    assert world.password_holder("alice") is None
+
+
+@pytest.mark.parametrize("value", ["apps", 7, ["Apps!"]])
+def test_invalid_allowed_namespaces_remove_no_user(world, value):
+    world.set_authorization(allow_everyone=True, allowedNamespaces=value)
+    rules = AccessRules("demo", "User/apps/bob", (NO_ORDERS.for_user("bob"),))
+    world.server.create(ACCESS_RULES, rules.to_object())
+    world.run(70.0)
+    assert not world.allows("bob", "Read", "orders")
+    world.set_authorization(allow_everyone=True, allowedNamespaces=[])
+    world.run()
+    assert world.allows("bob", "Read", "orders")
