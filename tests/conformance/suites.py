@@ -56,7 +56,7 @@ AIOKAFKA: Final = Suite(
     tests=("tests",),
     plugin="aiokafka_suite",
     options=("--docker-image", "strandline:2.13_4.2.0", "--timeout", "180"),
-    requirements=("cramjam", "confluent-kafka"),
+    requirements=("async-timeout", "confluent-kafka", "cramjam"),
     reference=(167, 197),
 )
 

@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 import re
+import subprocess
 import time
+from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from tests.foreign.cluster import Cluster
 from tests.foreign.sasl_cluster import MODULES, PASSWORD, PROTOCOLS, SaslCluster
 from tests.harness.kafka_tools import (
-    TOOLS,
+    PRODUCER,
     TOPICS,
+    tool_command,
 )
 from tests.harness.security.tokens import AUDIENCE, NAME, token
+from tests.harness.waiting import wait_for
 
 pytestmark = pytest.mark.foreign
 
@@ -73,17 +78,26 @@ def test_a_service_account_logs_in_with_the_file_that_its_pod_has(
     assert f"whose audience is '{AUDIENCE}'" in guarded.java("SASL_SSL", *command, ok=False)
 
 
-def test_clients_authenticate_again_before_their_session_ends(short_sessions: SaslCluster) -> None:
-    config = short_sessions.properties("SASL_SSL", "SCRAM-SHA-512", PASSWORD)
-    short_sessions.java("SASL_SSL", TOPICS, "--command-config", config, "--create", "--topic", "again")
-    before = len(short_sessions.log())
-    said = short_sessions.java(
-        "SASL_SSL",
-        f"{TOOLS}.ProducerPerformance",
-        *("--topic", "again", "--num-records", "4000", "--record-size", "100", "--throughput", "400"),
-        *("--command-config", config),
+def test_clients_authenticate_again_on_the_same_connection(short_sessions: SaslCluster) -> None:
+    cluster = Cluster(short_sessions.bootstrap, None)
+    topic = cluster.new_topic()
+    arguments = (
+        *("--bootstrap-server", f"localhost:{short_sessions.ports['SASL_SSL']}", "--topic", topic),
+        *("--command-config", short_sessions.properties("SASL_SSL", "SCRAM-SHA-512", PASSWORD)),
     )
-    assert "4000 records sent" in said
-    log = short_sessions.log()[before:]
-    logins = re.findall(r"<Connection (\d+) .* is User:alice by SCRAM-SHA-512", log)
-    assert len(logins) >= len(set(logins)) + 2, "the same connections again"
+    sent = 0
+
+    def has_authenticated_again_twice() -> bool:
+        nonlocal sent
+        producer.stdin.write(b"record\n")
+        sent += 1
+        logins = re.findall(r"<Connection (\d+) .* is User:alice by SCRAM-SHA-512", short_sessions.log())
+        return max(Counter(logins).values(), default=0) >= 3
+
+    with (
+        tool_command(PRODUCER, arguments) as command,
+        subprocess.Popen(command, stdin=subprocess.PIPE, bufsize=0) as producer,
+    ):
+        wait_for(has_authenticated_again_twice, short_sessions.tail)
+    assert producer.returncode == 0
+    assert cluster.end_offset(topic) == sent
