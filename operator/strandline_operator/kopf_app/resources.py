@@ -74,8 +74,8 @@ _REFUSED_FLOOR_S: Final = 1.0
 _EXPLAINED: Final = 3
 # No object has this version yet: applied with it, an object is made where there is none, and none is changed.
 NO_VERSION: Final = "1"
-# Without them pods do not start, or start with what is not theirs.
-_NEEDED_BY_PODS: Final = ("ServiceAccount", "ConfigMap")
+# Without these a new pod does not start, lacks permissions, or uses an object of another owner.
+_NEEDED_BY_PODS: Final = ("ServiceAccount", "Role", "RoleBinding", "ConfigMap")
 _PAUSED: Final = Trouble(
     Reason.PAUSED,
     "the objects of this Cluster are left as they are, and its brokers are not restarted; elections go on. Remove the "
@@ -99,7 +99,10 @@ class ResourceLoop:
         notify: Callable[[Notice], None],
         rng: random.Random,
         turns: Turns | None = None,
+        on_pass: Callable[[float, bool], None] = lambda duration_s, failed: None,
     ) -> None:
+        """`on_pass` is called after every pass with its duration in seconds and whether it failed."""
+        self._on_pass = on_pass
         self._client = client
         self._controller = controller
         self._namespace = namespace
@@ -156,8 +159,11 @@ class ResourceLoop:
 
     async def _try_pass(self, backoff: Backoff) -> float:
         """Look and write once; return how long to wait for the next pass."""
+        clock = asyncio.get_running_loop().time
+        started_at, delay_s, failed = clock(), 0.0, True
         try:
             delay_s = await self._pass()
+            failed = bool(self._refused)
         except (ApiRefusal, Denied) as error:
             logger.warning("the objects of Cluster %s cannot be looked at: %s", self._cluster_name, error)
             self._controller.hindered(refusal("a look at the Cluster's objects", str(error)))
@@ -165,10 +171,10 @@ class ResourceLoop:
             logger.warning("the objects of Cluster %s are not in order yet: %s", self._cluster_name, error)
         except Exception:
             logger.exception("a look at the objects of Cluster %s failed", self._cluster_name)
-        else:
-            if not self._refused:
-                backoff.reset()
-                return delay_s
+        self._on_pass(clock() - started_at, failed)
+        if not failed:
+            backoff.reset()
+            return delay_s
         # Also a floor: changes that arrive all the time must not turn a failure into a busy loop.
         delay_s = backoff.next_s()
         floor_s = _REFUSED_FLOOR_S if self._refused else min(delay_s, _REFUSED_FLOOR_S)
@@ -199,7 +205,7 @@ class ResourceLoop:
         steps = plan(desired, observed, cluster.uid)
         blocked = [step for step in steps if isinstance(step, Blocked)]
         missing = await self._missing_secrets(blueprint, steps)
-        await self._carry_out_all(steps, observed, hold=bool(missing))
+        unapplied = await self._carry_out_all(steps, observed, hold=bool(missing))
         placed = await self._attempt("the place of a pod", self._place(blueprint, observed), default=True)
         stateful_set = observed.get(("StatefulSet", blueprint.set_name))
         ended = await self._attempt(
@@ -208,10 +214,8 @@ class ResourceLoop:
         growing = await self._attempt(
             "larger volumes", grow_volumes(self._client, blueprint, self._notify), default=()
         )
-        idle = Progress(done=True)
-        rolling = await self._attempt(
-            "the restart of a broker", self._rolling.step(stateful_set, self.pods.pods.values()), default=idle
-        )
+        restart = self._rolling.step(stateful_set, self.pods.pods.values(), unapplied=unapplied)
+        rolling = await self._attempt("the restart of a broker", restart, default=Progress(done=True))
         troubles = [
             *removals(blueprint, state, self.pods.pods.values()),
             *outside_troubles(blueprint, blocked),
@@ -242,18 +246,21 @@ class ResourceLoop:
             self._refused.append(refusal(what, text, ready=bool(self.pods.pods)))
             return default
 
-    async def _carry_out_all(self, steps: Sequence[Step], observed: dict[Key, Object], *, hold: bool) -> None:
-        """Carry out a plan. Brokers keep configuration and pods where something is missing that their pods need.
+    async def _carry_out_all(self, steps: Sequence[Step], observed: dict[Key, Object], *, hold: bool) -> str:
+        """Carry out a plan. Return the first object that pods need and that could not be applied, or an empty string.
 
-        That is so with `hold`, and when one of the objects that a pod starts with is somebody else's or refused.
+        The ConfigMap and the StatefulSet stay unchanged if there is such an object, and with `hold`.
         """
+        unapplied = ""
         for step in steps:
             kind, name = key_of(step.object) if isinstance(step, Apply) else (step.kind, step.name)
-            if hold and kind in ("ConfigMap", "StatefulSet"):
+            if (hold or unapplied) and kind in ("ConfigMap", "StatefulSet"):
                 continue
             refused = len(self._refused)
             await self._attempt(f"{kind} {name}", self._carry_out(step, observed), default=None)
-            hold |= kind in _NEEDED_BY_PODS and (isinstance(step, Blocked) or len(self._refused) > refused)
+            if kind in _NEEDED_BY_PODS and (isinstance(step, Blocked) or len(self._refused) > refused):
+                unapplied = unapplied or f"{kind} {name}"
+        return unapplied
 
     async def _missing_secrets(self, blueprint: Blueprint, steps: Sequence[Step]) -> list[str]:
         """Return the Secrets that new pods would wait for in vain; nobody looks while no new pods are due."""

@@ -56,8 +56,13 @@ class RollingUpdate:
         self._replaced = ""
         self._troubles: tuple[Trouble, ...] = ()
 
-    async def step(self, stateful_set: Object | None, pods: Iterable[Object]) -> Progress:
-        """Restart a broker if one is due. Raises ApiRefusal, Unavailable."""
+    async def step(
+        self, stateful_set: Object | None, pods: Iterable[Object], *, unapplied: str = ""
+    ) -> Progress:
+        """Restart a broker if one is due. Raises ApiRefusal, Unavailable.
+
+        `unapplied` names an object that new pods need and that could not be applied. No broker is restarted then.
+        """
         if stateful_set is None:
             return Progress(done=True)
         known = [
@@ -82,6 +87,9 @@ class RollingUpdate:
         )
         cluster = f"{self._namespace}/{self._cluster_name}"
         match outcome:
+            case Restart() if unapplied:
+                reason = f"brokers are not restarted until {unapplied} can be applied"
+                return Progress(done=False, troubles=(_trouble(reason),))
             case Restart():
                 first = self._turns.take(cluster) if changed_by_operator(stateful_set) else ""
                 if first:

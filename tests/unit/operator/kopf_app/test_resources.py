@@ -447,6 +447,36 @@ def test_what_is_refused_is_named_and_the_rest_is_done() -> None:
     virtual_run.run(scenario())
 
 
+@pytest.mark.parametrize("kind", ["Role", "RoleBinding"])
+def test_no_broker_is_restarted_while_its_permissions_are_rejected(kind: str) -> None:
+    path = f"/apis/rbac.authorization.k8s.io/v1/namespaces/shop/{kind.lower()}s/demo-broker"
+
+    async def scenario() -> None:
+        async with bench() as b:
+            failures: list[bool] = []
+            b.loop._on_pass = lambda _, failed: failures.append(failed)
+            await b.until(lambda: ROOT in b.api.objects)
+            template = b.api.objects[ROOT]["spec"]["template"]
+            b.api.refusals = {path: Denied(403, "attempting to grant RBAC permissions not currently held")}
+            await b.api.remove(path)
+            await b.respec(flush="Replicated")
+            # The pods are outdated for another reason as well, such as `kubectl rollout restart`.
+            status = {"updateRevision": "two", "observedGeneration": 9}
+            await b.api.put(ROOT, {**b.api.objects[ROOT], "status": status})
+            await b.api.put(f"{PODS}/demo-broker-0", pod(0) | {"spec": {}})
+            await b.until_said("RollingUpdate", f"not restarted until {kind} demo-broker can be applied")
+            await asyncio.sleep(60)
+            assert f"{PODS}/demo-broker-0" in b.api.objects
+            assert b.api.objects[ROOT]["spec"]["template"] == template
+            assert failures[-1]
+            b.api.refusals = {}
+            await b.until(lambda: f"{PODS}/demo-broker-0" not in b.api.objects)
+            assert b.api.objects[ROOT]["spec"]["template"] != template
+            await b.until(lambda: not failures[-1])
+
+    virtual_run.run(scenario())
+
+
 @pytest.mark.parametrize("path", ["serviceaccounts/demo-broker", "configmaps/demo-broker-config"])
 def test_no_pod_runs_with_what_is_somebody_elses(path: str) -> None:
     async def scenario() -> None:
