@@ -15,8 +15,8 @@ import click
     default="http://:8080/healthz",
     show_default=True,
     metavar="URL",
-    help="Where to answer liveness probes once this process is the active operator; without a host on all addresses, "
-    "empty: nowhere.",
+    help="Where to serve liveness probes; /readyz and /metrics use the same port. Without a host: on all addresses. "
+    "Empty: no HTTP server.",
 )
 @click.option(
     "--log-level",
@@ -35,12 +35,14 @@ def operator(liveness: str, log_level: str) -> None:
     from strandline_broker.seams.collector import collect_rarely
     from strandline_operator.kubernetes.blueprint import OperatorSettings, SettingsError
 
+    if liveness and not liveness.startswith("http://"):
+        raise click.BadParameter("the URL must start with http://", param_hint="--liveness")
     logging.basicConfig(
         level=log_level, format="%(asctime)s %(levelname)s %(name)s: %(message)s", stream=sys.stderr
     )
     try:
         settings = OperatorSettings.from_environment(os.environ)
-        find_access()
+        access = find_access()
     except SettingsError as error:
         raise click.UsageError(str(error)) from error
     except AccessError as error:
@@ -48,13 +50,14 @@ def operator(liveness: str, log_level: str) -> None:
     from strandline_operator.kopf_app.handlers import run_operator
 
     collect_rarely()
-    run_operator(settings, on_all_addresses(liveness, os.environ.get("KUBERNETES_SERVICE_HOST", "")) or None)
+    liveness_url = on_all_addresses(liveness, os.environ.get("KUBERNETES_SERVICE_HOST", ""))
+    run_operator(access, settings, liveness_url or None)
 
 
 def on_all_addresses(url: str, api_server: str) -> str:
     """Return the URL with a host to listen on where it has none.
 
-    Kopf listens on addresses of one family. The kubelet's probes come by the family that Services have, too.
+    The server listens on addresses of one family. The kubelet's probes come by the family that Services have, too.
     """
     every = "[::]" if ":" in api_server else "0.0.0.0"  # noqa: S104 - probes come from outside the pod
     return url.replace("http://:", f"http://{every}:", 1)

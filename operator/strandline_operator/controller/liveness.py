@@ -121,6 +121,10 @@ class LivenessTracker:
                 seen.changed_at = now - duration_s + left_s + more_s
                 seen.granted_s += more_s
 
+    def observed_until(self, now: float) -> float:
+        """Return until when the store is known to have worked. It may be stalled while a list is outstanding."""
+        return now if self._asked_at is None else self._heard_at
+
     def holds(self, broker_id: int) -> bool:
         """Say whether the broker's process counts as alive, in whatever phase."""
         seen = self._seen.get(broker_id)

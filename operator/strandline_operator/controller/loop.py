@@ -59,7 +59,7 @@ from strandline_operator.controller.actions import Action, Create, Delete, Notic
 from strandline_operator.controller.conditions import Reason, Trouble
 from strandline_operator.controller.decisions import Decider, Decision, decide
 from strandline_operator.controller.elections import AT_ONCE, RETURNING, LeaderBalance, expected_brokers
-from strandline_operator.controller.liveness import LivenessTracker
+from strandline_operator.controller.lease_monitor import LeaseMonitor, Observation
 from strandline_operator.controller.scaling import make_plan
 from strandline_operator.controller.tier_figures import Figures, Troubles
 from strandline_operator.controller.world import (
@@ -94,11 +94,6 @@ STATUS_DELAY_MAX_S = 1.0
 # After a whole portion of elections the statuses of Topics wait so long. They are as many writes again, in the seconds in
 # which brokers and the store are needed most, and the next elections would wait for them.
 AFTER_ELECTIONS_S = 3.0
-# The controller looks at the clock so often. In a longer gap its process was held up (SIGSTOP, a starved or sleeping
-# machine): no renewal could have been seen, so the gap counts against nobody.
-CLOCK_INTERVAL_S = 0.5
-# From here on a gap is worth somebody's attention: deciding about very many partitions takes a second, too.
-HELD_UP_LONG_S = 5.0
 # Until brokers have deleted a topic that was erased early, and have looked whether that was enough.
 MAKE_ROOM_INTERVAL_S = 10.0
 # See `check_interval_s` of `Controller`.
@@ -139,7 +134,8 @@ class Controller:
         monotonic: Callable[[], float],
         now_ms: Callable[[], int],
         notify: Callable[[Notice], None],
-        liveness: LivenessTracker | None = None,
+        observed: Observation | None = None,
+        on_pass: Callable[[float, bool], None] = lambda duration_s, failed: None,
         rng: random.Random | None = None,
         placement_patience_s: float = PLACEMENT_PATIENCE_S,
         auto_create_topics: bool = True,
@@ -148,10 +144,16 @@ class Controller:
         """`auto_create_topics`: whether clients of new clusters create topics by asking for them, if nobody says so.
 
         `check_interval_s`: so often a decision about what changed is compared with one about everything.
+
+        `observed`: what this process saw of the brokers' Leases as a standby. `on_pass` is called after every pass with
+        its duration in seconds and whether it failed.
         """
         self._auto_create_topics = auto_create_topics
         self.view = ClusterView(store, cluster_name, kinds=CONTROLLER_KINDS, rng=rng)
-        self.liveness = liveness if liveness is not None else LivenessTracker()
+        self._leases = LeaseMonitor(self.view, monotonic, self._poke, observed)
+        self.liveness = self._leases.liveness
+        self._on_pass = on_pass
+        self._pass_failed = False
         # Set while nothing is left to do or to wait for.
         self.quiet = asyncio.Event()
         self._store = store
@@ -177,9 +179,6 @@ class Controller:
         self._check_interval_s = check_interval_s
         self._check_at = monotonic() + check_interval_s
         self._wake = asyncio.Event()
-        self._look = asyncio.Event()
-        # Of the view when Leases were last begun to be watched; another one means that the store was away.
-        self._fresh_since: float | None = None
         self._versions: dict[Key, str] = {}
         self._seen_in_pass: set[Written] = set()
         # What this pass wrote and the informer has not shown.
@@ -193,7 +192,6 @@ class Controller:
         self._gathering: tuple[frozenset[int], float] = (frozenset(), monotonic())
         self._ever_live: set[int] = set()
         self._statuses_written_at = monotonic()
-        self._looked_at: float | None = None
 
     def process_ended(self, broker_id: int, incarnation: str | None = None) -> None:
         """Note that a broker's process is gone: its leaderships move at once instead of after a lease duration.
@@ -274,68 +272,19 @@ class Controller:
         stop_listening = self.view.on_change(self._on_change)
         try:
             async with asyncio.TaskGroup() as group:
+                group.create_task(self._leases.run(), name="controller-leases")
                 group.create_task(self.view.run(), name="controller-view")
                 group.create_task(self._control(), name="controller-loop")
-                group.create_task(self._watch_leases(), name="controller-leases")
-                group.create_task(self._watch_clock(), name="controller-clock")
         finally:
             stop_listening()
-
-    async def _watch_clock(self) -> None:
-        while True:
-            self._look_at_clock()
-            await asyncio.sleep(CLOCK_INTERVAL_S)
-
-    def _look_at_clock(self) -> None:
-        now = asyncio.get_running_loop().time()
-        gap_s = now - (self._looked_at if self._looked_at is not None else now)
-        self._looked_at = now
-        if gap_s > 2 * CLOCK_INTERVAL_S:
-            level = logging.WARNING if gap_s > HELD_UP_LONG_S else logging.INFO
-            logger.log(level, "the controller was held up for %.1f s", gap_s)
-            self.liveness.did_not_look(gap_s, self._monotonic())
-
-    async def _watch_leases(self) -> None:
-        """List the Leases anew whenever time alone would judge a broker, or when nothing is heard of any of them."""
-        while True:
-            await self._begin_watching()
-            self._look_at_clock()
-            self._look.clear()
-            due_s = self.liveness.list_due_s(self._monotonic())
-            if due_s == 0.0:
-                await self._list_leases()
-                continue
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(due_s):
-                    await self._look.wait()
-
-    async def _list_leases(self) -> None:
-        before = self.liveness.live()
-        self.liveness.asks(self._monotonic())
-        if not await self.view.refresh(LEASE):
-            self.liveness.unanswered()
-            return
-        now = self._monotonic()
-        self.liveness.observe(self.view.leases.values(), now)
-        self.liveness.answered(now)
-        if self.liveness.live() != before:
-            self._poke()
 
     def _poke(self) -> None:
         self.quiet.clear()
         self._wake.set()
-        self._look.set()
+        self._leases.wake()
 
     def _on_change(self, change: Change) -> None:
-        if change.kind == LEASE:
-            now = self._monotonic()
-            before = self.liveness.live()
-            self.liveness.observe(self.view.leases.values(), now)
-            self._look.set()
-            if self.liveness.live() != before:
-                # A renewal changes nothing else, but one that comes late brings back who was held for dead.
-                self._poke()
-        else:
+        if change.kind != LEASE:
             version = _version(change)
             if version:
                 self._versions[change.kind, change.name] = version
@@ -356,7 +305,9 @@ class Controller:
     async def _control(self) -> None:
         backoff = Backoff(self._rng, first_s=0.02)
         while True:
-            await self._begin_watching()
+            await self._leases.wait_fresh()
+            assert self._leases.started_at is not None
+            self._place_after = self._leases.started_at + self._patience_s
             self._wake.clear()
             self._seen_in_pass.clear()
             clean, delay_s = await self._try_pass()
@@ -371,26 +322,19 @@ class Controller:
                 async with asyncio.timeout(delay_s):
                     await self._wake.wait()
 
-    async def _begin_watching(self) -> None:
-        """Wait until the store is there. If it was away, nobody would have seen a renewal meanwhile."""
-        await self.view.wait_fresh()
-        if self.view.fresh_since == self._fresh_since:
-            return
-        self._fresh_since = self.view.fresh_since
-        now = self._monotonic()
-        self.liveness.observe(self.view.leases.values(), now)
-        self.liveness.was_blind(now)
-        if self._place_after is None:
-            self._place_after = now + self._patience_s
-
     async def _try_pass(self) -> tuple[bool, float | None]:
+        started_at, self._pass_failed = self._monotonic(), False
+        result: tuple[bool, float | None] = False, None
         try:
-            return await self._pass()
+            result = await self._pass()
         except StoreError as error:
+            self._pass_failed = True
             logger.warning("the cluster store refused a read; trying again: %s", error)
         except Exception:
+            self._pass_failed = True
             logger.exception("a pass of the controller failed; trying again")
-        return False, None
+        self._on_pass(self._monotonic() - started_at, self._pass_failed)
+        return result
 
     async def _pass(self) -> tuple[bool, float | None]:
         """Decide and apply once. Returns whether every write succeeded, and the longest wait until the next pass."""
@@ -471,7 +415,7 @@ class Controller:
         return await self._apply([status.patch for status in due], written)
 
     def _observe(self) -> World:
-        self._look_at_clock()
+        self._leases.check_clock()
         now = self._monotonic()
         leases = self.view.leases
         self.liveness.observe(leases.values(), now)
@@ -663,11 +607,13 @@ class Controller:
                 )
                 return False
             except (Invalid, Denied) as error:
+                self._pass_failed = True
                 logger.error("%s %s was refused by the store: %s", action.kind, action.name, error)
                 if len(self._refused) < REFUSED_MAX:
                     self._refused[action.kind, action.name] = str(error)
                 return False
             except Unavailable as error:
+                self._pass_failed = True
                 logger.warning("the cluster store is away, trying again: %s", error)
                 return False
         self._refused.pop((action.kind, action.name), None)

@@ -16,6 +16,7 @@ import signal
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from datetime import UTC, datetime
+from functools import partial
 from typing import Any, Final
 
 from strandline_broker.cluster.backoff import Backoff
@@ -24,15 +25,18 @@ from strandline_broker.cluster.kubernetes_api import ApiLimits, KubernetesApi
 from strandline_broker.cluster.kubernetes_store import KubernetesStore
 from strandline_broker.cluster.model import CLUSTER, TOPIC, Object
 from strandline_operator.controller.actions import Notice
+from strandline_operator.controller.lease_monitor import Observation
 from strandline_operator.controller.loop import Controller
 from strandline_operator.controller.tier_poller import TierPoller
 from strandline_operator.controller.users import UserKeeper
 from strandline_operator.kopf_app.deletion import delete_cluster
 from strandline_operator.kopf_app.events import EventPoster
 from strandline_operator.kopf_app.lock import RENEW_INTERVAL_S, OperatorLock
+from strandline_operator.kopf_app.metrics import CONTROLLER_LOOP, RESOURCE_LOOP, OperatorMetrics
 from strandline_operator.kopf_app.orphans import ClusterKey, Orphans
 from strandline_operator.kopf_app.resources import ResourceLoop
 from strandline_operator.kopf_app.rolling import Turns
+from strandline_operator.kopf_app.standby import MAX_CLUSTERS, Standby
 from strandline_operator.kubernetes.blueprint import OperatorSettings
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.passwords import SecretPasswords, login_connection
@@ -61,6 +65,12 @@ class Application:
             self._client, lambda namespace: KubernetesStore(self._api, namespace), self.events, self._rng
         )
         self._lock = OperatorLock(self._client, settings.own_namespace, settings.identity, time.monotonic)
+        self._standby_api = KubernetesApi(access, ApiLimits(watches=MAX_CLUSTERS))
+        self._standby = Standby(
+            self._client, partial(KubernetesStore, self._standby_api), settings.namespace, time.monotonic
+        )
+        self.metrics = OperatorMetrics()
+        self._active = asyncio.Event()
         self._stopping = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
         # Set when the daemon of a Cluster has ended; there is none for Clusters that have no daemon.
@@ -69,9 +79,21 @@ class Application:
         self._deleted: set[str] = set()
         self._turns = Turns(settings.clusters_at_once)
 
+    def is_ready(self) -> bool:
+        """Return whether this process is the active operator or a working standby."""
+        return self._lock.joined
+
     async def start(self) -> None:
-        """Become the active operator, which may take as long as another one is."""
-        await self._lock.acquire()
+        """Stand by until this process is the active operator."""
+        self._spawn(self._patiently(self._stand_by, "the standby"))
+        try:
+            await self._lock.acquire()
+        except asyncio.CancelledError:
+            # Kopf runs no cleanup handlers after a cancelled startup.
+            await self.stop()
+            raise
+        self._active.set()
+        self.metrics.leader.set(1)
         self._spawn(self._hold_lock())
         self._spawn(self._patiently(self.events.run, "the poster of Events"))
         self._spawn(self._patiently(self.orphans.run, "the look at Topics without a Cluster"))
@@ -82,7 +104,9 @@ class Application:
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
+        self.metrics.leader.set(0)
         await self._lock.release()
+        await self._standby_api.close()
         await self._client.close()
 
     async def operate(self, namespace: str, name: str, stopped: Callable[[], Awaitable[object]]) -> None:
@@ -91,15 +115,25 @@ class Application:
         # Connections of its own: many watches of many Clusters must not use up one another's. Each of the Cluster's
         # allowedNamespaces takes one.
         api = KubernetesApi(self._access, ApiLimits(watches=_WATCHES))
+        self.metrics.add_cluster(namespace, name)
         try:
             operation = ClusterOperation(
-                api, namespace, name, self.settings, self.events, self._turns, self.orphans.look_at
+                api,
+                namespace,
+                name,
+                self.settings,
+                self.events,
+                self._turns,
+                self.orphans.look_at,
+                metrics=self.metrics,
+                observed=self._standby.hand_over(namespace, name),
             )
             await operation.run(stopped)
         finally:
             ended.set()
             if self._ended.get((namespace, name)) is ended:
                 del self._ended[namespace, name]
+                self.metrics.remove_cluster(namespace, name)
 
     async def delete(self, cluster: Object) -> None:
         """Do what a deleted Cluster's deletionPolicy says, once, after its daemon has ended.
@@ -127,6 +161,11 @@ class Application:
         """
         if namespace != cluster_namespace or (namespace, cluster_name) not in self._ended:
             self.orphans.look_at(namespace, cluster_namespace, cluster_name)
+
+    async def _stand_by(self) -> None:
+        await self._standby.run(self._active)
+        # `_patiently` would restart work that returns.
+        await asyncio.Event().wait()
 
     async def _hold_lock(self) -> None:
         while True:
@@ -159,8 +198,13 @@ class ClusterOperation:
         events: EventPoster,
         turns: Turns,
         look_at: Callable[[str, str, str], None],
+        *,
+        metrics: OperatorMetrics,
+        observed: Observation | None,
     ) -> None:
-        """`look_at`: see `Orphans`."""
+        """`look_at`: see `Orphans`. `observed`: see `Standby`; only the first controller resumes from it."""
+        self._metrics = metrics
+        self._observed = observed
         self._look_at = look_at
         self._turns = turns
         self._api = api
@@ -181,6 +225,8 @@ class ClusterOperation:
 
     async def _work(self) -> None:
         controller: Controller
+        observed, self._observed = self._observed, None
+        record_pass = partial(self._metrics.record_pass, self._namespace, self._name)
 
         def notify(notice: Notice) -> None:
             self._events.post(self._namespace, notice, _uid_of_subject(controller, notice))
@@ -193,7 +239,10 @@ class ClusterOperation:
             notify=notify,
             # A misspelt name would become a Topic that Git does not know, in everybody's etcd.
             auto_create_topics=False,
+            observed=observed,
+            on_pass=partial(record_pass, CONTROLLER_LOOP),
         )
+        self._metrics.track_brokers(self._namespace, self._name, controller)
         resources = ResourceLoop(
             KubernetesClient(self._api),
             controller,
@@ -203,6 +252,7 @@ class ClusterOperation:
             notify=notify,
             rng=self._rng,
             turns=self._turns,
+            on_pass=partial(record_pass, RESOURCE_LOOP),
         )
         client = KubernetesClient(self._api)
         users = UserKeeper(

@@ -13,16 +13,17 @@ Importing this registers the handlers; only Kopf's process does it. Measured, an
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
-import os
 import random
 from collections.abc import Iterator
 from typing import Any, cast
 
 import kopf
 
-from strandline_broker.cluster.kubernetes_access import find_access
+from strandline_broker.cluster.kubernetes_access import Access
 from strandline_broker.cluster.model import GROUP
+from strandline_operator.kopf_app import http
 from strandline_operator.kopf_app.application import Application
 from strandline_operator.kopf_app.deletion import DEADLINE_S
 from strandline_operator.kubernetes.blueprint import OperatorSettings
@@ -78,19 +79,16 @@ def login(**kwargs: Any) -> kopf.ConnectionInfo | None:
 @kopf.on.startup()
 async def start(settings: kopf.OperatorSettings, memo: kopf.Memo, **_: Any) -> None:
     """Become the active operator before anything is watched."""
-    own = OperatorSettings.from_environment(os.environ)
-    configure(settings, own.namespace)
-    application = Application(find_access(), own)
-    memo.application = application
+    application: Application = memo.application
+    configure(settings, application.settings.namespace)
     await application.start()
 
 
 @kopf.on.cleanup()
 async def stop(memo: kopf.Memo, **_: Any) -> None:
     """Let the lock go."""
-    application: Application | None = memo.get("application")
-    if application is not None:
-        await application.stop()
+    application: Application = memo.application
+    await application.stop()
 
 
 @kopf.daemon(
@@ -153,19 +151,41 @@ def member_event(
         )
 
 
-def run_operator(settings: OperatorSettings, liveness_endpoint: str | None) -> None:
+def demote_retries(record: logging.LogRecord) -> bool:
+    """Lower the level of Kopf's errors about requests that it retries. This is a logging filter.
+
+    The API server responds with 429 while it initializes the storage of a new CRD, so a first install logs some.
+    """
+    if record.levelno != logging.ERROR or not record.name.startswith("kopf."):
+        return True
+    message = record.getMessage()
+    if "; will retry: " in message:
+        record.levelno = logging.INFO if "APITooManyRequestsError" in message else logging.WARNING
+        record.levelname = logging.getLevelName(record.levelno)
+    return logging.getLogger(record.name).isEnabledFor(record.levelno)
+
+
+def run_operator(access: Access, settings: OperatorSettings, liveness_url: str | None) -> None:
     """Run until SIGTERM. Called by `strandline operator`."""
     # A line for every event of every Topic is too much.
     logging.getLogger("kopf.objects").setLevel(logging.WARNING)
-    # Nor one for every probe.
-    logging.getLogger("aiohttp.access").setLevel(logging.WARNING)
-    asyncio.run(
-        kopf.operator(
+    # A filter on the logger "kopf" would not see the records of its children.
+    for handler in logging.getLogger().handlers:
+        handler.addFilter(demote_retries)
+    asyncio.run(_run(Application(access, settings), liveness_url))
+
+
+async def _run(application: Application, liveness_url: str | None) -> None:
+    settings = application.settings
+    async with contextlib.AsyncExitStack() as stack:
+        if liveness_url:
+            server = http.serve(liveness_url, application.metrics.registry, application.is_ready)
+            await stack.enter_async_context(server)
+        await kopf.operator(
             standalone=True,
             clusterwide=not settings.namespace,
             namespaces=[settings.namespace] if settings.namespace else [],
-            liveness_endpoint=liveness_endpoint,
+            memo=kopf.Memo(application=application),
             # Kopf would ask for the name of this process's user, and pods may run as one that has none.
             identity=cast(Any, settings.identity),
         )
-    )

@@ -1,7 +1,7 @@
 """One active operator: a Lease that this process holds, or waits for.
 
 It saves work and confusion, nothing more: two controllers at once are safe (invariant 2). Whoever holds it is judged by
-whether the Lease *changes*, on this process's own monotonic clock; what it says about time is not read. A holder that finds
+whether the Lease *changes*, on this process's own monotonic clock; its timestamps are not read. A holder that finds
 another name in it stops. While the API server is away nobody can tell, and the holder goes on.
 """
 
@@ -21,8 +21,12 @@ from strandline_operator.kubernetes.client import KubernetesClient
 logger = logging.getLogger(__name__)
 
 LEASE_NAME: Final = "strandline-operator"
-DURATION_S: Final = 15.0
-RENEW_INTERVAL_S: Final = 5.0
+# Shorter than a broker's Lease (10 s), so that a standby has started its controllers when a broker that failed together
+# with the active operator counts as down.
+DURATION_S: Final = 8.0
+RENEW_INTERVAL_S: Final = 2.0
+# Upper limit for the duration that a holder announces. Earlier versions announce 15 s and renew every 5 s.
+_MAX_DURATION_S: Final = 15.0
 _LOOK_INTERVAL_S: Final = 1.0
 
 
@@ -44,7 +48,8 @@ class Waiter:
         version = lease["metadata"]["resourceVersion"]
         if version != self._version:
             self._version, self._changed_at = version, now
-        return now - self._changed_at >= DURATION_S
+        duration_s: float = lease["spec"].get("leaseDurationSeconds") or DURATION_S
+        return now - self._changed_at >= min(duration_s, _MAX_DURATION_S)
 
 
 class OperatorLock:
@@ -57,23 +62,27 @@ class OperatorLock:
         self._namespace = namespace
         self._identity = identity
         self._monotonic = monotonic
+        # Whether this process holds the Lease or has seen another holder, which shows that it could take over.
+        self.joined = False
 
     async def acquire(self) -> None:
         """Wait until this process holds the Lease."""
         waiter = Waiter(self._identity)
-        standing_by = False
         while True:
             try:
                 lease = await self._client.get("Lease", self._namespace, LEASE_NAME)
                 if waiter.may_take(lease, self._monotonic()) and await self._take(lease):
+                    self.joined = True
                     logger.info("this process is the active operator")
                     return
-                if not standing_by:
+                if not self.joined:
                     holder = lease["spec"].get("holderIdentity") if lease else ""
                     logger.info("standing by: %s is the active operator", holder)
-                    standing_by = True
+                    self.joined = True
             except (ApiRefusal, Unavailable) as error:
                 logger.warning("the operator's Lease cannot be read or taken; trying again: %s", error)
+                # The holder probably could not renew either, so it gets a full duration after the outage.
+                waiter = Waiter(self._identity)
             await asyncio.sleep(_LOOK_INTERVAL_S)
 
     async def hold(self) -> None:

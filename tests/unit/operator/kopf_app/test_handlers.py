@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import itertools
+from unittest.mock import Mock
 
 import kopf
 import pytest
@@ -35,5 +36,5 @@ def test_kopf_need_not_ask_for_the_name_of_its_user(monkeypatch: pytest.MonkeyPa
         given.update(arguments)
 
     monkeypatch.setattr(kopf, "operator", operator)
-    run_operator(OperatorSettings(identity="strandline-operator-x"), None)
+    run_operator(Mock(), OperatorSettings(identity="strandline-operator-x"), None)
     assert given["identity"] == "strandline-operator-x", "a pod's user has none, and Kopf fails without"

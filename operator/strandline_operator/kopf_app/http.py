@@ -1,0 +1,48 @@
+"""The operator's HTTP port: probes and metrics.
+
+Kopf's own endpoint opens only after the startup handlers have returned, which they never do in a standby.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator, Callable
+from urllib.parse import urlsplit
+
+from aiohttp import web
+from prometheus_client import CONTENT_TYPE_LATEST, CollectorRegistry, generate_latest
+
+
+@contextlib.asynccontextmanager
+async def serve(
+    liveness_url: str, registry: CollectorRegistry, is_ready: Callable[[], bool]
+) -> AsyncIterator[int]:
+    """Serve `liveness_url`, and `/readyz` and `/metrics` on the same port, which is yielded. Raises OSError."""
+    url = urlsplit(liveness_url)
+
+    async def handle(request: web.Request) -> web.Response:
+        if request.path == (url.path or "/"):
+            response = web.json_response({})
+        elif request.path == "/metrics":
+            response = web.Response(
+                body=generate_latest(registry), headers={"Content-Type": CONTENT_TYPE_LATEST}
+            )
+        elif request.path != "/readyz":
+            response = web.Response(status=404, text="not found\n")
+        elif is_ready():
+            response = web.Response(text="ready\n")
+        else:
+            response = web.Response(status=503, text="cannot read the operator's Lease yet; see the log\n")
+        # At shutdown Kopf waits 5 s for tasks that it does not know, such as those of idle connections.
+        response.force_close()
+        return response
+
+    application = web.Application()
+    application.router.add_get("/{path:.*}", handle)
+    runner = web.AppRunner(application, handle_signals=False, access_log=None, shutdown_timeout=1.0)
+    await runner.setup()
+    try:
+        await web.TCPSite(runner, url.hostname or "localhost", 80 if url.port is None else url.port).start()
+        yield runner.addresses[0][1]
+    finally:
+        await runner.cleanup()

@@ -1,0 +1,96 @@
+"""What an operator does while another one is active: it watches the brokers' Leases of every Cluster and writes nothing.
+
+A node that fails can take the active operator and a broker with it. Without the standby's observations, the new operator
+would start to time that broker's Lease only after the operator's own Lease has expired.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from strandline_broker.cluster.kubernetes_api import ApiRefusal
+from strandline_broker.cluster.model import CLUSTER, LEASE
+from strandline_broker.cluster.store import ClusterStore, Unavailable
+from strandline_broker.cluster.view import ClusterView
+from strandline_operator.controller.lease_monitor import LeaseMonitor, Observation
+from strandline_operator.kopf_app.orphans import ClusterKey
+from strandline_operator.kubernetes.client import KubernetesClient
+
+logger = logging.getLogger(__name__)
+
+# Each Cluster takes one watch. After a takeover, further Clusters wait one more Lease duration for their failover.
+MAX_CLUSTERS: Final = 1_000
+DISCOVERY_INTERVAL_S: Final = 10.0
+# After a takeover, monitors that no controller has claimed by then are stopped.
+HANDOVER_S: Final = 60.0
+
+
+class _Watched(NamedTuple):
+    monitor: LeaseMonitor
+    task: asyncio.Task[None]
+
+
+class Standby:
+    """Watches the Clusters of `namespace`, or of all namespaces if it is empty."""
+
+    def __init__(
+        self,
+        client: KubernetesClient,
+        open_store: Callable[[str], ClusterStore],
+        namespace: str,
+        monotonic: Callable[[], float],
+    ) -> None:
+        self._client = client
+        self._open_store = open_store
+        self._namespace = namespace
+        self._monotonic = monotonic
+        self._watched: dict[ClusterKey, _Watched] = {}
+
+    async def run(self, active: asyncio.Event) -> None:
+        """Watch until `active` is set and the controllers have had time to start."""
+        try:
+            async with asyncio.TaskGroup() as group:
+                while not active.is_set():
+                    await self._discover(group, active)
+                    with contextlib.suppress(TimeoutError):
+                        async with asyncio.timeout(DISCOVERY_INTERVAL_S):
+                            await active.wait()
+                await asyncio.sleep(HANDOVER_S)
+                for watched in self._watched.values():
+                    watched.task.cancel()
+        finally:
+            self._watched.clear()
+
+    def hand_over(self, namespace: str, name: str) -> Observation | None:
+        """Stop watching a Cluster, and return what its controller can resume from."""
+        watched = self._watched.pop((namespace, name), None)
+        if watched is None:
+            return None
+        watched.task.cancel()
+        return watched.monitor.observation()
+
+    async def _discover(self, group: asyncio.TaskGroup, active: asyncio.Event) -> None:
+        try:
+            clusters, _ = await self._client.list(CLUSTER, self._namespace or None)
+        except (ApiRefusal, Unavailable) as error:
+            logger.warning("the standby cannot list Clusters and will retry: %s", error)
+            return
+        if active.is_set():
+            return
+        keys = {(one["metadata"]["namespace"], one["metadata"]["name"]) for one in clusters[:MAX_CLUSTERS]}
+        for key in self._watched.keys() - keys:
+            self._watched.pop(key).task.cancel()
+        for namespace, name in sorted(keys - self._watched.keys()):
+            view = ClusterView(self._open_store(namespace), name, kinds=(LEASE,))
+            monitor = LeaseMonitor(view, self._monotonic)
+            self._watched[namespace, name] = _Watched(monitor, group.create_task(_watch(monitor, view)))
+
+
+async def _watch(monitor: LeaseMonitor, view: ClusterView) -> None:
+    async with asyncio.TaskGroup() as group:
+        group.create_task(monitor.run())
+        group.create_task(view.run())
