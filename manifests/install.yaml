@@ -3181,6 +3181,30 @@ spec:
                         maxLength: 32768
 
 ---
+# Source: strandline/templates/deployment.yaml
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: strandline-operator
+  namespace: strandline-system
+  labels:
+    app.kubernetes.io/name: strandline
+    app.kubernetes.io/component: operator
+    strandline.io/release: strandline
+    app.kubernetes.io/part-of: strandline
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: strandline-0.1.0
+spec:
+  maxUnavailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: strandline
+      app.kubernetes.io/component: operator
+      strandline.io/release: strandline
+
+---
 # Source: strandline/templates/rbac.yaml
 apiVersion: v1
 kind: ServiceAccount
@@ -3599,10 +3623,13 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: strandline-0.1.0
 spec:
-  replicas: 1
-  # The old one lets its Lease go before the new one starts.
+  replicas: 2
+  # One operator always runs during a rollout. Without a surge, an old pod does not keep two new ones on the same node.
   strategy:
-    type: Recreate
+    type: RollingUpdate
+    rollingUpdate:
+      maxSurge: 0
+      maxUnavailable: 1
   selector:
     matchLabels:
       app.kubernetes.io/name: strandline
@@ -3662,11 +3689,15 @@ spec:
           ports:
             - name: health
               containerPort: 8080
-          # A second replica stands by, and answers only once it is the active one: for a day.
           startupProbe:
             httpGet: {path: /healthz, port: health}
             periodSeconds: 1
-            failureThreshold: 86400
+            timeoutSeconds: 5
+            failureThreshold: 300
+          readinessProbe:
+            httpGet: {path: /readyz, port: health}
+            periodSeconds: 5
+            timeoutSeconds: 5
           livenessProbe:
             httpGet: {path: /healthz, port: health}
             periodSeconds: 10
@@ -3708,3 +3739,22 @@ spec:
           key: node.kubernetes.io/unreachable
           operator: Exists
           tolerationSeconds: 30
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+          - podAffinityTerm:
+              labelSelector:
+                matchLabels:
+                  app.kubernetes.io/component: operator
+                  app.kubernetes.io/name: strandline
+                  strandline.io/release: strandline
+              topologyKey: kubernetes.io/hostname
+            weight: 100
+          - podAffinityTerm:
+              labelSelector:
+                matchLabels:
+                  app.kubernetes.io/component: operator
+                  app.kubernetes.io/name: strandline
+                  strandline.io/release: strandline
+              topologyKey: topology.kubernetes.io/zone
+            weight: 50

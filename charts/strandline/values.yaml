@@ -18,7 +18,8 @@ userNamespaces: []
 clusterDomain: cluster.local
 
 operator:
-  replicas: 1
+  # One operator is active. The second stands by and takes over within 10 s if the first one or its node fails.
+  replicas: 2
   logLevel: INFO
   resources:
     requests:
@@ -27,11 +28,11 @@ operator:
     limits:
       memory: 512Mi
   nodeSelector: {}
-  # Half a minute after its node is lost the operator is started elsewhere; Kubernetes' own default is five minutes, in which
-  # nobody would elect leaders. Two replicas, on different nodes, need no such wait.
+  # Kubernetes replaces an operator on a lost node after 30 s instead of its default of 5 minutes.
   tolerations:
     - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 30}
     - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 30}
+  # Unless you set a podAntiAffinity, operators prefer different nodes and zones.
   affinity: {}
   podAnnotations: {}
 
@@ -58,7 +59,7 @@ brokers:
 monitoring:
   # A ConfigMap with a dashboard, which Grafana's sidecar finds by its label `grafana_dashboard`.
   dashboard: true
-  # Let the Prometheus Operator scrape all brokers, and alert on what docs/operations.md describes. Both need its definitions.
+  # Let the Prometheus Operator scrape operators and brokers, and alert as docs/operations.md describes. Both need its CRDs.
   podMonitor: false
   alerts: false
   # More labels for these two, by which your Prometheus selects them, such as `release: kube-prometheus-stack`.

@@ -13,6 +13,7 @@ from uuid import UUID
 import aiohttp
 import promql_parser
 import yaml
+from prometheus_client import generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.group_requests import FAST, ask, commit_body, configure, coordinates, rows
@@ -24,6 +25,7 @@ from strandline_broker.errors import ErrorCode
 from strandline_broker.replica.transaction_watch import HangingTransaction
 from strandline_broker.server.http import HttpServer
 from strandline_broker.wire.apis import ApiKey
+from strandline_operator.kopf_app.metrics import OperatorMetrics
 
 ROOT = Path(__file__).resolve().parents[2]
 FILES = ROOT / "charts" / "strandline" / "files"
@@ -70,7 +72,7 @@ def uses(query: str) -> Iterator[tuple[str, set[str]]]:
 
 
 async def scrape(directory: Path) -> dict[str, set[str]]:
-    """Return the labels of each metric that has a value, at a broker that does a bit of everything."""
+    """Return the labels of each metric that has a value, in an operator and a broker that does a bit of everything."""
     async with cluster(directory) as made:
         await configure(made)
         made.bucket = MemoryStore()
@@ -95,7 +97,10 @@ async def scrape(directory: Path) -> dict[str, set[str]]:
                     text = await response.text()
             finally:
                 await server.stop()
-    labels: dict[str, set[str]] = defaultdict(set)
+    operator = OperatorMetrics()
+    operator.add_cluster("shop", "demo")
+    text += generate_latest(operator.registry).decode()
+    labels: dict[str, set[str]] = defaultdict(set, up=set())
     for family in text_string_to_metric_families(text):
         for sample in family.samples:
             labels[sample.name] |= sample.labels.keys()

@@ -2,6 +2,57 @@
 groups:
   - name: strandline
     rules:
+      - alert: StrandlineAllBrokersDown
+        expr: strandline_operator_live_brokers == 0 and strandline_operator_desired_brokers > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "No broker of Cluster {{ $labels.cluster_namespace }}/{{ $labels.cluster_name }} is running"
+          description: "Clients cannot produce or consume. The Cluster's conditions give the reason."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#brokers-are-down
+      # Does not depend on the operator. The second operand selects the targets that are brokers.
+      - alert: StrandlineBrokerDown
+        expr: up == 0 and on (job, instance) last_over_time(strandline_broker_storage_writable[1d])
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Prometheus cannot reach broker {{ $labels.instance }}"
+          description: "Other brokers lead its partitions if they have replicas in sync."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#brokers-are-down
+      # Unlike absent(), this is silent where no operator is scraped, and it works for several installations.
+      - alert: StrandlineOperatorDown
+        expr: >-
+          count by (namespace) (last_over_time(strandline_operator_leader[1d]))
+          unless count by (namespace) (strandline_operator_leader == 1)
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "No operator is active in namespace {{ $labels.namespace }}"
+          description: "Producing and consuming continue, but there is no failover if a broker fails."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#the-operator-is-down-or-fails
+      - alert: StrandlineReconcileErrors
+        expr: sum by (cluster_namespace, cluster_name, loop) (rate(strandline_operator_reconcile_errors_total[5m])) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The operator cannot reconcile Cluster {{ $labels.cluster_namespace }}/{{ $labels.cluster_name }}"
+          description: "Its {{ $labels.loop }} loop has been failing for 15 minutes. The operator's log gives the reason."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#the-operator-is-down-or-fails
+      - alert: StrandlineReconcileSlow
+        expr: >-
+          histogram_quantile(0.9, sum by (cluster_namespace, cluster_name, loop, le)
+          (rate(strandline_operator_reconcile_duration_seconds_bucket[10m]))) > 5
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The operator is slow for Cluster {{ $labels.cluster_namespace }}/{{ $labels.cluster_name }}"
+          description: "One in ten passes of its {{ $labels.loop }} loop takes over {{ $value | humanizeDuration }}."
+          runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#the-operator-is-down-or-fails
       - alert: StrandlinePartitionsOffline
         expr: sum by (namespace, topic) (strandline_topic_offline_partitions) > 0
         for: 1m

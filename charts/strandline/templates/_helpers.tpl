@@ -1,3 +1,6 @@
+{{/* `helm upgrade --reuse-values` leaves out every value that the previous chart did not have. Templates therefore treat an
+unset value as its default. The operator does the same with an empty environment variable. */}}
+
 {{- define "strandline.name" -}}
 {{ .Release.Name | trunc 50 | trimSuffix "-" }}-operator
 {{- end }}
@@ -24,6 +27,19 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- end -}}
 {{- end }}
 
+{{/* The default affinity of the operator's pods. */}}
+{{- define "strandline.affinity" -}}
+podAntiAffinity:
+  preferredDuringSchedulingIgnoredDuringExecution:
+    {{- range $key, $weight := dict "kubernetes.io/hostname" 100 "topology.kubernetes.io/zone" 50 }}
+    - weight: {{ $weight }}
+      podAffinityTerm:
+        topologyKey: {{ $key }}
+        labelSelector:
+          matchLabels: {{- include "strandline.selector" $ | nindent 12 }}
+    {{- end }}
+{{- end }}
+
 {{/* What the operator does for Users, in whichever namespace they are. */}}
 {{- define "strandline.userRules" -}}
 - apiGroups: [strandline.io]
@@ -34,7 +50,7 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
   verbs: [get, patch]
 - apiGroups: [""] # of its own only: passwords and credentials of users; a dry run tells whether there is any other
   resources: [secrets]
-  verbs: [create{{ if .Values.brokers.passwords }}, get, patch{{ end }}]
+  verbs: [create{{ if dig "passwords" true (.Values.brokers | default dict) }}, get, patch{{ end }}]
 {{- end }}
 
 {{/* What the operator may do in the namespaces whose Clusters it serves. What brokers may do is among it: nobody can grant

@@ -1,3 +1,6 @@
+{{- $operator := .Values.operator | default dict }}
+{{- $brokers := .Values.brokers | default dict }}
+{{- $replicas := dig "replicas" 2 $operator | int -}}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -5,16 +8,19 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels: {{- include "strandline.labels" . | nindent 4 }}
 spec:
-  replicas: {{ .Values.operator.replicas }}
-  # The old one lets its Lease go before the new one starts.
+  replicas: {{ $replicas }}
+  # One operator always runs during a rollout. Without a surge, an old pod does not keep two new ones on the same node.
   strategy:
-    type: Recreate
+    type: RollingUpdate
+    rollingUpdate:
+      maxSurge: {{ gt $replicas 1 | ternary 0 1 }}
+      maxUnavailable: {{ gt $replicas 1 | ternary 1 0 }}
   selector:
     matchLabels: {{- include "strandline.selector" . | nindent 6 }}
   template:
     metadata:
       labels: {{- include "strandline.labels" . | nindent 8 }}
-      {{- with .Values.operator.podAnnotations }}
+      {{- with $operator.podAnnotations }}
       annotations: {{- toYaml . | nindent 8 }}
       {{- end }}
     spec:
@@ -38,7 +44,7 @@ spec:
         - name: operator
           image: {{ include "strandline.image" . | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
-          command: [strandline, operator, --log-level, {{ .Values.operator.logLevel }}]
+          command: [strandline, operator, --log-level, {{ $operator.logLevel | default "INFO" }}]
           env:
             - name: STRANDLINE_OPERATOR_IMAGE
               value: {{ include "strandline.image" . | quote }}
@@ -47,31 +53,35 @@ spec:
             - name: STRANDLINE_OPERATOR_IMAGE_PULL_SECRETS
               value: {{ join "," .Values.imagePullSecrets | quote }}
             - name: STRANDLINE_OPERATOR_NAMESPACE
-              value: {{ .Values.watchNamespace | quote }}
+              value: {{ .Values.watchNamespace | default "" | quote }}
             - name: STRANDLINE_OPERATOR_OWN_NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
             - name: STRANDLINE_OPERATOR_IDENTITY
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: STRANDLINE_OPERATOR_CLUSTER_DOMAIN
-              value: {{ .Values.clusterDomain | quote }}
+              value: {{ .Values.clusterDomain | default "" | quote }}
             - name: STRANDLINE_OPERATOR_RESOURCES
-              value: {{ .Values.brokers.resources | toJson | quote }}
+              value: {{ hasKey $brokers "resources" | ternary (toJson $brokers.resources) "" | quote }}
             - name: STRANDLINE_OPERATOR_VOLUME_PERMISSIONS
-              value: {{ .Values.brokers.volumePermissions | quote }}
+              value: {{ dig "volumePermissions" "" $brokers | quote }}
             - name: STRANDLINE_OPERATOR_NETWORK_POLICY
-              value: {{ .Values.brokers.networkPolicy | quote }}
+              value: {{ dig "networkPolicy" "" $brokers | quote }}
             - name: STRANDLINE_OPERATOR_RACK_KEYS
-              value: {{ join "," .Values.brokers.rackKeys | quote }}
+              value: {{ join "," $brokers.rackKeys | quote }}
             - name: STRANDLINE_OPERATOR_CLUSTERS_AT_ONCE
-              value: {{ .Values.brokers.clustersAtOnce | quote }}
+              value: {{ $brokers.clustersAtOnce | default "" | quote }}
           ports:
             - name: health
               containerPort: 8080
-          # A second replica stands by, and answers only once it is the active one: for a day.
           startupProbe:
             httpGet: {path: /healthz, port: health}
             periodSeconds: 1
-            failureThreshold: 86400
+            timeoutSeconds: 5
+            failureThreshold: 300
+          readinessProbe:
+            httpGet: {path: /readyz, port: health}
+            periodSeconds: 5
+            timeoutSeconds: 5
           livenessProbe:
             httpGet: {path: /healthz, port: health}
             periodSeconds: 10
@@ -82,7 +92,7 @@ spec:
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
-          {{- with .Values.operator.resources }}
+          {{- with $operator.resources }}
           resources: {{- toYaml . | nindent 12 }}
           {{- end }}
           volumeMounts:
@@ -98,12 +108,26 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: {{- include "strandline.selector" . | nindent 14 }}
-      {{- with .Values.operator.nodeSelector }}
+      {{- with $operator.nodeSelector }}
       nodeSelector: {{- toYaml . | nindent 8 }}
       {{- end }}
-      {{- with .Values.operator.tolerations }}
+      {{- with $operator.tolerations }}
       tolerations: {{- toYaml . | nindent 8 }}
       {{- end }}
-      {{- with .Values.operator.affinity }}
-      affinity: {{- toYaml . | nindent 8 }}
+      {{- $affinity := include "strandline.affinity" . | fromYaml }}
+      {{- range $kind, $rules := $operator.affinity }}
+      {{- $_ := set $affinity $kind $rules }}
       {{- end }}
+      affinity: {{- toYaml $affinity | nindent 8 }}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ include "strandline.name" . }}
+  namespace: {{ .Release.Namespace }}
+  labels: {{- include "strandline.labels" . | nindent 4 }}
+spec:
+  maxUnavailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow
+  selector:
+    matchLabels: {{- include "strandline.selector" . | nindent 6 }}

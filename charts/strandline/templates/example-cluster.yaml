@@ -1,4 +1,4 @@
-{{- if .Values.exampleCluster.enabled }}
+{{- if (.Values.exampleCluster).enabled }}
 apiVersion: strandline.io/v1alpha1
 kind: Cluster
 metadata:

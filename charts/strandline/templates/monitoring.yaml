@@ -1,4 +1,3 @@
-{{- /* Values of a release before there was monitoring lack it all, with `helm upgrade --reuse-values`. */}}
 {{- $monitoring := .Values.monitoring | default dict }}
 {{- if ne (toString $monitoring.dashboard) "false" }}
 apiVersion: v1
@@ -34,6 +33,18 @@ spec:
       app.kubernetes.io/component: broker
   podMetricsEndpoints:
     - port: http
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  name: {{ include "strandline.name" . }}
+  namespace: {{ .Release.Namespace }}
+  labels: {{- merge (dict) ($monitoring.labels | default dict) (include "strandline.labels" . | fromYaml) | toYaml | nindent 4 }}
+spec:
+  selector:
+    matchLabels: {{- include "strandline.selector" . | nindent 6 }}
+  podMetricsEndpoints:
+    - port: health
 {{- end }}
 {{- if $monitoring.alerts }}
 ---

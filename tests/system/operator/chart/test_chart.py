@@ -26,10 +26,10 @@ HELM = shutil.which("helm", path=os.pathsep.join([os.environ.get("KUBE_ASSETS", 
 needs_helm = pytest.mark.skipif(HELM is None, reason="helm is not installed")
 
 
-def helm(*arguments: str) -> subprocess.CompletedProcess[str]:
+def helm(*arguments: str, chart: Path = CHART) -> subprocess.CompletedProcess[str]:
     assert HELM is not None
     return subprocess.run(
-        [HELM, "template", "strandline", str(CHART), "--kube-version", "1.34.0", *arguments],
+        [HELM, "template", "strandline", str(chart), "--kube-version", "1.34.0", *arguments],
         capture_output=True,
         text=True,
         check=False,
@@ -37,8 +37,8 @@ def helm(*arguments: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-def rendered(*arguments: str) -> list[Object]:
-    result = helm("--namespace", "strandline-system", *arguments)
+def rendered(*arguments: str, chart: Path = CHART) -> list[Object]:
+    result = helm("--namespace", "strandline-system", *arguments, chart=chart)
     assert result.returncode == 0, result.stderr
     return [obj for obj in yaml.safe_load_all(result.stdout) if obj]
 
@@ -97,8 +97,6 @@ def test_the_image_that_make_builds_is_the_one_that_the_chart_names() -> None:
 
 def test_the_operator_runs_without_rights_that_it_does_not_need() -> None:
     (deployment,) = of_kind(installed(), "Deployment")
-    assert deployment["spec"]["strategy"] == {"type": "Recreate"}
-    assert deployment["spec"]["replicas"] == 1
     pod = deployment["spec"]["template"]["spec"]
     assert pod["securityContext"]["runAsNonRoot"] is True
     context = pod["containers"][0]["securityContext"]
@@ -222,6 +220,62 @@ def test_the_operator_does_not_stay_on_a_lost_node_for_minutes() -> None:
     assert spread["labelSelector"] == deployment["spec"]["selector"]
 
 
+def test_two_operators_prefer_different_nodes_and_are_disrupted_one_at_a_time() -> None:
+    (deployment,), (budget,) = (of_kind(installed(), kind) for kind in ("Deployment", "PodDisruptionBudget"))
+    spec = deployment["spec"]
+    assert spec["replicas"] == 2
+    assert spec["strategy"]["rollingUpdate"] == {"maxSurge": 0, "maxUnavailable": 1}
+    assert (budget["spec"]["maxUnavailable"], budget["spec"]["selector"]) == (1, spec["selector"])
+    (preferred,) = spec["template"]["spec"]["affinity"]["podAntiAffinity"].values()
+    assert preferred[0]["podAffinityTerm"] == {
+        "topologyKey": "kubernetes.io/hostname",
+        "labelSelector": spec["selector"],
+    }
+
+
+@needs_helm
+@pytest.mark.parametrize(("kind", "keeps_default"), [("nodeAffinity", True), ("podAntiAffinity", False)])
+def test_only_a_pod_anti_affinity_replaces_the_default_one(kind: str, keeps_default: bool) -> None:
+    (deployment,) = of_kind(rendered(f"--set=operator.affinity.{kind}.own=rule"), "Deployment")
+    affinity = deployment["spec"]["template"]["spec"]["affinity"]
+    assert affinity[kind] == {"own": "rule"}
+    assert ("preferredDuringSchedulingIgnoredDuringExecution" in affinity["podAntiAffinity"]) == keeps_default
+
+
+@needs_helm
+@pytest.mark.parametrize("replicas", [0, 1])
+def test_a_single_operator_runs_until_its_replacement_is_ready(replicas: int) -> None:
+    (deployment,) = of_kind(rendered(f"--set=operator.replicas={replicas}"), "Deployment")
+    assert deployment["spec"]["replicas"] == replicas
+    assert deployment["spec"]["strategy"]["rollingUpdate"] == {"maxSurge": 1, "maxUnavailable": 0}
+
+
+@needs_helm
+def test_an_unset_value_gets_its_default(tmp_path: Path) -> None:
+    """`helm upgrade --reuse-values` replaces values.yaml with the values of the previous chart."""
+    chart = Path(shutil.copytree(CHART, tmp_path / "chart"))
+    values = yaml.safe_load((CHART / "values.yaml").read_text(encoding="utf-8"))
+    # Every version of the chart has had these. If they are unset, the user has removed them.
+    kept = {
+        "image": {name: values["image"][name] for name in ("repository", "pullPolicy")},
+        "operator": {name: values["operator"][name] for name in ("resources", "tolerations")},
+    }
+    (chart / "values.yaml").write_text(yaml.safe_dump(kept), encoding="utf-8")
+    found, expected = rendered(chart=chart), rendered()
+    assert OperatorSettings.from_environment(environment(found)) == OperatorSettings.from_environment(
+        environment(expected)
+    )
+    for objects in (found, expected):
+        del of_kind(objects, "Deployment")[0]["spec"]["template"]["spec"]["containers"][0]["env"]
+    assert found == expected
+
+
+@needs_helm
+def test_the_operator_cannot_read_secrets_if_passwords_are_off() -> None:
+    (role,) = of_kind(rendered("--set=brokers.passwords=false"), "ClusterRole")
+    assert [rule["verbs"] for rule in role["rules"] if "secrets" in rule["resources"]] == [["create"]]
+
+
 @needs_helm
 def test_what_needs_the_prometheus_operator_is_made_on_request() -> None:
     kinds = {"PodMonitor", "PrometheusRule"}
@@ -229,11 +283,12 @@ def test_what_needs_the_prometheus_operator_is_made_on_request() -> None:
     objects = rendered(
         "--set=monitoring.podMonitor=true,monitoring.alerts=true,monitoring.labels.release=stack"
     )
-    (monitor,), (rule,) = (of_kind(objects, kind) for kind in sorted(kinds))
+    (monitor, of_operators), (rule,) = (of_kind(objects, kind) for kind in sorted(kinds))
     assert monitor["metadata"]["labels"]["release"] == rule["metadata"]["labels"]["release"] == "stack"
     alerts = yaml.safe_load((CHART / "files" / "alerts.yaml").read_text(encoding="utf-8"))
     assert rule["spec"] == alerts, "Helm left the alerts' own templates alone"
     assert monitor["spec"]["selector"]["matchLabels"].items() <= blueprint_of_spec({}).selector().items()
+    assert of_operators["spec"]["selector"] == of_kind(objects, "Deployment")[0]["spec"]["selector"]
 
 
 @needs_helm
