@@ -6,6 +6,7 @@ import dataclasses
 from typing import Any
 
 from tests.simulation.combined.mode import fixed_schedule
+from tests.simulation.combined.mutants import delete_topic
 from tests.simulation.combined.tiering import QUIET_TOPIC
 from tests.simulation.mutant import step
 from tests.simulation.schedule import Schedule, Step, draw, topics
@@ -52,3 +53,24 @@ def test_a_sealed_segment_is_uploaded_when_its_last_transaction_ends() -> None:
     stall = step(6.5, "client-stalls", seat=0, lasts=5.0)
     verdict = run_schedule(fixed_schedule(stall, topics=(QUIET_TOPIC,), deadline_ms=8_000))
     assert verdict.ok, verdict.violations
+
+
+def test_compaction_transactions_tiering_moves_and_undelete_work_together() -> None:
+    verdict = run_schedule(
+        fixed_schedule(
+            step(2.0, "kill", node=1, down=6.0),
+            delete_topic(3.0, "undelete", hidden=1.5, stall=0.2),
+            delete_topic(8.0, "recreate", hidden=0.3, stall=1.0),
+            step(9.0, "move", topic="c", brokers=[2, 0], count=2),
+            step(12.0, "move", topic="c", brokers=[1, 2, 0], count=3),
+        )
+    )
+    assert verdict.ok, verdict.violations
+    exercised = (
+        "markers removed",
+        "undeletes",
+        "topics recreated smaller",
+        "replicas moved",
+        "local deletions",
+    )
+    assert [name for name in exercised if not verdict.counts[name]] == []

@@ -137,7 +137,7 @@ class Probes:
         for node in self.cluster.nodes:
             if not node.ready or node.broker is None:
                 continue
-            partition = node.broker.replicas.find(topic_id, index)
+            partition = node.broker.replicas.find_for_broker(topic_id, index)
             if partition is not None and not partition.log.failed:
                 if partition.topic in self.journal.unclean and not finally_:
                     return

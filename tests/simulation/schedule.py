@@ -91,6 +91,8 @@ class Schedule:
     transactions: TransactionPlan | None = None
     combined: bool = False
     """Whether the features of `combined/mode.py` supply the clients and the checks."""
+    constants: dict[str, float] = field(default_factory=dict)
+    """Values for constants of the product that have no setting. The feature that draws a value also applies it."""
 
 
 def topics(minimum_a: str = "2", minimum_b: str = "2", segment_bytes: int = 20_000) -> tuple[TopicPlan, ...]:

@@ -320,7 +320,7 @@ class Simulation:
         if missing:
             return missing
         for slice_ in self.cluster.partition_sets():
-            for index, state in enumerate(() if slice_.deleting else slice_.partitions):
+            for index, state in enumerate(slice_.partitions):
                 name = f"{slice_.topic_name}-{index}"
                 if state.leader < 0:
                     missing.append(f"{name} has no leader")

@@ -170,6 +170,8 @@ class TierProbes:
     def _compare(self, name: TopicPartition) -> None:
         for node in self.cluster.nodes:
             if node.ready and node.broker is not None:
-                partition = node.broker.replicas.find(self.ledger.journal.topic_key(name[0]), name[1])
+                partition = node.broker.replicas.find_for_broker(
+                    self.ledger.journal.topic_key(name[0]), name[1]
+                )
                 if partition is not None and partition.tier is not None and not partition.log.failed:
                     self.ledger.begins_here(name, partition.log.start_offset, node.host)

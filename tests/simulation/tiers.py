@@ -92,7 +92,8 @@ class Tiers:
     def _archiver(self, leader: Partition) -> Archiver | None:
         for node in self.cluster.nodes:
             tiering = node.broker.tiering if node.broker is not None else None
-            for archiver in tiering or ():
+            # Iterating over `tiering` would leave out hidden partitions.
+            for archiver in tiering._archivers.values() if tiering is not None else ():
                 if archiver.partition is leader:
                     return archiver
         return None

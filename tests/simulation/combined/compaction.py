@@ -11,6 +11,7 @@ from tests.simulation.probes import read_batches
 from tests.simulation.schedule import BROKERS, TopicPlan
 
 from strandline_broker.cluster import internal_topics
+from strandline_broker.replica import compaction
 from strandline_broker.replica.partition import ROW_BASE_OFFSET, Partition
 from strandline_broker.wire.batch import read_header
 
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
 
 COMPACTED = "c"
 _INTERNAL_SEGMENT_BYTES = 4_000
+_TIMEOUTS = ("OFFLINE_TIMEOUT_S", "CATCH_UP_TIMEOUT_S")
 
 
 def compacted_config(segment_bytes: int = 500, delete_retention_ms: int = 100) -> dict[str, str]:
@@ -45,7 +47,7 @@ CLEANER_SETTINGS = {"log_cleaner_enable": "true", "log_cleaner_backoff_ms": "700
 class Compaction(Feature):
     """Adds a compacted topic. `Records` checks its keys."""
 
-    counts = ("tombstones removed", "markers removed")
+    counts = ("tombstones removed", "markers removed", "compacted logs copied again")
 
     def __init__(self, world: World) -> None:
         super().__init__(world)
@@ -59,10 +61,19 @@ class Compaction(Feature):
         if rng.random() < 0.6:
             outage = {"node": rng.randrange(BROKERS), "down": round(rng.uniform(6, 14), 3)}
             draft.add_step(rng, rng.choice(("kill", "stop")), outage)
+        # With the real timeouts, a leader would wait for its followers longer than a schedule lasts.
+        if rng.random() < 0.8:
+            draft.constants["OFFLINE_TIMEOUT_S"] = rng.choice((0.0, 0.0, 3.0))
+            draft.constants["CATCH_UP_TIMEOUT_S"] = rng.choice((0.001, 3.0))
 
     def patches(self) -> list[Patch]:
-        """Observe the offsets of markers. Give internal topics small segments, so that they are compacted too."""
-        write_marker, internal_config = Partition.write_marker, internal_topics._compacted
+        """Observe markers and discarded logs. Give internal topics small segments, so that they are compacted too."""
+        write_marker, start_over = Partition.write_marker, Partition.start_over
+        internal_config, constants = internal_topics._compacted, self.world.schedule.constants
+
+        def observed_start_over(partition: Partition, *args: Any) -> None:
+            self.journal.count("compacted logs copied again", partition.log.config.compact)
+            start_over(partition, *args)
 
         def observed_write_marker(partition: Partition, waiter: Any, row: Any, *rest: Any) -> bool:
             first = write_marker(partition, waiter, row, *rest)
@@ -75,7 +86,9 @@ class Compaction(Feature):
 
         return [
             (Partition, "write_marker", observed_write_marker),
+            (Partition, "start_over", observed_start_over),
             (internal_topics, "_compacted", small_segments),
+            *((compaction, name, constants[name]) for name in _TIMEOUTS if name in constants),
         ]
 
     async def inspect(self) -> None:

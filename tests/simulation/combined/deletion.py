@@ -39,15 +39,18 @@ _CONTROLLER_WAIT_S = 30.0
 def _draw_deletion(rng: random.Random) -> dict[str, Any]:
     """Draw the details of a `delete-topic` step.
 
-    The writer of an open transaction stalls for `stall` seconds. After `hidden` seconds the Topic is applied again as
-    `then` says. With `restart`, the writer's coordinator restarts just before the writer resumes.
+    The step waits for a transaction with a record in `partition`, stalls its writer for `stall` seconds and deletes the
+    Topic. After `hidden` seconds the Topic is applied again as `then` says. With `restart`, the writer's coordinator
+    restarts just before the writer resumes.
     """
+    hidden_s = rng.choice((rng.uniform(0, 0.5), rng.uniform(1, 5)))
     return {
+        "partition": rng.choice((0, 1, 1)),
+        "stall": round(rng.choice((0, rng.uniform(0.2, 1), hidden_s + rng.uniform(0.1, 1), hidden_s + 1)), 3),
         "grace": rng.choice(("1s", "1h", "1h")),
-        "hidden": round(rng.choice((rng.uniform(0, 0.5), rng.uniform(1, 6))), 3),
-        "then": rng.choice(("undelete", "undelete", "undelete", "recreate", "recreate", "nothing")),
+        "hidden": round(hidden_s, 3),
+        "then": rng.choice(("undelete", "undelete", "recreate", "recreate", "nothing")),
         "partitions": rng.choice((1, 1, 2)),
-        "stall": round(rng.choice((0, rng.uniform(0.2, 1), rng.uniform(1, 4))), 3),
         "restart": rng.random() < 0.25,
     }
 
@@ -84,7 +87,7 @@ class Deletion(Feature):
 
     async def _delete_during_transaction(self, details: dict[str, Any]) -> None:
         async with self._lock, asyncio.TaskGroup() as tasks:
-            seat = await self._wait_for_writer()
+            seat = await self._wait_for_writer(details["partition"])
             if seat is not None:
                 tasks.create_task(self._stall(seat, details["stall"], restart=details["restart"]))
             await self._delete(details["grace"])
@@ -98,20 +101,16 @@ class Deletion(Feature):
     def _plan(self) -> TopicPlan:
         return next(topic for topic in self.world.schedule.topics if topic.name == DELETABLE)
 
-    def _writers(self) -> list[Seat]:
-        """Return the seats whose open transaction has a record in the deletable topic."""
-        return [
-            seat
-            for seat in self.world.seats
-            if not seat.free
-            and seat.producer
-            and any(topic == DELETABLE for topic, _ in seat.producer.written)
-        ]
+    def _open_partitions(self, seat: Seat) -> set[int]:
+        """Return the partitions of the deletable topic in which a seat's open transaction has a record."""
+        written = seat.producer.written if seat.producer is not None and not seat.free else ()
+        return {index for topic, index in written if topic == DELETABLE}
 
-    async def _wait_for_writer(self) -> Seat | None:
+    async def _wait_for_writer(self, index: int) -> Seat | None:
         for _ in range(round(_TRANSACTION_WAIT_S / _POLL_S)):
-            if writers := self._writers():
-                return writers[0]
+            for seat in self.world.seats:
+                if index in self._open_partitions(seat):
+                    return seat
             await asyncio.sleep(_POLL_S)
         return None
 
@@ -172,7 +171,8 @@ class Deletion(Feature):
                 self._count("topics recreated smaller", label)
         elif old is not None and new.deleting != old.deleting:
             self._count("topics deleted" if new.deleting else "undeletes", label)
-            self.journal.count("transactions over deleted topics", len(self._writers()) * new.deleting)
+            open_count = sum(bool(self._open_partitions(seat)) for seat in self.world.seats)
+            self.journal.count("transactions over deleted topics", open_count if new.deleting else 0)
         self._partition_counts[new.topic_id] = len(new.partitions)
 
     def _count(self, what: str, label: str) -> None:

@@ -36,6 +36,7 @@ class Draft:
     topics: list[TopicPlan] = field(default_factory=list)
     steps: list[Step] = field(default_factory=list)
     settings: dict[str, str] = field(default_factory=dict)
+    constants: dict[str, float] = field(default_factory=dict)
     machines: int = BROKERS
     transactions: TransactionPlan | None = None
 
@@ -45,7 +46,7 @@ class Draft:
 
 
 class LivePartition(NamedTuple):
-    """A partition that clients can use: its state in the cluster store, and its open in-sync replicas by host."""
+    """A partition that is not purged: its state in the cluster store, and its open in-sync replicas by host."""
 
     log: TopicPartition
     name: TopicPartition
@@ -71,21 +72,25 @@ class World:
         self.history = History()
         self.admin = Admin(new_client("combined-admin", 0))
 
-    def live_partitions(self) -> Iterator[LivePartition]:
-        """Yield the partitions of the schedule's topics that are not deleted."""
+    def live_partitions(self, *, hidden: bool = False) -> Iterator[LivePartition]:
+        """Yield the partitions of the schedule's topics; with `hidden`, also those that are deleted but not purged."""
         names = {topic.name for topic in self.schedule.topics}
         for slice_ in self.cluster.partition_sets():
-            if slice_.deleting or slice_.topic_name not in names:
-                continue
             topic_id = slice_.topic_id.bytes
             label = self.journal.label(slice_.topic_name, topic_id)
+            if (
+                slice_.topic_name not in names
+                or label in self.journal.purged
+                or (slice_.deleting and not hidden)
+            ):
+                continue
             for index, state in enumerate(slice_.partitions):
                 in_sync = {
                     node.host: replica
                     for node in map(self.cluster.node, sorted(state.isr_ids))
                     if node.broker is not None
                     and node.ready
-                    and (replica := node.broker.replicas.find(topic_id, index)) is not None
+                    and (replica := node.broker.replicas.find_for_broker(topic_id, index)) is not None
                 }
                 leaders = (
                     r for r in in_sync.values() if r.is_leader and r.leader_epoch == state.leader_epoch

@@ -62,6 +62,7 @@ def draw_combined(seed: int) -> Schedule:
         tiering=True,
         machines=draft.machines,
         transactions=draft.transactions,
+        constants=draft.constants,
         combined=True,
     )
 
@@ -75,6 +76,7 @@ def fixed_schedule(
         topics,
         steps,
         settings=CLEANER_SETTINGS | tiering_settings(deadline_ms),
+        constants={"OFFLINE_TIMEOUT_S": 0.0},
         duration_s=steps[-1].at + 4,
         tiering=True,
         transactions=TransactionPlan(writers=(1, 2, 2), copiers=(), timeout_ms=8_000),

@@ -4,9 +4,18 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from tests.simulation.combined.compaction import COMPACTED, compacted_config
+from tests.simulation.combined.deletion import DELETABLE, LOCAL_CONFIG
 from tests.simulation.combined.mode import fixed_schedule
-from tests.simulation.mutant import Mutant
-from tests.simulation.schedule import Schedule
+from tests.simulation.combined.tiering import QUIET_TOPIC
+from tests.simulation.mutant import Mutant, Patch, step
+from tests.simulation.schedule import Schedule, Step, TopicPlan
+
+from strandline_broker.coordinator.markers import MarkerSender
+from strandline_broker.log.append_times import AppendTimes, Mark
+from strandline_broker.log.cleaner_worker import InlineWorker
+from strandline_broker.replica import fetcher
+from strandline_broker.seams.disk import Disk
 
 
 @dataclass(frozen=True)
@@ -14,12 +23,87 @@ class CombinedMutant(Mutant):
     """A mutant that only a combined schedule finds. Its steps must break `rule`."""
 
     rule: str
+    topics: tuple[TopicPlan, ...]
     deadline_ms: int = 2_000
 
     @property
     def schedule(self) -> Schedule:
         """A short schedule with these steps alone."""
-        return fixed_schedule(*self.steps, deadline_ms=self.deadline_ms)
+        return fixed_schedule(*self.steps, topics=self.topics, deadline_ms=self.deadline_ms)
 
 
-COMBINED_MUTANTS: dict[str, CombinedMutant] = {}
+def _remove_by_clock() -> list[Patch]:
+    return [(InlineWorker, "_claim_removal", lambda self, header, result: self._is_expired(header))]
+
+
+def _keep_log_after_missed_removal() -> list[Patch]:
+    return [(fetcher, "missed_removal", lambda *args: False)]
+
+
+def _skip_deleted_topics() -> list[Patch]:
+    return [(MarkerSender, "_may_skip", lambda self, partition: self._view.is_deleted(partition.topic_id))]
+
+
+def _never_skip() -> list[Patch]:
+    return [(MarkerSender, "_may_skip", lambda self, partition: False)]
+
+
+def _age_restarts_at_open() -> list[Patch]:
+    init = AppendTimes.__init__
+
+    def mutated(self: AppendTimes, disk: Disk, directory: str, now_ms: int, *, has_records: bool) -> None:
+        init(self, disk, directory, now_ms, has_records=has_records)
+        self._set([Mark(0, now_ms, is_known=True)] if has_records else [])
+
+    return [(AppendTimes, "__init__", mutated), (AppendTimes, "learn", lambda *args: None)]
+
+
+def delete_topic(at: float, then: str, *, hidden: float, stall: float, grace: str = "1h") -> Step:
+    """Return a step that deletes the topic during a transaction. A recreated topic has one partition instead of two."""
+    details = {"partition": 1, "partitions": 1, "restart": False}
+    return step(at, "delete-topic", then=then, hidden=hidden, stall=stall, grace=grace, **details)
+
+
+# With only one topic, every transaction has records in it. The mutants are then found whatever the timing of a run is.
+_COMPACTED = (TopicPlan(COMPACTED, 1, compacted_config()),)
+_DELETABLE = (TopicPlan(DELETABLE, 2, LOCAL_CONFIG),)
+_OUTAGES = tuple(step(3.0 + 10 * number, "kill", node=number % 3, down=9.0) for number in range(4))
+
+COMBINED_MUTANTS: dict[str, CombinedMutant] = {
+    "tombstones-removed-by-clock": CombinedMutant(
+        "the cleaner removes tombstones and markers that a replica has not copied",
+        _remove_by_clock,
+        _OUTAGES,
+        rule="replicas disagree",
+        topics=_COMPACTED,
+    ),
+    "missed-removal-ignored": CombinedMutant(
+        "a follower keeps its log although the leader has removed tombstones beyond its end",
+        _keep_log_after_missed_removal,
+        _OUTAGES,
+        rule="replicas disagree",
+        topics=_COMPACTED,
+    ),
+    "no-markers-in-deleted-topics": CombinedMutant(
+        "a coordinator skips the partitions of a deleted topic that can still be undeleted",
+        _skip_deleted_topics,
+        tuple(delete_topic(2.0 + 2.5 * number, "undelete", hidden=1.2, stall=0.1) for number in range(8)),
+        rule="transaction not whole",
+        topics=_DELETABLE,
+    ),
+    "purged-partitions-awaited": CombinedMutant(
+        "a coordinator waits for a partition that no longer exists",
+        _never_skip,
+        (delete_topic(2.0, "recreate", hidden=0.5, stall=3.0, grace="1s"),),
+        rule="unfinished transaction",
+        topics=_DELETABLE,
+    ),
+    "upload-age-reset-by-restart": CombinedMutant(
+        "the age of a segment begins at zero when a broker opens it",
+        _age_restarts_at_open,
+        tuple(step(7.0, "kill", node=node, down=0.3) for node in range(3)),
+        rule="late upload",
+        topics=(QUIET_TOPIC,),
+        deadline_ms=12_000,
+    ),
+}

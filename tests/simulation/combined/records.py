@@ -108,7 +108,7 @@ class Records(Feature):
     def pending(self) -> Iterator[Finding]:
         """Wait until every in-sync replica has all records and every transaction is finished."""
         offsets = []
-        for partition in self.world.live_partitions():
+        for partition in self.world.live_partitions(hidden=True):
             if partition.leader is None or len(partition.in_sync) < len(partition.state.isr):
                 yield "stuck", f"{partition.log} is open only on {list(partition.in_sync)}, or has no leader"
                 continue

@@ -70,7 +70,8 @@ class Tiering(Feature):
         await self.world.admin.delete_below(log, round(details["share"] * end))
 
     def _tiered(self) -> Iterator[LivePartition]:
-        return (p for p in self.world.live_partitions() if p.leader is not None and p.leader.tier is not None)
+        partitions = self.world.live_partitions(hidden=True)
+        return (p for p in partitions if p.leader is not None and p.leader.tier is not None)
 
     def _uploaded_end(self, log: TopicPartition) -> int:
         manifest = self.world.tiers.ledger.truth(log)
