@@ -23,7 +23,6 @@ if TYPE_CHECKING:
 
     from strandline_broker.log.log import Log
     from strandline_broker.replica.leadership import Leadership
-    from strandline_broker.replica.partition import Partition
     from strandline_broker.wire.fetch import CompactionOffsets
 
 logger = logging.getLogger(__name__)
@@ -101,9 +100,11 @@ def note_catching_up(leadership: Leadership, broker_id: int, log_end: int, now: 
         leadership.catching_up[broker_id] = CatchUp(log_end, now, min(timeout_s, MAX_CATCH_UP_TIMEOUT_S))
 
 
-def removal_limit(partition: Partition, now: float, format_version_of: Callable[[int], int]) -> RemovalLimit:
+def removal_limit(
+    log: Log, leadership: Leadership | None, now: float, format_version_of: Callable[[int], int]
+) -> RemovalLimit:
     """Return the offset below which this replica's cleaner may remove expired tombstones and markers."""
-    history, leadership = partition.log.compaction, partition.leadership
+    history = log.compaction
     if history.replays:
         return RemovalLimit(0)
     if leadership is None:

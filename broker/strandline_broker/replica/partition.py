@@ -189,8 +189,7 @@ class Partition:
         self._size_at_high_watermark = log.size_bytes
 
         self.is_leader = False
-        self.leader_id = -1
-        self.leader_epoch = -1
+        self.leader_id = self.leader_epoch = -1
         self.leadership: Leadership | None = None
         self.isr_size = 0
         self.min_isr = 1
@@ -226,10 +225,8 @@ class Partition:
         self._deletions: dict[asyncio.Future[None], None] = {}
 
         # Bytes of batches since the log was opened, for metrics: from producers, to consumers, and between replicas.
-        self.bytes_in = 0
-        self.bytes_out = 0
-        self.replicated_in = 0
-        self.replicated_out = 0
+        self.bytes_in = self.bytes_out = 0
+        self.replicated_in = self.replicated_out = 0
 
     def __repr__(self) -> str:
         return f"<Partition {self.topic}-{self.index} epoch={self.leader_epoch} leader={self.leader_id}>"

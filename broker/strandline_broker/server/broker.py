@@ -709,7 +709,7 @@ class CleaningService:
         partition = self._replicas.partition_of(log)
         if partition is None:
             return RemovalLimit(0)
-        return removal_limit(partition, self._clock.monotonic(), self._format_version_of)
+        return removal_limit(log, partition.leadership, self._clock.monotonic(), self._format_version_of)
 
     def _format_version_of(self, broker_id: int) -> int:
         lease = self._view.leases.get(broker_id)

@@ -92,7 +92,10 @@ def leader_of(log, *, follower_end):
 
 
 def waits(leader, now, format_version=3):
-    return compaction.removal_limit(leader, now, lambda _: format_version).follower_id == 1
+    return (
+        compaction.removal_limit(leader.log, leader.leadership, now, lambda _: format_version).follower_id
+        == 1
+    )
 
 
 def test_the_leader_stops_waiting_for_an_offline_follower_unless_it_cannot_start_over(log):
@@ -117,5 +120,5 @@ def test_a_follower_that_started_over_gets_twice_the_time(log):
 def test_nothing_is_removed_while_a_coordinator_loads(log):
     leader = leader_of(log, follower_end=3)
     with log.compaction.replaying():
-        assert compaction.removal_limit(leader, 100, lambda _: 3).offset == 0
-    assert compaction.removal_limit(leader, 100, lambda _: 3).offset > log.end_offset
+        assert compaction.removal_limit(leader.log, leader.leadership, 100, lambda _: 3).offset == 0
+    assert compaction.removal_limit(leader.log, leader.leadership, 100, lambda _: 3).offset > log.end_offset
