@@ -796,7 +796,10 @@ class Partition:
 
     async def count_records(self, offset: int, max_batches: int) -> record_count.RecordCount:
         """Count the records that a consumer receives from `offset` on, in at most `max_batches`. Raises KafkaError."""
-        return await record_count.count_records(self, offset, max_batches)
+        start = max(offset, self.earliest_offset)
+        return await record_count.count_records(
+            self.log, self.tier, start, self.last_stable_offset, max_batches
+        )
 
     async def _ask_bucket(
         self, end: int, ask: Callable[[RemoteLog, int], Awaitable[OffsetAt | None]]

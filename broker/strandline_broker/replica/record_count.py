@@ -21,8 +21,8 @@ if TYPE_CHECKING:
 
     from strandline_broker.log.log import Log
     from strandline_broker.log.transactions import AbortedTransaction
-    from strandline_broker.replica.partition import Partition
     from strandline_broker.replica.remote import RemoteLog
+    from strandline_broker.replica.tier import PartitionTier
     from strandline_broker.wire.batch import BatchHeader
 
 _BATCHES_PER_ROUND: Final = 20_000
@@ -46,16 +46,16 @@ def batch_limit(count: int) -> int:
     return min(max(_BATCHES_PER_ROUND // max(count, 1), 2), _MAX_BATCHES)
 
 
-async def count_records(partition: Partition, offset: int, max_batches: int) -> RecordCount:
-    """Count from `offset` towards the last stable offset, in at most `max_batches` batches. Raises KafkaError."""
-    log, tier = partition.log, partition.tier
-    start = max(offset, partition.earliest_offset)
+async def count_records(
+    log: Log, tier: PartitionTier | None, start: int, stable_offset: int, max_batches: int
+) -> RecordCount:
+    """Count from `start` towards the last stable offset, in at most `max_batches` batches. Raises KafkaError."""
     try:
         if tier is not None and tier.holds(start):
             if log.start_offset - start > _MAX_REMOTE_OFFSETS:
                 return RecordCount(0, start)
             return await _count_remote(tier.loaded(), start, max_batches)
-        return _count_local(log, start, partition.last_stable_offset, max_batches)
+        return _count_local(log, start, stable_offset, max_batches)
     except (CorruptBatch, DecodeError, OSError, RemoteError) as error:
         raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, str(error)) from error
 
