@@ -13,7 +13,7 @@ COPY tiered tiered
 COPY crds crds
 # With --no-index, the build fails if pyproject.toml needs a package that the lock file lacks. Run `make lock` then.
 RUN pip wheel --no-cache-dir --no-deps --wheel-dir /wheels . \
-    && pip --python /opt/strandline/bin/python install --no-cache-dir --no-index /wheels/*.whl
+    && pip --python /opt/strandline/bin/python install --quiet --no-cache-dir --no-index /wheels/*.whl
 
 FROM python:3.13-slim
 LABEL org.opencontainers.image.title="strandline" \

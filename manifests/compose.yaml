@@ -12,7 +12,10 @@ services:
     build: ..
     image: strandline:dev
     pull_policy: build
-    command: [dev, --listener, "CONTAINERS://strandline:19092"]
+    command:
+      - dev
+      - --listener=CONTAINERS://strandline:19092
+      - --config=listener_security_protocol_map=CONTAINERS:PLAINTEXT
     ports:
       - 127.0.0.1:9092-9094:9092-9094
       - 127.0.0.1:10092:10092 # the web page

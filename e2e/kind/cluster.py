@@ -107,13 +107,17 @@ class KindCluster:
         """
         built = self._built_name(repository)
         content = run("docker", "image", "inspect", "--format", "{{json .RootFS}}{{json .Config}}", built)
-        image = f"{repository}:{self.name}-{hashlib.sha256(content.encode()).hexdigest()[:12]}"
+        image = f"docker.io/library/{repository}:kind-{hashlib.sha256(content.encode()).hexdigest()[:12]}"
+        list_images = ("ctr", "--namespace", "k8s.io", "images", "list", "--quiet")
+        if all(image in run("docker", "exec", node, *list_images).split() for node in self._nodes()):
+            announce(f"The cluster already has {image}")
+            return image
         run("docker", "tag", built, image)
         try:
             self.load_image(image)
         finally:
             run("docker", "rmi", image)  # removes only the second tag
-        return f"docker.io/library/{image}"
+        return image
 
     def load_image(self, image: str) -> None:
         announce(f"Loading {image} into the cluster")
