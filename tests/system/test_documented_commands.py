@@ -37,6 +37,8 @@ DEADLINE_S = 120
 # The beginning of a command, and why it cannot run here.
 CANNOT_RUN = {
     "strandline dev ": "runs until somebody stops it; the cluster of this test is one",
+    "echo 'hello kind' | ": "needs the cluster of `make kind`",
+    ".venv/bin/strandline consume history ": "needs the cluster of `make kind`",
     "strandline tier restore --bucket s3://NAME/PREFIX": "needs Kubernetes and an S3 server",
 }
 # What these pages print is the same each time; elsewhere it has ids, dates and sizes.
