@@ -238,6 +238,172 @@ spec:
                       additionalProperties:
                         type: string
                         maxLength: 2048
+                    sidecars:
+                      description: >-
+                        Containers that run beside the broker, with the fields of a Kubernetes container. The operator rejects
+                        fields that the restricted Pod Security Standard forbids, unless the chart's brokers.podTemplate allows them.
+                      type: array
+                      maxItems: 16
+                      x-kubernetes-list-type: map
+                      x-kubernetes-list-map-keys: [name]
+                      items:
+                        type: object
+                        required: [name, image]
+                        x-kubernetes-preserve-unknown-fields: true
+                        properties:
+                          name:
+                            description: Name of the container, in lower case.
+                            type: string
+                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                            maxLength: 63
+                          image:
+                            description: Image of the container.
+                            type: string
+                            minLength: 1
+                            maxLength: 512
+                    initContainers:
+                      description: >-
+                        Containers that run before the broker, with the same rules as sidecars. With restartPolicy Always, such a
+                        container keeps running and stops after the broker.
+                      type: array
+                      maxItems: 16
+                      x-kubernetes-list-type: map
+                      x-kubernetes-list-map-keys: [name]
+                      items:
+                        type: object
+                        required: [name, image]
+                        x-kubernetes-preserve-unknown-fields: true
+                        properties:
+                          name:
+                            description: Name of the container, in lower case.
+                            type: string
+                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                            maxLength: 63
+                          image:
+                            description: Image of the container.
+                            type: string
+                            minLength: 1
+                            maxLength: 512
+                    env:
+                      description: >-
+                        Environment variables of the broker's container. Names that could change the broker's settings or identity,
+                        such as STRANDLINE_*, are ignored; use brokerConfig.
+                      type: array
+                      maxItems: 64
+                      x-kubernetes-list-type: map
+                      x-kubernetes-list-map-keys: [name]
+                      items:
+                        type: object
+                        required: [name]
+                        properties:
+                          name:
+                            description: Name of the variable.
+                            type: string
+                            minLength: 1
+                            maxLength: 253
+                          value:
+                            description: Value of the variable.
+                            type: string
+                            maxLength: 32768
+                          valueFrom:
+                            description: Source of the value, as in a Kubernetes container.
+                            type: object
+                            x-kubernetes-preserve-unknown-fields: true
+                    volumes:
+                      description: >-
+                        Additional volumes of type configMap, csi, downwardAPI, emptyDir, ephemeral, persistentVolumeClaim, projected
+                        or secret. hostPath needs the chart's brokers.podTemplate.allowHostPath.
+                      type: array
+                      maxItems: 32
+                      x-kubernetes-list-type: map
+                      x-kubernetes-list-map-keys: [name]
+                      items:
+                        type: object
+                        required: [name]
+                        x-kubernetes-preserve-unknown-fields: true
+                        properties:
+                          name:
+                            description: Name of the volume, in lower case.
+                            type: string
+                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                            maxLength: 63
+                    volumeMounts:
+                      description: >-
+                        Additional mounts of the broker's container. Mounts that overlap the broker's own paths are ignored.
+                      type: array
+                      maxItems: 32
+                      x-kubernetes-list-type: map
+                      x-kubernetes-list-map-keys: [mountPath]
+                      items:
+                        type: object
+                        required: [name, mountPath]
+                        x-kubernetes-preserve-unknown-fields: true
+                        properties:
+                          name:
+                            description: Name of an entry in volumes.
+                            type: string
+                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                            maxLength: 63
+                          mountPath:
+                            description: Path in the container, such as /mnt/extra.
+                            type: string
+                            minLength: 1
+                            maxLength: 1024
+                    securityContext:
+                      description: >-
+                        Security context of the pod. Its fields replace the defaults: user, group and fsGroup 10001, and the
+                        RuntimeDefault seccomp profile.
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    containerSecurityContext:
+                      description: >-
+                        Security context of the broker's container. The container always has a read-only root file system, no
+                        capabilities and no privilege escalation.
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    topologySpreadConstraints:
+                      description: >-
+                        Constraints in addition to those from rack and podSpread. Without a labelSelector, a constraint selects this
+                        Cluster's brokers.
+                      type: array
+                      maxItems: 8
+                      x-kubernetes-list-type: map
+                      x-kubernetes-list-map-keys: [topologyKey, whenUnsatisfiable]
+                      items:
+                        type: object
+                        required: [topologyKey, whenUnsatisfiable, maxSkew]
+                        x-kubernetes-preserve-unknown-fields: true
+                        properties:
+                          topologyKey:
+                            description: Node label whose values are the topology domains.
+                            type: string
+                            minLength: 1
+                            maxLength: 317
+                          whenUnsatisfiable:
+                            description: Whether a pod waits if it would violate the constraint.
+                            type: string
+                            enum: [DoNotSchedule, ScheduleAnyway]
+                          maxSkew:
+                            description: Largest allowed difference in the number of pods between domains.
+                            type: integer
+                            format: int32
+                            minimum: 1
+                    imagePullSecrets:
+                      description: >-
+                        Secrets for pulling images, in addition to the chart's imagePullSecrets.
+                      type: array
+                      maxItems: 16
+                      x-kubernetes-list-type: map
+                      x-kubernetes-list-map-keys: [name]
+                      items:
+                        type: object
+                        required: [name]
+                        properties:
+                          name:
+                            description: Name of a Secret in the Cluster's namespace.
+                            type: string
+                            minLength: 1
+                            maxLength: 253
                 brokerConfig:
                   description: >-
                     Settings of the brokers, under the names of docs/configuration.md or Kafka's, such as
@@ -288,6 +454,11 @@ spec:
                       minLength: 1
                       maxLength: 317
                       default: topology.kubernetes.io/zone
+                    followerReads:
+                      description: >-
+                        Whether a consumer that sets client.rack reads from an in-sync replica in that rack instead of the
+                        leader (KIP-392). A change restarts the brokers one by one.
+                      type: boolean
                 storage:
                   description: The volume of each broker.
                   type: object

@@ -55,6 +55,16 @@ brokers:
   # Give each new volume to the brokers' user by an init container that runs as root: only for storage that ignores fsGroup,
   # such as hostPath volumes.
   volumePermissions: false
+  # What a Cluster's spec.pod may request beyond the restricted Pod Security Standard. Each value lets every user who can edit
+  # a Cluster take over a node, or brings that closer. Unset means no.
+  podTemplate:
+    allowHostPath: false
+    # Also privilege escalation, host ports, unconfined profiles, SELinux types, unsafe sysctls and mount propagation.
+    allowPrivileged: false
+    # User or group 0, and runAsNonRoot: false.
+    allowRoot: false
+    # Capabilities that sidecars and init containers may add, such as [NET_BIND_SERVICE].
+    allowedCapabilities: []
 
 monitoring:
   # A ConfigMap with a dashboard, which Grafana's sidecar finds by its label `grafana_dashboard`.

@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 from tests.harness.operator.kubernetes.builders import blueprint_of_spec
+from tests.harness.operator.kubernetes.full_pod import FULL_POD
 from tests.kubernetes.api import open_api
 
 from strandline_broker.cluster.kubernetes_api import ApiRefusal
@@ -13,6 +14,7 @@ from strandline_broker.cluster.model import CLUSTER, Object, new_object
 from strandline_operator.kopf_app.resources import NO_VERSION
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.objects import stateful_set
+from strandline_operator.kubernetes.plan import difference, stamped
 
 pytestmark = pytest.mark.kubernetes
 
@@ -51,6 +53,39 @@ def test_what_a_cluster_asks_for_its_pods_gets_there(kubeconfig: str, namespace:
             assert template["affinity"] == POD["affinity"]
             assert template["tolerations"] == POD["tolerations"]
             assert template["containers"][0]["resources"]["requests"] == {"cpu": "2", "memory": "4Gi"}
+        finally:
+            await client.close()
+
+    asyncio.run(scenario())
+
+
+def test_a_merged_pod_template_is_accepted_stable_and_removable(kubeconfig: str, namespace: str) -> None:
+    def wanted(spec: Object) -> Object:
+        made = stateful_set(blueprint_of_spec(spec))
+        made["metadata"] |= {"name": "merged", "namespace": namespace}
+        del made["metadata"]["ownerReferences"]
+        return stamped(made)
+
+    async def scenario() -> None:
+        client = KubernetesClient(open_api(kubeconfig))
+        try:
+            rack = {"topologyKey": "topology.kubernetes.io/zone", "followerReads": True}
+            obj = new_object(CLUSTER, "merged", {"replicas": 1, "pod": FULL_POD, "rack": rack})
+            obj["metadata"]["namespace"] = namespace
+            spec = (await client.apply(obj))["spec"]
+            assert (spec["pod"], spec["rack"]) == (FULL_POD, rack)
+            for version, containers in ((spec, 2), ({**spec, "pod": {}}, 1)):
+                stored = await client.apply(wanted(version))
+                template = stored["spec"]["template"]
+                assert len(template["spec"]["containers"]) == containers
+                assert difference(wanted(version), {**stored, "kind": "StatefulSet"}) == ""
+                # A Pod is validated more strictly than a template.
+                template["spec"]["volumes"].append({"name": "data", "emptyDir": {}})
+                template["spec"]["serviceAccountName"] = "merged"
+                account = {"name": "merged", "namespace": namespace}
+                await client.apply({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": account})
+                metadata = {"name": f"merged-with-{containers}", "namespace": namespace}
+                await client.apply({"apiVersion": "v1", "kind": "Pod", **template, "metadata": metadata})
         finally:
             await client.close()
 

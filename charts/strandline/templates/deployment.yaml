@@ -68,6 +68,16 @@ spec:
               value: {{ dig "networkPolicy" "" $brokers | quote }}
             - name: STRANDLINE_OPERATOR_RACK_KEYS
               value: {{ join "," $brokers.rackKeys | quote }}
+            {{- with .Values.brokers.podTemplate }}
+            - name: STRANDLINE_OPERATOR_ALLOW_HOST_PATH
+              value: {{ .allowHostPath | default "" | quote }}
+            - name: STRANDLINE_OPERATOR_ALLOW_PRIVILEGED
+              value: {{ .allowPrivileged | default "" | quote }}
+            - name: STRANDLINE_OPERATOR_ALLOW_ROOT
+              value: {{ .allowRoot | default "" | quote }}
+            - name: STRANDLINE_OPERATOR_ALLOWED_CAPABILITIES
+              value: {{ .allowedCapabilities | default list | join "," | quote }}
+            {{- end }}
             - name: STRANDLINE_OPERATOR_CLUSTERS_AT_ONCE
               value: {{ $brokers.clustersAtOnce | default "" | quote }}
           ports:

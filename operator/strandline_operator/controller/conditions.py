@@ -40,6 +40,8 @@ class Reason(StrEnum):
     SCALE_DOWN_REFUSED = "ScaleDownRefused"
     APPLYING = "Applying"
     PODS_NOT_RUNNING = "PodsNotRunning"
+    POD_TEMPLATE_REJECTED = "PodTemplateRejected"
+    POD_FIELDS_IGNORED = "PodFieldsIgnored"
     SECRET_NOT_FOUND = "SecretNotFound"  # noqa: S105 - a condition
     REQUEST_REFUSED = "RequestRefused"
     TOPOLOGY_KEY_REFUSED = "TopologyKeyRefused"
@@ -63,7 +65,8 @@ class Trouble:
 
     `stalled`: it stays until a person changes something; otherwise the controller works on it or waits. `ready`: the
     object is ready all the same. `note`: neither does the controller work on it. `own_condition`: it also appears as a
-    condition of its own, True while it lasts. `told`: `Ready` names it, too, though the object is ready.
+    condition of its own, True while it lasts. `told`: `Ready` names it, too, though the object is ready. `broker` is
+    the broker that a RollingUpdate restarts, or whose pod does not run.
     """
 
     reason: Reason
@@ -73,6 +76,7 @@ class Trouble:
     note: bool = False
     own_condition: bool = True
     told: bool = False
+    broker: int | None = None
 
 
 @dataclass(frozen=True, slots=True)

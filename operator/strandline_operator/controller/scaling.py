@@ -543,7 +543,7 @@ def _leaving_troubles(world: World, named: _Named, current: Rebalance | None) ->
     assert world.state is not None
     leaving = sorted(world.state.leaving)
     if current is not None:
-        yield _progress(current)
+        yield _progress(world, current)
         return
     waiting = [b for b in leaving if not may_remove(world.state, b)]
     if world.emptied and world.emptied & named.by_trash:
@@ -601,7 +601,7 @@ def _shared_machines(world: World) -> Iterator[Trouble]:
         yield Trouble(Reason.MACHINES_SHARED, message, ready=True, note=True)
 
 
-def _progress(current: Rebalance) -> Trouble:
+def _progress(world: World, current: Rebalance) -> Trouble:
     status = current.status
     what = (
         f"emptying {_brokers(sorted(current.leaving))}"
@@ -614,13 +614,23 @@ def _progress(current: Rebalance) -> Trouble:
             f"{what} is not possible: {status['message']}",
             stalled=True,
             ready=True,
+            told=True,
         )
     if current.plan is None:
         return Trouble(Reason.REBALANCING, f"{what}: a plan is being made", ready=True)
     message = f"{what}: {status.get('message', '')}"
     if status.get("estimatedSeconds"):
         message += f"; {status['toCopy']} to copy, about {status['estimatedSeconds']} s"
-    return Trouble(Reason.REBALANCING, f"{message} (Rebalance {current.name})", ready=True)
+    blocked = any(_needs_stopped_broker(world, move) for move in current.plan)
+    return Trouble(Reason.REBALANCING, f"{message} (Rebalance {current.name})", ready=True, told=blocked)
+
+
+def _needs_stopped_broker(world: World, move: Move) -> bool:
+    """Return whether a move that has not finished copies to a broker that is down."""
+    stopped = {broker_id for broker_id in move.after if _is_down(world, broker_id)}.difference(move.before)
+    sets = world.live_sets(move.topic) if stopped else None
+    state = partition_of(sets, move.partition) if sets is not None else None
+    return state is not None and (state.replicas != move.after or transitions.is_reassigning(state))
 
 
 def _brokers(ids: Sequence[int]) -> str:

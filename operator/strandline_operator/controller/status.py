@@ -291,11 +291,21 @@ def cluster_status(world: World, tally: Tally, others: Sequence[Trouble]) -> dic
     assert world.cluster is not None
     cluster, counts = world.cluster, tally.total
     running = len(world.live)
-    troubles = [*others, *partition_troubles(counts), *bucket_troubles(world), *_access_troubles(world)]
+    missing = set(range(cluster.replicas)).difference(world.live_by_id)
+    planned = _planned_absences(world, missing, others)
+    troubles = [
+        replace(one, ready=True, told=True)
+        if one.reason is Reason.PODS_NOT_RUNNING and one.broker in planned
+        else one
+        for one in others
+    ]
+    troubles += [*partition_troubles(counts), *bucket_troubles(world), *_access_troubles(world)]
     troubles += _stuck_transactions(world)
-    if running < cluster.replicas:
-        message = f"{running} of {cluster.replicas} brokers run"
-        troubles.append(Trouble(Reason.WAITING_FOR_BROKERS, message, own_condition=False))
+    headcount = f"{running} brokers run"
+    if missing:
+        headcount = f"{cluster.replicas - len(missing)} of {cluster.replicas} brokers run"
+        ready = missing <= planned
+        troubles.append(Trouble(Reason.WAITING_FOR_BROKERS, headcount, ready=ready, own_condition=False))
     # A Rebalance says more, and this would flip twice with each of its moves.
     if counts.reassigning and not any(trouble.reason is Reason.REBALANCING for trouble in others):
         message = f"{counts.reassigning} of {counts.partitions} partitions are being reassigned"
@@ -314,7 +324,7 @@ def cluster_status(world: World, tally: Tally, others: Sequence[Trouble]) -> dic
         "conditions": conditions(
             troubles,
             findings=bucket_findings(world, tally.bucket.known),
-            ready_message=f"{running} brokers run and every partition has a leader",
+            ready_message=f"{headcount} and every partition has a leader",
             generation=cluster.meta.generation,
             previous=cluster.status.get("conditions") or (),
             now_ms=world.now_ms,
@@ -334,6 +344,23 @@ def cluster_status(world: World, tally: Tally, others: Sequence[Trouble]) -> dic
             key: cluster.status[key] for key in ("bootstrap", "listeners", "image") if key in cluster.status
         }
     return status
+
+
+def _planned_absences(world: World, missing: set[int], troubles: Sequence[Trouble]) -> set[int]:
+    """Return the missing brokers that a rolling update is restarting or a scale-up is adding.
+
+    A planned absence keeps a Cluster ready, but never makes it ready: a new Cluster waits for all its brokers.
+    """
+    assert world.cluster is not None
+    previous = world.cluster.status.get("conditions") or ()
+    was_ready = any(one.get("type") == "Ready" and one.get("status") == "True" for one in previous)
+    if not was_ready or world.state is None or len(missing) == world.cluster.replicas:
+        return set()
+    restarting = {one.broker for one in troubles if one.reason is Reason.ROLLING_UPDATE}
+    # A broker that is still being removed starts again as a new one.
+    failed = world.leases.keys() - world.alive - world.state.leaving.keys()
+    joining = missing - failed - (world.state.spread_over or frozenset())
+    return missing.intersection(restarting) | joining
 
 
 def _access_troubles(world: World) -> Iterator[Trouble]:

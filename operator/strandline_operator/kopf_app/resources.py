@@ -10,7 +10,8 @@ import asyncio
 import contextlib
 import logging
 import random
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+import time
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final, TypeVar
 
 from strandline_broker.cluster.backoff import Backoff
@@ -43,14 +44,26 @@ from strandline_operator.kubernetes.addresses import (
 from strandline_operator.kubernetes.blueprint import Blueprint, OperatorSettings, blueprint_of
 from strandline_operator.kubernetes.chosen_settings import chosen_settings
 from strandline_operator.kubernetes.client import KubernetesClient
-from strandline_operator.kubernetes.objects import children, credentials_secret, new_token, token_secret
+from strandline_operator.kubernetes.objects import (
+    children,
+    credentials_secret,
+    merged_template,
+    new_token,
+    token_secret,
+)
 from strandline_operator.kubernetes.plan import Apply, Blocked, Key, Remove, Step, is_owned, key_of, plan
+from strandline_operator.kubernetes.pod_overlay import MergedTemplate
 from strandline_operator.kubernetes.pods import PodWatcher, broker_id_of, is_ready, never_ran, waiting_reason
+from strandline_operator.validation.quantity import parse_time_ms
 
 logger = logging.getLogger(__name__)
 
 # Characters of a pod's own reason that the status passes on.
 _MAX_REASON = 300
+# A pod that still exists this long after its grace period is on a node that does not respond.
+_OVERDUE_MS: Final = 30_000
+# Fields of `spec.pod` that a condition names.
+_MAX_FIELDS: Final = 12
 T = TypeVar("T")
 # Kinds of a Cluster's objects that are listed by its label. Secrets are not among them: the operator may not list them.
 LISTED_KINDS: Final = (
@@ -204,8 +217,13 @@ class ResourceLoop:
         await self._find_strangers(desired, observed)
         steps = plan(desired, observed, cluster.uid)
         blocked = [step for step in steps if isinstance(step, Blocked)]
+        template = merged_template(blueprint)
+        if template.rejected:
+            # The pods keep their former spec, so the Services and permissions that they use must not change either.
+            steps = [one for one in steps if isinstance(one, Apply) and key_of(one.object) not in observed]
         missing = await self._missing_secrets(blueprint, steps)
-        unapplied = await self._carry_out_all(steps, observed, hold=bool(missing))
+        unapplied = await self._carry_out_all(steps, observed, hold=bool(missing or template.rejected))
+        unapplied = "spec.pod" if template.rejected else unapplied
         placed = await self._attempt("the place of a pod", self._place(blueprint, observed), default=True)
         stateful_set = observed.get(("StatefulSet", blueprint.set_name))
         ended = await self._attempt(
@@ -217,8 +235,9 @@ class ResourceLoop:
         restart = self._rolling.step(stateful_set, self.pods.pods.values(), unapplied=unapplied)
         rolling = await self._attempt("the restart of a broker", restart, default=Progress(done=True))
         troubles = [
-            *removals(blueprint, state, self.pods.pods.values()),
+            *removals(blueprint, state, self.pods.pods.values(), now_ms=int(time.time() * 1000)),
             *outside_troubles(blueprint, blocked),
+            *template_troubles(template, serving=stateful_set is not None),
         ]
         troubles += [*growing, *rolling.troubles]
         if missing:
@@ -499,6 +518,22 @@ def outside_troubles(blueprint: Blueprint, blocked: Sequence[Blocked]) -> Iterat
             yield Trouble(Reason.RESOURCE_CONFLICT, message, stalled=True)
 
 
+def template_troubles(template: MergedTemplate, *, serving: bool) -> Iterator[Trouble]:
+    """Yield the fields of `spec.pod` that are rejected or ignored."""
+
+    def listed(fields: Sequence[str]) -> str:
+        more = f"; and {len(fields) - _MAX_FIELDS} more" if len(fields) > _MAX_FIELDS else ""
+        return "; ".join(field[:_MAX_REASON] for field in fields[:_MAX_FIELDS]) + more
+
+    if template.rejected:
+        effect = "The brokers keep their current spec" if serving else "No broker starts"
+        message = f"spec.pod is rejected: {listed(template.rejected)}. {effect} until this is corrected"
+        yield Trouble(Reason.POD_TEMPLATE_REJECTED, message, stalled=True, ready=serving, told=True)
+    if template.ignored:
+        message = f"ignored in spec.pod: {listed(template.ignored)}"
+        yield Trouble(Reason.POD_FIELDS_IGNORED, message, ready=True, note=True)
+
+
 def removing(state: ClusterState | None) -> list[int]:
     """Return the brokers that are to end for good, or have ended."""
     return (
@@ -508,11 +543,23 @@ def removing(state: ClusterState | None) -> list[int]:
     )
 
 
-def removals(blueprint: Blueprint, state: ClusterState | None, pods: Iterable[Object]) -> Iterator[Trouble]:
-    """Yield which brokers end for good."""
+def removals(
+    blueprint: Blueprint, state: ClusterState | None, pods: Collection[Object], *, now_ms: int
+) -> Iterator[Trouble]:
+    """Yield the removed brokers whose pods still exist."""
     ids = set(removing(state)).intersection(map(broker_id_of, pods))
     if not ids:
         return
+    for pod in pods:
+        deadline = pod["metadata"].get("deletionTimestamp")
+        if broker_id_of(pod) in ids and deadline and now_ms > parse_time_ms(deadline) + _OVERDUE_MS:
+            node = (pod.get("spec") or {}).get("nodeName", "")
+            message = (
+                f"the scale-down is stuck: pod {pod['metadata']['name']} on node {node} should have terminated by "
+                f"{deadline}. Bring the node back, or if it is powered off, run: kubectl taint node {node} "
+                "node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"
+            )
+            yield Trouble(Reason.REBALANCING, message, stalled=True, ready=True, told=True)
     names = ", ".join(map(blueprint.pod_name, sorted(ids)))
     message = f"waiting for pods to end that nothing needs any more: {names}"
     if ids.intersection(range(blueprint.cluster.replicas)):
@@ -534,10 +581,10 @@ def pod_troubles(
         if reason and (broker_id is None or not may_remove(state, broker_id)):
             reasons[str(pod["metadata"]["name"])] = (broker_id in leaving, reason)
     for name, (leaves, reason) in sorted(reasons.items(), key=lambda item: (item[1][0], item[0])):
-        yield Trouble(
-            Reason.PODS_NOT_RUNNING, f"pod {name} does not run: {reason[:_MAX_REASON]}", ready=leaves
-        )
-        return  # one tells enough; the others mostly wait for the same
+        message = f"pod {name} does not run: {reason[:_MAX_REASON]}"
+        index = name.rpartition("-")[2]
+        broker = int(index) if index.isdecimal() else None
+        yield Trouble(Reason.PODS_NOT_RUNNING, message, ready=leaves, broker=broker)
 
 
 def missing_secrets(blueprint: Blueprint, names: Sequence[str], *, serving: bool) -> Trouble:

@@ -9,14 +9,18 @@ An outdated pod that does not serve is replaced at once, because nobody misses i
 one whose broker has not come up (its Lease is not `running`). One that serves and is not ready goes first. So a
 change that brokers cannot run with stops at the first of them, and taking it back heals that one.
 
+A failing sidecar stops the update at the first updated pod. In an outdated pod only the broker's readiness matters, because
+the update may be the fix for the sidecar.
+
 Nobody waits for brokers that are to leave the Cluster, nor for those that have never run, because no node has room for
 them. Leaving brokers are restarted last.
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from strandline_broker.cluster.model import CLUSTER, BrokerIdentity, Object, PartitionSet, PartitionState
@@ -28,10 +32,18 @@ from strandline_operator.controller.loop import Controller
 from strandline_operator.kubernetes.blueprint import CONTAINER, changed_by_operator
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.objects import ANNOTATION_CONFIG
-from strandline_operator.kubernetes.pods import broker_id_of, is_idle, is_ready
+from strandline_operator.kubernetes.pods import (
+    broker_id_of,
+    container_failure,
+    is_idle,
+    is_ready,
+    only_sidecar_is_unready,
+)
 
 REVISION_LABEL: Final = "controller-revision-hash"
 _NAMED: Final = 3
+# The Cluster stays Ready for this long while a restarted broker is unavailable.
+RESTART_ALLOWANCE_S: Final = 300.0
 
 
 class RollingUpdate:
@@ -55,6 +67,9 @@ class RollingUpdate:
         # UID of the pod that was replaced last: until the watch shows that it goes, nothing more is decided.
         self._replaced = ""
         self._troubles: tuple[Trouble, ...] = ()
+        # The broker that was restarted last, until it is ready again or the deadline passes.
+        self._restarting: int | None = None
+        self._restart_deadline = 0.0
 
     async def step(
         self, stateful_set: Object | None, pods: Iterable[Object], *, unapplied: str = ""
@@ -66,10 +81,33 @@ class RollingUpdate:
         if stateful_set is None:
             return Progress(done=True)
         known = [
-            BrokerPod(broker_id, pod, is_ready(pod), is_idle(pod))
+            broker_pod(broker_id, pod, stateful_set)
             for pod in pods
             if (broker_id := broker_id_of(pod)) is not None
         ]
+        if self._restart_is_over(stateful_set, known):
+            self._restarting = None
+        progress = await self._advance(stateful_set, known, unapplied)
+        if self._restarting is None:
+            return progress
+        troubles = list(progress.troubles)
+        # The last broker's pod is up to date before the broker is ready, so `_advance` no longer reports it.
+        if all(one.reason is not Reason.ROLLING_UPDATE for one in troubles):
+            troubles.append(_trouble(f"waiting for broker {self._restarting} to be ready"))
+        return Progress(done=False, troubles=tuple(replace(one, broker=self._restarting) for one in troubles))
+
+    def _restart_is_over(self, stateful_set: Object, pods: Sequence[BrokerPod]) -> bool:
+        """Return whether the restarted broker is back, has failed to start, was removed, or has taken too long."""
+        if self._restarting is None or self._restarting >= stateful_set["spec"]["replicas"]:
+            return True
+        for one in pods:
+            if one.broker_id != self._restarting or one.pod["metadata"]["uid"] == self._replaced:
+                continue
+            if (one.ready and one.broker_id in self._controller.live()) or container_failure(one.pod):
+                return True
+        return asyncio.get_running_loop().time() > self._restart_deadline
+
+    async def _advance(self, stateful_set: Object, known: Sequence[BrokerPod], unapplied: str) -> Progress:
         if not is_settled(stateful_set):
             message = "Kubernetes has not acted on the last change of the StatefulSet yet"
             return Progress(
@@ -118,6 +156,8 @@ class RollingUpdate:
             reason = f"the disruption budget does not let broker {restart.broker_id} go now"
             return Progress(done=False, troubles=(_trouble(reason),))
         self._replaced = metadata["uid"]
+        self._restarting = restart.broker_id
+        self._restart_deadline = asyncio.get_running_loop().time() + RESTART_ALLOWANCE_S
         message = f"restarting broker {restart.broker_id}: {restart.reason}"
         self._notify(Notice(CLUSTER, self._cluster_name, "BrokerRestarted", message))
         self._troubles = (_trouble(message),)
@@ -191,6 +231,13 @@ class BrokerPod:
         return bool(self.pod["metadata"].get("deletionTimestamp"))
 
 
+def broker_pod(broker_id: int, pod: Object, stateful_set: Object) -> BrokerPod:
+    """Return the state of a pod as a rolling update sees it."""
+    outdated = _revision(pod) != (stateful_set.get("status") or {}).get("updateRevision")
+    ready = is_ready(pod) or (outdated and only_sidecar_is_unready(pod))
+    return BrokerPod(broker_id, pod, ready, is_idle(pod))
+
+
 def next_restart(
     stateful_set: Object,
     pods: Sequence[BrokerPod],
@@ -228,7 +275,8 @@ def next_restart(
         ]
         if not blocking:
             # The budget counts every pod, and would refuse this one for as long as one is not ready that nobody expects.
-            gentle = missing <= {one.broker_id}
+            failing_sidecars = {other.broker_id for other in pods if only_sidecar_is_unready(other.pod)}
+            gentle = missing | failing_sidecars <= {one.broker_id}
             return Restart(one.broker_id, one.pod, why(one.pod, stateful_set), gentle=gentle)
         needing = needing or blocking
     named = ", ".join(needing[:_NAMED])

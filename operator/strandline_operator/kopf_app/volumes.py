@@ -14,9 +14,9 @@ from typing import Final
 from strandline_broker.cluster.model import CLUSTER, LABEL_CLUSTER, Object
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.conditions import Reason, Trouble
-from strandline_operator.kubernetes.blueprint import Blueprint
+from strandline_operator.kubernetes.blueprint import DATA_VOLUME, Blueprint
 from strandline_operator.kubernetes.client import KubernetesClient
-from strandline_operator.kubernetes.objects import DEFAULT_SIZE, VOLUME
+from strandline_operator.kubernetes.objects import DEFAULT_SIZE
 from strandline_operator.validation.quantity import parse_quantity
 
 logger = logging.getLogger(__name__)
@@ -118,7 +118,7 @@ def growth(blueprint: Blueprint, claims: Iterable[Object], classes: Mapping[str,
     wanted = parse_quantity(size)
     enlarge, fixed, pending, unbound = [], [], [], []
     # Claims of removed brokers stay as they are: a volume only grows while a pod has it.
-    names = {f"{VOLUME}-{blueprint.pod_name(broker_id)}" for broker_id in blueprint.broker_ids}
+    names = {f"{DATA_VOLUME}-{blueprint.pod_name(broker_id)}" for broker_id in blueprint.broker_ids}
     for claim in claims:
         if claim["metadata"]["name"] not in names or claim["metadata"].get("deletionTimestamp"):
             continue

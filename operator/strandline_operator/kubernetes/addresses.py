@@ -26,7 +26,6 @@ from strandline_operator.kubernetes.blueprint import (
 
 ANNOTATION_PLACEMENT: Final = "strandline.io/placement"
 DEFAULT_RACK_KEY: Final = "topology.kubernetes.io/zone"
-HOST_KEY: Final = "kubernetes.io/hostname"
 # In this order: clients outside come by the first that a node has.
 _ADDRESS_TYPES: Final = ("ExternalIP", "ExternalDNS", "InternalIP", "Hostname")
 

@@ -33,8 +33,13 @@ from strandline_broker.cluster.model import (
     Object,
 )
 from strandline_operator.controller.scaling import broker_count
+from strandline_operator.kubernetes.pod_security import PodPermissions
 
 CONTAINER: Final = "broker"
+PERMISSIONS_CONTAINER: Final = "volume-permissions"
+DATA_VOLUME: Final = "data"
+TMP_VOLUME: Final = "tmp"
+HOST_KEY: Final = "kubernetes.io/hostname"
 # Of the StatefulSet: what its pod template was made from, see `Origin`.
 ANNOTATION_ORIGIN: Final = "strandline.io/built-from"
 ENVIRONMENT_PREFIX = "STRANDLINE_OPERATOR_"
@@ -69,6 +74,9 @@ _MAX_LABEL_LENGTH: Final = 63
 _RESTARTED_AT = "kubectl.kubernetes.io/restartedAt"
 # They say which operator it is, not how brokers should be.
 _OWN_SETTINGS = ("image", "identity", "namespace", "own_namespace", "clusters_at_once")
+# These decide whether a pod template is accepted, and never change an accepted one.
+_PERMISSION_SWITCHES = ("allow_host_path", "allow_privileged", "allow_root")
+_PERMISSIONS = (*_PERMISSION_SWITCHES, "allowed_capabilities")
 # Of a Cluster's spec: nothing in pods or their configuration is made from these.
 NOT_IN_PODS: Final = frozenset(
     {
@@ -99,7 +107,7 @@ class OperatorSettings:
     runs and keeps its Lease. `cluster_domain` is the DNS domain of Services. `volume_permissions`: a root init container
     gives each volume to the brokers' user, for storage that ignores fsGroup (hostPath volumes). `rack_keys` are the labels
     of nodes that Clusters may take racks from. `clusters_at_once`: so many restart brokers at the same time because the
-    operator or its settings changed.
+    operator or its settings changed. The `allow` fields are the `pod_permissions`.
     """
 
     image: str = "ghcr.io/strandline/strandline:0.1.0"
@@ -114,6 +122,20 @@ class OperatorSettings:
     network_policy: bool = True
     rack_keys: tuple[str, ...] = ("topology.kubernetes.io/*", "kubernetes.io/hostname")
     clusters_at_once: int = 1
+    allow_host_path: bool = False
+    allow_privileged: bool = False
+    allow_root: bool = False
+    allowed_capabilities: tuple[str, ...] = ()
+
+    @property
+    def pod_permissions(self) -> PodPermissions:
+        """What `Cluster.spec.pod` may request beyond the restricted Pod Security Standard."""
+        return PodPermissions(
+            host_path=self.allow_host_path,
+            privileged=self.allow_privileged,
+            root=self.allow_root,
+            capabilities=self.allowed_capabilities,
+        )
 
     @classmethod
     def from_environment(cls, environment: Mapping[str, str]) -> OperatorSettings:
@@ -138,7 +160,7 @@ class OperatorSettings:
 
 def _converted(name: str, text: str) -> Any:
     key = f"{ENVIRONMENT_PREFIX}{name.upper()}"
-    if name in ("volume_permissions", "network_policy"):
+    if name in ("volume_permissions", "network_policy", *_PERMISSION_SWITCHES):
         if text.lower() not in ("true", "false"):
             raise SettingsError(f"{key}: {text!r} is neither true nor false")
         return text.lower() == "true"
@@ -146,7 +168,7 @@ def _converted(name: str, text: str) -> Any:
         if not (text.isascii() and text.isdigit() and int(text) > 0):
             raise SettingsError(f"{key}: {text!r} is not a number above 0")
         return int(text)
-    if name in ("image_pull_secrets", "rack_keys"):
+    if name in ("image_pull_secrets", "rack_keys", "allowed_capabilities"):
         return tuple(part.strip() for part in text.split(",") if part.strip())
     if name == "resources":
         try:
@@ -497,12 +519,10 @@ def blueprint_of(
         elif changed or before.operator != origin.operator:
             before = replace(before, settings=origin.settings, operator=origin.operator, cause=_BY_OPERATOR)
         origin = replace(before, spec=origin.spec)
-    # A Cluster from before the operator looked at such labels keeps its racks.
-    in_use = (one["topologyKey"] for one in template.get("topologySpreadConstraints") or ())
     return Blueprint(
         cluster,
         namespace,
-        replace(settings, rack_keys=(*settings.rack_keys, *in_use)),
+        replace(settings, rack_keys=(*settings.rack_keys, *_rack_keys_in_use(template))),
         replicas,
         _template_size(spec),
         running_image=image,
@@ -510,6 +530,15 @@ def blueprint_of(
         origin=str(replace(origin, image=image)),
         pods=present,
     )
+
+
+def _rack_keys_in_use(pod_spec: Mapping[str, Any]) -> list[str]:
+    """Return the node labels that a running Cluster may keep as racks, even if `rack_keys` does not list them.
+
+    The operator's constraints end with the host's. Those after it come from `spec.pod` and must not grant a label.
+    """
+    keys = [one["topologyKey"] for one in pod_spec.get("topologySpreadConstraints") or ()]
+    return keys[: keys.index(HOST_KEY) + 1] if HOST_KEY in keys else keys
 
 
 def _template_size(spec: Mapping[str, Any]) -> str | None:
@@ -561,6 +590,6 @@ def _settings_digest(settings: OperatorSettings) -> str:
     given = {
         field.name: getattr(settings, field.name)
         for field in fields(settings)
-        if field.name not in _OWN_SETTINGS
+        if field.name not in (*_OWN_SETTINGS, *_PERMISSIONS)
     }
     return checksum({name: value for name, value in given.items() if value != getattr(default, name)})

@@ -27,10 +27,10 @@ from typing import Any, Final
 
 from strandline_broker.cluster.model import GROUP, LABEL_CLUSTER, Object, cluster_state_name
 from strandline_broker.cluster.user_credentials import credentials_secret_name, new_credentials_secret
+from strandline_broker.server.config import RACK_AWARE_REPLICA_SELECTOR
 from strandline_operator.kubernetes.addresses import (
     ANNOTATION_PLACEMENT,
     DEFAULT_RACK_KEY,
-    HOST_KEY,
     broker_service_name,
     command_line_bootstrap,
     needs_placement,
@@ -40,17 +40,22 @@ from strandline_operator.kubernetes.blueprint import (
     ANNOTATION_ORIGIN,
     CLUSTER_IP,
     CONTAINER,
+    DATA_VOLUME,
+    HOST_KEY,
     INTERNAL_LISTENER,
     KEEP_ANNOTATIONS,
     NODE_PORT,
     OAUTH,
+    PERMISSIONS_CONTAINER,
     SCRAM,
+    TMP_VOLUME,
     Blueprint,
     ClientListener,
     bounded_name,
     checksum,
 )
 from strandline_operator.kubernetes.chosen_settings import chosen_settings
+from strandline_operator.kubernetes.pod_overlay import MergedTemplate, merge_overlay
 
 CONFIG_FILE: Final = "broker.yaml"
 CONFIG_DIRECTORY: Final = "/etc/strandline/config"
@@ -82,7 +87,6 @@ LABEL_BROKER: Final = "strandline.io/broker-id"
 _READ: Final = ["get", "list", "watch"]
 _TOKEN_BYTES: Final = 32
 
-VOLUME: Final = "data"
 ANNOTATION_CONFIG: Final = "strandline.io/config-checksum"
 ANNOTATION_IDENTITY: Final = "strandline.io/identity-checksum"
 # What of the bucket's Secret is mounted: see `strandline_tiered.s3_client`.
@@ -93,8 +97,6 @@ DEFAULT_SIZE: Final = "10Gi"
 _CLOSING_S: Final = 30
 # A broker that recovers its logs must never be restarted for being slow: a day, looked at every second.
 _STARTUP_LOOKS: Final = 86_400
-# Of `Cluster.spec.pod`, what says where pods run; Kubernetes has the same fields.
-_PLACES: Final = ("nodeSelector", "tolerations", "affinity", "priorityClassName")
 
 
 def children(blueprint: Blueprint) -> list[Object]:
@@ -141,6 +143,8 @@ def broker_settings(blueprint: Blueprint) -> dict[str, Any]:
     }
     if blueprint.cluster.spec.get("interBrokerEncryption") == "None" and blueprint.same_version:
         settings["inter_broker_encryption"] = False
+    if (blueprint.cluster.spec.get("rack") or {}).get("followerReads"):
+        settings["replica_selector_class"] = RACK_AWARE_REPLICA_SELECTOR
     settings |= tiering_settings(blueprint)
     encrypted = [listener for listener in listeners if listener.tls_secret]
     if encrypted:
@@ -308,12 +312,20 @@ def network_policy(blueprint: Blueprint) -> Object:
         "policyTypes": ["Ingress"],
         "ingress": [
             _ingress([listener.port for listener in blueprint.listeners], clients),
-            _ingress([blueprint.http_port], monitoring),
+            _ingress([blueprint.http_port, *_sidecar_ports(blueprint)], monitoring),
             _ingress([blueprint.internal_port], [brokers]),
         ],
     }
     spec["ingress"] = [rule for rule in spec["ingress"] if rule]
     return blueprint.object("networking.k8s.io/v1", "NetworkPolicy", blueprint.set_name, spec=spec)
+
+
+def _sidecar_ports(blueprint: Blueprint) -> list[int]:
+    """Return the TCP ports that added containers declare, such as that of a metrics exporter."""
+    spec = pod_template(blueprint)["spec"]
+    added = (*spec["containers"][1:], *spec.get("initContainers", ()))
+    ports = (port for container in added for port in container.get("ports", ()))
+    return sorted({port["containerPort"] for port in ports if port.get("protocol", "TCP") == "TCP"})
 
 
 def _ingress(ports: list[int], peers: list[Any] | None) -> dict[str, Any]:
@@ -442,13 +454,33 @@ def volume_claim_template(blueprint: Blueprint) -> Object:
     return {
         "apiVersion": "v1",
         "kind": "PersistentVolumeClaim",
-        "metadata": {"name": VOLUME, "labels": blueprint.labels(), "annotations": dict(KEEP_ANNOTATIONS)},
+        "metadata": {
+            "name": DATA_VOLUME,
+            "labels": blueprint.labels(),
+            "annotations": dict(KEEP_ANNOTATIONS),
+        },
         "spec": spec,
     }
 
 
 def pod_template(blueprint: Blueprint) -> dict[str, Any]:
-    """Return what every broker's pod is made from."""
+    """Return the template of every broker's pod."""
+    return merged_template(blueprint).template
+
+
+def merged_template(blueprint: Blueprint) -> MergedTemplate:
+    """Return the pod template, and the parts of `spec.pod` that are ignored or rejected."""
+    overlay = blueprint.cluster.spec.get("pod") or {}
+    merged = merge_overlay(_base_template(blueprint), overlay, blueprint.settings.pod_permissions)
+    if blueprint.settings.volume_permissions:
+        spec = merged.template["spec"]
+        context = spec["securityContext"] | spec["containers"][0]["securityContext"]
+        first = _volume_permissions(blueprint, context["runAsUser"], context["fsGroup"])
+        spec["initContainers"] = [first, *spec.get("initContainers", ())]
+    return merged
+
+
+def _base_template(blueprint: Blueprint) -> dict[str, Any]:
     settings = blueprint.settings
     spec: dict[str, Any] = {
         "serviceAccountName": service_account_name(blueprint),
@@ -469,10 +501,6 @@ def pod_template(blueprint: Blueprint) -> dict[str, Any]:
         "containers": [_container(blueprint)],
         "volumes": _volumes(blueprint),
     }
-    wanted: Mapping[str, Any] = blueprint.cluster.spec.get("pod") or {}
-    spec |= {name: wanted[name] for name in _PLACES if wanted.get(name)}
-    if settings.volume_permissions:
-        spec["initContainers"] = [_volume_permissions(blueprint)]
     if settings.image_pull_secrets:
         spec["imagePullSecrets"] = [{"name": name} for name in settings.image_pull_secrets]
     annotations = {
@@ -483,10 +511,7 @@ def pod_template(blueprint: Blueprint) -> dict[str, Any]:
     if identity:
         # Clouds look at them when they admit a pod, never again.
         annotations[ANNOTATION_IDENTITY] = checksum(identity)
-    # Ours win: Services and the operator itself find pods by them.
-    labels = (wanted.get("labels") or {}) | blueprint.labels()
-    annotations = (wanted.get("annotations") or {}) | annotations
-    return {"metadata": {"labels": labels, "annotations": annotations}, "spec": spec}
+    return {"metadata": {"labels": blueprint.labels(), "annotations": annotations}, "spec": spec}
 
 
 def _spread(blueprint: Blueprint) -> list[dict[str, Any]]:
@@ -607,8 +632,8 @@ def _advertised(blueprint: Blueprint) -> str:
 
 def _mounts(blueprint: Blueprint) -> list[dict[str, Any]]:
     return [
-        {"name": VOLUME, "mountPath": VOLUME_DIRECTORY},
-        {"name": "tmp", "mountPath": "/tmp"},  # noqa: S108 - a volume of this pod
+        {"name": DATA_VOLUME, "mountPath": VOLUME_DIRECTORY},
+        {"name": TMP_VOLUME, "mountPath": "/tmp"},  # noqa: S108 - a volume of this pod
         {"name": "config", "mountPath": CONFIG_DIRECTORY, "readOnly": True},
         {"name": "inter-broker", "mountPath": TOKEN_DIRECTORY, "readOnly": True},
         {"name": "pod", "mountPath": PLACEMENT_DIRECTORY, "readOnly": True},
@@ -686,7 +711,7 @@ def _volumes(blueprint: Blueprint) -> list[dict[str, Any]]:
     annotation = f"metadata.annotations['{ANNOTATION_PLACEMENT}']"
     place = {"path": PLACEMENT_FILE, "fieldRef": {"apiVersion": "v1", "fieldPath": annotation}}
     return [
-        {"name": "tmp", "emptyDir": {"sizeLimit": "64Mi"}},
+        {"name": TMP_VOLUME, "emptyDir": {"sizeLimit": "64Mi"}},
         {"name": "config", "configMap": {"name": blueprint.config_map, "defaultMode": mode}},
         {
             "name": "inter-broker",
@@ -715,14 +740,14 @@ def _volumes(blueprint: Blueprint) -> list[dict[str, Any]]:
     ]
 
 
-def _volume_permissions(blueprint: Blueprint) -> dict[str, Any]:
+def _volume_permissions(blueprint: Blueprint, user: int, group: int) -> dict[str, Any]:
     """Give the volume's root to the brokers' user, where the storage does not do it by fsGroup.
 
-    The only container that runs as root, and only where the installation asks for it.
+    It runs as root, and only if the installation requests it.
     """
-    code = f"import os; os.chown({VOLUME_DIRECTORY!r}, {USER_ID}, {USER_ID})"
+    code = f"import os; os.chown({VOLUME_DIRECTORY!r}, {user}, {group})"
     return {
-        "name": "volume-permissions",
+        "name": PERMISSIONS_CONTAINER,
         "image": blueprint.image,
         "imagePullPolicy": blueprint.settings.image_pull_policy,
         "command": ["python3", "-c", code],
@@ -735,5 +760,5 @@ def _volume_permissions(blueprint: Blueprint) -> dict[str, Any]:
             "readOnlyRootFilesystem": True,
             "capabilities": {"drop": ["ALL"], "add": ["CHOWN"]},
         },
-        "volumeMounts": [{"name": VOLUME, "mountPath": VOLUME_DIRECTORY}],
+        "volumeMounts": [{"name": DATA_VOLUME, "mountPath": VOLUME_DIRECTORY}],
     }

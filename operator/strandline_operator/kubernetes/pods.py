@@ -35,14 +35,21 @@ def broker_id_of(pod: Object) -> int | None:
 
 def ended_incarnations(pod: Object) -> Iterator[str]:
     """Yield the lives of the broker that the pod's status says have ended: of this container, and of the one before."""
-    for status in (pod.get("status") or {}).get("containerStatuses") or ():
-        if status.get("name") != CONTAINER:
-            continue
-        for state in (status.get("lastState"), status.get("state")):
-            terminated = (state or {}).get("terminated") or {}
-            for line in (terminated.get("message") or "").splitlines():
-                if line.startswith(_INCARNATION):
-                    yield line.removeprefix(_INCARNATION).strip()
+    status = _broker_status(pod)
+    for state in (status.get("lastState"), status.get("state")):
+        terminated = (state or {}).get("terminated") or {}
+        for line in (terminated.get("message") or "").splitlines():
+            if line.startswith(_INCARNATION):
+                yield line.removeprefix(_INCARNATION).strip()
+
+
+def _statuses(pod: Object) -> list[Object]:
+    status = pod.get("status") or {}
+    return [*(status.get("initContainerStatuses") or ()), *(status.get("containerStatuses") or ())]
+
+
+def _broker_status(pod: Object) -> Object:
+    return next((one for one in _statuses(pod) if one.get("name") == CONTAINER), {})
 
 
 def is_ready(pod: Object) -> bool:
@@ -53,15 +60,27 @@ def is_ready(pod: Object) -> bool:
     return any(one.get("type") == "Ready" and one.get("status") == "True" for one in conditions)
 
 
-def waiting_reason(pod: Object) -> str:
-    """Return why a pod's containers do not run, as `kubectl describe` would say it; empty if they do."""
-    status = pod.get("status") or {}
-    for entry in (*(status.get("initContainerStatuses") or ()), *(status.get("containerStatuses") or ())):
+def only_sidecar_is_unready(pod: Object) -> bool:
+    """Return whether the broker is ready, and another container keeps the pod from being ready."""
+    return bool(_broker_status(pod).get("ready")) and not all(one.get("ready") for one in _statuses(pod))
+
+
+def container_failure(pod: Object) -> str:
+    """Return why a container of the pod cannot start, or an empty string. The broker's reason comes first."""
+    for entry in sorted(_statuses(pod), key=lambda one: one.get("name") != CONTAINER):
         waiting = (entry.get("state") or {}).get("waiting") or {}
         reason = waiting.get("reason", "")
         if reason and reason not in ("ContainerCreating", "PodInitializing"):
-            return f"{reason}: {waiting.get('message', '')}".rstrip(": ")
-    for condition in status.get("conditions") or ():
+            container = "" if entry.get("name") == CONTAINER else f"container {entry.get('name')}: "
+            return f"{container}{reason}: {waiting.get('message', '')}".rstrip(": ")
+    return ""
+
+
+def waiting_reason(pod: Object) -> str:
+    """Return why a pod's containers do not run, as `kubectl describe` would say it; empty if they do."""
+    if failure := container_failure(pod):
+        return failure
+    for condition in (pod.get("status") or {}).get("conditions") or ():
         if condition.get("type") == "PodScheduled" and condition.get("status") == "False":
             return f"{condition.get('reason', '')}: {condition.get('message', '')}".rstrip(": ")
     return ""
@@ -69,19 +88,14 @@ def waiting_reason(pod: Object) -> str:
 
 def never_ran(pod: Object) -> bool:
     """Say whether no broker has ever run in the pod, whatever it waits for: a node, an image, a Secret to mount."""
-    statuses = (pod.get("status") or {}).get("containerStatuses") or ()
-    ran = ("running", "terminated")
-    return not any(
-        one.get("restartCount")
-        or any(key in (one.get(state) or {}) for state in ("state", "lastState") for key in ran)
-        for one in statuses
-    )
+    status = _broker_status(pod)
+    states = (status.get("state") or {}).keys() | (status.get("lastState") or {}).keys()
+    return not status.get("restartCount") and states.isdisjoint(("running", "terminated"))
 
 
 def is_idle(pod: Object) -> bool:
     """Say whether no broker runs in the pod, and none has, or something other than time keeps it so."""
-    statuses = (pod.get("status") or {}).get("containerStatuses") or ()
-    running = any("running" in (one.get("state") or {}) for one in statuses)
+    running = "running" in (_broker_status(pod).get("state") or {})
     return not running and (never_ran(pod) or waiting_reason(pod) != "")
 
 

@@ -197,7 +197,7 @@ def unknown_fields(value: Any, schema: Schema, path: str = "") -> Iterator[Probl
                 yield from unknown_fields(item, properties[key], field)
             elif isinstance(extra, Mapping):
                 yield from unknown_fields(item, extra, field)
-            elif extra is None:
+            elif extra is None and not schema.get("x-kubernetes-preserve-unknown-fields"):
                 hint = (
                     did_you_mean(str(key), properties) or f"; known fields: {', '.join(sorted(properties))}"
                 )

@@ -70,14 +70,14 @@ def test_people_learn_which_pods_are_waited_for() -> None:
     entry = Leaving(1, removing=True)
     state = ClusterState("demo", leaving={2: Leaving(1), 3: entry, 4: entry})
     pods = [running_pod(broker_id) for broker_id in range(5)]
-    (trouble,) = resources.removals(blueprint_of_spec({"replicas": 2}), state, pods)
+    (trouble,) = resources.removals(blueprint_of_spec({"replicas": 2}), state, pods, now_ms=0)
     assert trouble.message == (
         "waiting for pods to end that nothing needs any more: demo-broker-3, demo-broker-4"
     )
     assert trouble.ready
-    (trouble,) = resources.removals(blueprint_of_spec({"replicas": 5}), state, pods[:4])
+    (trouble,) = resources.removals(blueprint_of_spec({"replicas": 5}), state, pods[:4], now_ms=0)
     assert trouble.message.endswith("demo-broker-3; they start anew, because spec.replicas was raised again")
-    assert not list(resources.removals(blueprint_of_spec({"replicas": 2}), state, pods[:3]))
+    assert not list(resources.removals(blueprint_of_spec({"replicas": 2}), state, pods[:3], now_ms=0))
 
 
 def test_a_cluster_that_is_applied_again_with_fewer_brokers_loses_nothing() -> None:

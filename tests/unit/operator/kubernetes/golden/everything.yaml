@@ -772,7 +772,7 @@ spec:
         - name: http
           containerPort: 10092
           protocol: TCP
-        resources: &id001
+        resources:
           requests:
             cpu: 100m
             memory: 256Mi
@@ -927,6 +927,8 @@ spec:
           items:
           - key: ca.crt
             path: ca.crt
+      imagePullSecrets:
+      - name: registry
       initContainers:
       - name: volume-permissions
         image: registry.example.org/strandline@sha256:0
@@ -935,7 +937,10 @@ spec:
         - python3
         - -c
         - import os; os.chown('/var/lib/strandline', 10001, 10001)
-        resources: *id001
+        resources:
+          requests:
+            cpu: 100m
+            memory: 256Mi
         securityContext:
           runAsUser: 0
           runAsGroup: 0
@@ -950,8 +955,6 @@ spec:
         volumeMounts:
         - name: data
           mountPath: /var/lib/strandline
-      imagePullSecrets:
-      - name: registry
   volumeClaimTemplates:
   - apiVersion: v1
     kind: PersistentVolumeClaim

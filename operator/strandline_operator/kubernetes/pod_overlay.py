@@ -1,0 +1,230 @@
+"""Merges `Cluster.spec.pod` into the pod template that the operator builds. Pure.
+
+Lists are merged by name, and the operator's entries come first. If the user's entry would replace one of them, the entry
+is *ignored* and the rest applies. If anything is unsafe (`pod_security`) or inconsistent, the whole overlay is *rejected*
+and none of it reaches the template.
+"""
+
+from __future__ import annotations
+
+import copy
+import posixpath
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from pathlib import PurePosixPath
+from typing import Any, Final, NamedTuple
+
+from strandline_operator.kubernetes.addresses import ANNOTATION_PLACEMENT
+from strandline_operator.kubernetes.blueprint import CONTAINER, DATA_VOLUME, PERMISSIONS_CONTAINER, TMP_VOLUME
+from strandline_operator.kubernetes.pod_security import PodPermissions, capability_name, violations
+
+Fields = dict[str, Any]
+
+_SCHEDULING_FIELDS: Final = ("nodeSelector", "tolerations", "affinity", "priorityClassName")
+# These variables choose the broker's settings, its API server and the code that it runs.
+_RESERVED_PREFIXES: Final = ("STRANDLINE_", "KUBERNETES_", "PYTHON", "LD_")
+_RESERVED_VARIABLES: Final = ("KUBECONFIG", "PATH")
+# A mount at, above or below these paths could replace the broker's settings, credentials, data or code.
+_RESERVED_PATHS: Final = (
+    "/etc/strandline",
+    "/var/lib/strandline",
+    "/var/run/secrets/kubernetes.io",
+    "/run/secrets/kubernetes.io",
+    "/opt/strandline",
+    "/etc/ld.so.preload",
+    "/tmp",  # noqa: S108 - a volume of the pod
+    "/usr",
+    "/bin",
+    "/lib",
+    "/lib64",
+    "/dev",
+    "/proc",
+    "/sys",
+)
+
+
+class MergedTemplate(NamedTuple):
+    """A pod template, with a message for each field of `spec.pod` that was ignored or that caused a rejection."""
+
+    template: Fields
+    ignored: tuple[str, ...] = ()
+    rejected: tuple[str, ...] = ()
+
+
+def merge_overlay(base: Fields, pod: Mapping[str, Any], permissions: PodPermissions) -> MergedTemplate:
+    """Return the operator's template `base` with `spec.pod` merged into it. The arguments are not changed."""
+    overlay = _without_nulls(dict(pod))
+    rejected = violations(overlay, permissions) or list(_conflicts(base["spec"], overlay))
+    if rejected:
+        return MergedTemplate(base, rejected=tuple(rejected))
+    merger = _Merger(copy.deepcopy(base), overlay)
+    merger.merge()
+    return MergedTemplate(merger.template, ignored=tuple(merger.ignored))
+
+
+def _without_nulls(value: Any) -> Any:
+    """Return a deep copy without null fields. Kubernetes treats them as unset."""
+    if isinstance(value, dict):
+        return {name: _without_nulls(item) for name, item in value.items() if item is not None}
+    return [_without_nulls(item) for item in value] if isinstance(value, list) else value
+
+
+def _conflicts(spec: Fields, overlay: Fields) -> Iterator[str]:
+    """Yield the mistakes that would otherwise appear only after a broker has been stopped."""
+    added = [(field, one) for field in ("initContainers", "sidecars") for one in overlay.get(field, ())]
+    for name, count in Counter(one["name"] for _, one in added).items():
+        if count > 1:
+            yield f"{count} containers are named {name}"
+    volumes = {DATA_VOLUME, *(one["name"] for one in (*spec["volumes"], *overlay.get("volumes", ())))}
+    containers = [("", overlay), *((f"{field}[{one['name']}].", one) for field, one in added)]
+    broker_ports = {port[key] for port in spec["containers"][0]["ports"] for key in ("name", "containerPort")}
+    for path, container in containers:
+        for mount in container.get("volumeMounts", ()):
+            if mount["name"] not in volumes:
+                yield f"{path}volumeMounts[{mount['name']}] has no entry in volumes"
+        for port in container.get("ports", ()):
+            for taken in (port.get("name"), port["containerPort"]):
+                if taken in broker_ports:
+                    yield f"{path}ports has {taken}, which is a port of the broker"
+
+
+class _Merger:
+    """Merges a validated overlay into `template`, and collects what it ignores."""
+
+    def __init__(self, template: Fields, overlay: Fields) -> None:
+        self.template = template
+        self.ignored: list[str] = []
+        self._overlay = overlay
+        self._spec: Fields = template["spec"]
+        self._broker: Fields = self._spec["containers"][0]
+        self._own_volumes = {DATA_VOLUME, *(one["name"] for one in self._spec["volumes"])}
+
+    def merge(self) -> None:
+        """Merge every field."""
+        self._spec |= {name: self._overlay[name] for name in _SCHEDULING_FIELDS if self._overlay.get(name)}
+        self._merge_spread()
+        self._merge_metadata()
+        self._merge_security_contexts()
+        self._merge_environment()
+        self._merge_volumes()
+        self._merge_containers("initContainers", into="initContainers")
+        self._merge_containers("sidecars", into="containers")
+        for secret in self._overlay.get("imagePullSecrets", ()):
+            if secret not in self._spec.setdefault("imagePullSecrets", []):
+                self._spec["imagePullSecrets"].append(secret)
+
+    def _ignore(self, path: str, reason: str = "the operator sets it") -> None:
+        self.ignored.append(f"{path} ({reason})")
+
+    def _merge_spread(self) -> None:
+        constraints = self._spec["topologySpreadConstraints"]
+        own = {(one["topologyKey"], one["whenUnsatisfiable"]) for one in constraints}
+        for one in self._overlay.get("topologySpreadConstraints", ()):
+            if (one["topologyKey"], one["whenUnsatisfiable"]) in own:
+                self._ignore(f"topologySpreadConstraints[{one['topologyKey']}]")
+            else:
+                constraints.append({"labelSelector": copy.deepcopy(constraints[0]["labelSelector"]), **one})
+
+    def _merge_metadata(self) -> None:
+        metadata = self.template["metadata"]
+        for field in ("labels", "annotations"):
+            own, wanted = metadata[field], self._overlay.get(field, {})
+            for name, value in list(wanted.items()):
+                if name == ANNOTATION_PLACEMENT or own.get(name, value) != value:
+                    self._ignore(f"{field}[{name}]")
+                    del wanted[name]
+            metadata[field] = wanted | own
+
+    def _merge_security_contexts(self) -> None:
+        # The pod's context consists of defaults. The restrictions of the broker's container are fixed.
+        self._spec["securityContext"] |= _with_root_enabled(self._overlay.get("securityContext", {}))
+        context = self._broker["securityContext"]
+        fixed = {"privileged": False, **context}
+        for name, value in _with_root_enabled(self._overlay.get("containerSecurityContext", {})).items():
+            if name not in fixed:
+                context[name] = value
+            elif value != fixed[name]:
+                self._ignore(f"containerSecurityContext.{name}")
+
+    def _merge_environment(self) -> None:
+        own = {one["name"] for one in self._broker["env"]}.union(_RESERVED_VARIABLES)
+        for variable in self._overlay.get("env", ()):
+            name = variable["name"]
+            # A process reads the entry `PATH=a` with the value `b` as the variable PATH.
+            if name in own or name.startswith(_RESERVED_PREFIXES) or "=" in name:
+                advice = "; use spec.brokerConfig" if name.startswith("STRANDLINE_") else ""
+                self._ignore(f"env[{name}]", f"reserved{advice}")
+            else:
+                self._broker["env"].append(variable)
+
+    def _merge_volumes(self) -> None:
+        for volume in self._overlay.get("volumes", ()):
+            if volume["name"] in self._own_volumes:
+                self._ignore(f"volumes[{volume['name']}]", "the operator has a volume of this name")
+            else:
+                self._spec["volumes"].append(volume)
+        for mount in self._overlay.get("volumeMounts", ()):
+            path = f"volumeMounts[{mount['name']}]"
+            if mount["name"] in self._own_volumes:
+                self._ignore(path, "the volume is the operator's")
+            elif reserved := _overlapping_path(mount["mountPath"]):
+                self._ignore(path, f"the broker uses {reserved}")
+            else:
+                self._broker["volumeMounts"].append(mount)
+
+    def _merge_containers(self, field: str, *, into: str) -> None:
+        for container in self._overlay.get(field, ()):
+            path = f"{field}[{container['name']}]"
+            if container["name"] in (CONTAINER, PERMISSIONS_CONTAINER):
+                self._ignore(path, "the operator has a container of this name")
+                continue
+            if container.pop("readinessProbe", None) is not None:
+                self._ignore(f"{path}.readinessProbe", "the broker determines the pod's readiness")
+            if "volumeMounts" in container:
+                container["volumeMounts"] = list(self._allowed_mounts(container["volumeMounts"], path))
+            container["securityContext"] = _with_restricted_defaults(container.get("securityContext", {}))
+            self._spec.setdefault(into, []).append(container)
+
+    def _allowed_mounts(self, mounts: list[Fields], container_path: str) -> Iterator[Fields]:
+        """Yield an added container's mounts. Of the operator's volumes it may share `tmp` and read `data`."""
+        for mount in mounts:
+            name = mount["name"]
+            path = f"{container_path}.volumeMounts[{name}]"
+            if name == DATA_VOLUME and not mount.get("readOnly"):
+                self._ignore(f"write access of {path}", "only the broker writes to its volume")
+                yield {**mount, "readOnly": True}
+            elif name in self._own_volumes - {DATA_VOLUME, TMP_VOLUME}:
+                self._ignore(path, "the volume is the operator's")
+            else:
+                yield mount
+
+
+def _overlapping_path(mount_path: str) -> str:
+    """Return the reserved path that a mount would hide or change, or an empty string."""
+    path = PurePosixPath(posixpath.normpath(f"/{mount_path.lstrip('/')}"))
+    return next(
+        (
+            one
+            for one in _RESERVED_PATHS
+            if path.is_relative_to(one) or PurePosixPath(one).is_relative_to(path)
+        ),
+        "",
+    )
+
+
+def _with_root_enabled(context: Fields) -> Fields:
+    """Return a context in which user 0 can start: the kubelet rejects it under the pod's default `runAsNonRoot`."""
+    return {"runAsNonRoot": False, **context} if context.get("runAsUser") == 0 else context
+
+
+def _with_restricted_defaults(context: Fields) -> Fields:
+    """Return an added container's context, without privilege escalation or capabilities unless it requests them."""
+    added = context.get("capabilities", {}).get("add", [])
+    capabilities = {"drop": ["ALL"]} | ({"add": [capability_name(one) for one in added]} if added else {})
+    # Kubernetes does not accept `allowPrivilegeEscalation: false` together with these.
+    escalates = context.get("privileged", False) or "SYS_ADMIN" in capabilities.get("add", ())
+    return {
+        "allowPrivilegeEscalation": escalates,
+        **_with_root_enabled(context),
+        "capabilities": capabilities,
+    }
