@@ -28,6 +28,12 @@ def test_a_command_names_the_advertised_address(port, command):
     assert "port-forward" in result.output
 
 
+@pytest.mark.parametrize("options", [(), ("-o", "json")])
+def test_listing_topics_needs_only_the_bootstrap_address(port, options):
+    result = invoke("topics", *options, "--server", f"127.0.0.1:{port}")
+    assert result.exit_code == 0, result.output
+
+
 def test_one_reachable_broker_is_enough(port):
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))

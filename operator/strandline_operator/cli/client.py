@@ -24,7 +24,7 @@ from strandline_operator.cli.layout import DEFAULT_DATA_DIR, DataDir, open_store
 
 if TYPE_CHECKING:
     from confluent_kafka import Consumer, KafkaError, Producer
-    from confluent_kafka.admin import AdminClient
+    from confluent_kafka.admin import AdminClient, ClusterMetadata
 
 Command = Callable[..., Any]
 T = TypeVar("T")
@@ -34,7 +34,7 @@ TIMEOUT_S = 30.0
 PATIENCE_S = 60
 """For the next record of a partition that is not at its end."""
 _CONNECT_S = 15.0
-_LOOK_S = 0.5
+_FIRST_PROBE_S = 0.5
 # While a shell completes a word.
 _TAB_S = 1.0
 _MAX_NAMES = 1000
@@ -246,20 +246,35 @@ class Target:
 
     def admin(self) -> AdminClient:
         """Return a client for topics and groups that has reached the cluster."""
+        admin = self._create_admin()
+        # Neither probe names a topic, so neither needs a permission. The first has a small response, but librdkafka
+        # sends it only to the controller, which may be down. Any broker responds to the second.
+        brokers = self._reach(
+            admin,
+            lambda timeout_s: admin.describe_cluster(request_timeout=timeout_s).result().nodes,
+            lambda timeout_s: admin.list_topics(timeout=timeout_s).brokers.values(),
+        )
+        self._require_reachable(brokers)
+        return admin
+
+    def metadata(self) -> ClusterMetadata:
+        """Return all brokers and topics. The bootstrap address is enough, so this works behind a forwarded port."""
+        admin = self._create_admin()
+        return self._reach(admin, lambda timeout_s: admin.list_topics(timeout=timeout_s), bootstrap_only=True)
+
+    def _create_admin(self) -> AdminClient:
         from confluent_kafka.admin import AdminClient
 
         # An admin client is a producer inside, and an idempotent one would need permission to write.
-        admin = self._create(AdminClient, {**self.settings, "enable.idempotence": False})
-        # Describing the cluster names no topic, so it needs no permission.
-        self._reach(admin, lambda: admin.describe_cluster(request_timeout=_LOOK_S).result().nodes)
-        return admin
+        return self._create(AdminClient, {**self.settings, "enable.idempotence": False})
 
     def producer(self, topic: str, settings: Mapping[str, Any]) -> Producer:
         """Return a producer for `topic` that has reached the cluster; the settings of the user win."""
         from confluent_kafka import Producer
 
         producer = self._create(Producer, {**settings, **self.settings})
-        self._reach(producer, lambda: list(producer.list_topics(topic, timeout=_LOOK_S).brokers.values()))
+        found = self._reach(producer, lambda timeout_s: producer.list_topics(topic, timeout=timeout_s))
+        self._require_reachable(found.brokers.values())
         return producer
 
     @contextlib.contextmanager
@@ -298,28 +313,29 @@ class Target:
         self.clients.append(client)
         return client
 
-    def _reach(self, client: Any, probe: Callable[[], Iterable[Any]]) -> None:
-        """Repeat `probe`, which returns the brokers, until it succeeds. Raises ClickException."""
+    def _reach(self, client: Any, *probes: Callable[[float], T], bootstrap_only: bool = False) -> T:
+        """Call the probes in turn, with growing timeouts, and return the first result. Raises ClickException."""
         from confluent_kafka import KafkaError, KafkaException
 
-        # None of these goes away by waiting.
-        final = {
-            KafkaError._AUTHENTICATION,
-            KafkaError._SSL,
-            KafkaError._ALL_BROKERS_DOWN,
-            KafkaError._RESOLVE,
-        }
         end = time.monotonic() + self.patience_s
+        timeout_s = _FIRST_PROBE_S
         while True:
-            try:
-                brokers = {broker.id: (broker.host, broker.port) for broker in probe()}
-            except KafkaException as error:
-                client.poll(0)
-                if time.monotonic() > end or final & {failure.code() for failure in self.failures}:
-                    raise click.ClickException(self._why_not(error.args[0])) from None
-            else:
-                advertised.require_reachable(self.addresses, brokers)
-                return
+            for probe in probes:
+                try:
+                    return probe(timeout_s)
+                except KafkaException as error:
+                    client.poll(0)
+                    # None of these goes away by waiting.
+                    final = {KafkaError._AUTHENTICATION, KafkaError._SSL}
+                    # If only the advertised addresses fail, librdkafka returns to the bootstrap address.
+                    if not (bootstrap_only and self.unreachable()):
+                        final |= {KafkaError._ALL_BROKERS_DOWN, KafkaError._RESOLVE}
+                    if time.monotonic() > end or final & {failure.code() for failure in self.failures}:
+                        raise click.ClickException(self._why_not(error.args[0])) from None
+            timeout_s = max(_FIRST_PROBE_S, min(2 * timeout_s, end - time.monotonic()))
+
+    def _require_reachable(self, brokers: Iterable[Any]) -> None:
+        advertised.require_reachable(self.addresses, {one.id: (one.host, one.port) for one in brokers})
 
     def _why_not(self, error: KafkaError) -> str:
         from confluent_kafka import KafkaError as Kafka
@@ -474,7 +490,7 @@ def names_of(kind: str) -> Callable[[click.Context, click.Parameter, str], list[
         try:
             target = replace(target_of(ctx), patience_s=_TAB_S)
             if target.server or kind == "groups":
-                found = _asked_names(target.admin(), kind)
+                found = _asked_names(target, kind)
             else:
                 import asyncio
 
@@ -488,12 +504,11 @@ def names_of(kind: str) -> Callable[[click.Context, click.Parameter, str], list[
     return complete
 
 
-def _asked_names(admin: AdminClient, kind: str) -> list[str]:
+def _asked_names(target: Target, kind: str) -> list[str]:
     if kind == "groups":
-        return [
-            one.group_id for one in admin.list_consumer_groups(request_timeout=_TAB_S).result(_TAB_S).valid
-        ]
-    found = admin.list_topics(timeout=_TAB_S)
+        listed = target.admin().list_consumer_groups(request_timeout=_TAB_S).result(_TAB_S)
+        return [one.group_id for one in listed.valid]
+    found = target.metadata()
     return [str(one) for one in (found.brokers if kind == "brokers" else found.topics)]
 
 

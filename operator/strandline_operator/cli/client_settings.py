@@ -251,7 +251,7 @@ def create_client(
             try:
                 return kind(dict(remaining))
             except KafkaException as error:
-                reason = error.args[0].str()
+                reason = error.args[0].str().strip()
             names = re.findall(r'["`]([^"`]+)["`]', reason)
             is_unknown = reason.startswith("No such configuration property")
             if is_unknown:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from strandline_operator.cli.client import (
+    TIMEOUT_S,
     Option,
     Target,
     answer,
@@ -49,8 +50,7 @@ def groups() -> None:
 def list_groups(names: Sequence[str], output: str, target: Target) -> None:
     """List groups, or those with these names: how many records each has still to read."""
     admin = target.admin()
-    listed = answer(admin.list_consumer_groups(request_timeout=30))
-    known = {one.group_id: one for one in listed.valid}
+    known = _all_groups(admin)
     for name in names:
         if name not in known:
             raise _unknown(name, known)
@@ -67,8 +67,6 @@ def list_groups(names: Sequence[str], output: str, target: Target) -> None:
         }
         for name in chosen
     ]
-    for error in listed.errors:
-        click.echo(f"some groups may be missing: {explain(error.args[0])}", err=True)
     items = found[0] if len(names) == 1 else {"items": found}
     if print_object(output, items, (f"group/{name}" for name in chosen)):
         return
@@ -96,9 +94,7 @@ def list_groups(names: Sequence[str], output: str, target: Target) -> None:
 def describe(names: Sequence[str], output: str, target: Target) -> None:
     """Show groups, all or those with these names: how far each is in its partitions, and who reads them."""
     admin = target.admin()
-    listed = names or sorted(
-        one.group_id for one in answer(admin.list_consumer_groups(request_timeout=30)).valid
-    )
+    listed = names or sorted(_all_groups(admin))
     found = [_described(target, admin, name) for name in listed]
     items = found[0] if len(names) == 1 else {"items": found}
     if print_object(output, items, (f"group/{name}" for name in listed)):
@@ -110,6 +106,14 @@ def describe(names: Sequence[str], output: str, target: Target) -> None:
         ]
         if rows:
             _print_table(("TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "CLIENT", "HOST"), rows)
+
+
+def _all_groups(admin: AdminClient) -> dict[str, Any]:
+    """Return the listing of each group by name, and warn about brokers that did not list theirs."""
+    listed = answer(admin.list_consumer_groups(request_timeout=TIMEOUT_S))
+    for error in listed.errors:
+        click.echo(f"some groups may be missing: {explain(error)}", err=True)
+    return {one.group_id: one for one in listed.valid}
 
 
 def _described(target: Target, admin: AdminClient, group: str) -> dict[str, Any]:
@@ -266,9 +270,7 @@ def _find(admin: AdminClient, group: str) -> Any:
     about = answer(admin.describe_consumer_groups([group], request_timeout=30)[group])
     if about.members or _state(about) != "dead":
         return about
-    raise _unknown(
-        group, [one.group_id for one in answer(admin.list_consumer_groups(request_timeout=30)).valid]
-    )
+    raise _unknown(group, _all_groups(admin))
 
 
 def _unknown(group: str, known: Iterable[str]) -> click.ClickException:

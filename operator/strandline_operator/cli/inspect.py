@@ -100,7 +100,7 @@ def status(output: str, target: Target) -> None:
 def _show_remote_status(target: Target, output: str) -> None:
     """Show what a Kafka client can see of a cluster."""
     brokers = _remote_brokers(target)
-    topics = target.admin().list_topics(timeout=TIMEOUT_S).topics.values()
+    topics = target.metadata().topics.values()
     parts = [part for topic in topics for part in topic.partitions.values()]
     found = {
         "brokers": [one.object for one in brokers],

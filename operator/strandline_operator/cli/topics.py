@@ -123,7 +123,7 @@ def _list_remote(target: Target, names: Sequence[str], output: str) -> None:
     from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS
     from strandline_broker.cluster.model import TOPIC
 
-    found = target.admin().list_topics(timeout=30).topics
+    found = target.metadata().topics
     for name in names:
         if name not in found:
             raise _unknown(name, set(found))
