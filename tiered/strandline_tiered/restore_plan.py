@@ -92,6 +92,14 @@ class FoundTopic:
         return self.manifest is not None and self.manifest.name == FINAL
 
     @property
+    def damage(self) -> list[str]:
+        """What prevents its restore, for people."""
+        found = [self.problem, *(partition.problem for partition in self.partitions)]
+        if self.manifest is None and not self.problem:
+            found.append(f"{self.label} has no topic manifest: its configuration is not known")
+        return [problem for problem in found if problem]
+
+    @property
     def object_bytes(self) -> int:
         """Bytes of the objects that its manifests name."""
         return sum(one.manifest.object_bytes for one in self.partitions if one.manifest is not None)
@@ -205,7 +213,7 @@ def plan_topics(
             skipped.append((topic.label, "it was not asked for"))
         else:
             wanted.append(topic)
-            problems += _problems_of(topic)
+            problems += topic.damage
     problems += _not_restored(found, wanted, choice)
     for name, count in sorted(Counter(topic.keys.topic for topic in wanted).items()):
         if count > 1:
@@ -245,13 +253,6 @@ def _not_restored(found: Sequence[FoundTopic], wanted: Sequence[FoundTopic], cho
     ]
     if deleted and not wanted:
         yield f"all topics are deleted; restore them with --include-deleted, or name some: --topic {deleted[0]}"
-
-
-def _problems_of(topic: FoundTopic) -> list[str]:
-    found = [topic.problem, *(partition.problem for partition in topic.partitions)]
-    if topic.manifest is None and not topic.problem:
-        found.append(f"{topic.label} has no topic manifest: its configuration is not known")
-    return [problem for problem in found if problem]
 
 
 def _plan_topic(

@@ -69,9 +69,11 @@ from strandline_tiered.inspection import clusters
 from strandline_tiered.object_store import NoSuchObject, ObjectStore, SourceFailed
 from strandline_tiered.restore import BucketRestore, Progress, read_cluster
 from strandline_tiered.restore_plan import (
+    CONSUMER_OFFSETS,
     DELETED,
     TIERING,
     Choice,
+    FoundTopic,
     OffsetsPlan,
     Tiers,
     TopicPlan,
@@ -132,9 +134,9 @@ async def restore(
             _check_volumes(target)
             await check_empty(target, options.source)
             identity = await identify(target, options.source)
+            return await _plan_and_copy(store, bucket.location, target, identity, options)
         except NotEmptyError as error:
             raise TargetError(f"{error}. {await _way_out(target, bucket, options)}") from error
-        return await _plan_and_copy(store, bucket.location, target, identity, options)
     raise AssertionError("one of them raised")
 
 
@@ -200,19 +202,18 @@ async def _plan_and_copy(
             f"{': ' if there else ''}{', '.join(there)}"
         )
     topics = plan_topics(found, target=identity.cluster_id, choice=options.choice, tiers=tiers)
+    earlier = await _restored_earlier(target, found, topics.topics, identity)
+    # The snapshots replace those of an earlier run, so they must include the offsets of its topics.
     offsets = plan_offsets(
         found,
-        topics.topics,
+        (*earlier, *topics.topics),
         target=identity.cluster_id,
         choice=options.choice,
         partition_of=partition_for,
         restored_at_ms=identity.restored_at_ms,
     )
-    problems = (*topics.problems, *offsets.problems)
-    if problems:
-        raise click.ClickException(
-            "\n".join((*problems, "nothing was restored; --leave-out TOPIC restores all but that topic"))
-        )
+    if problems := (*topics.problems, *offsets.problems):
+        raise click.ClickException("\n".join((*problems, _next_step(found, options.choice))))
     cluster = await read_cluster_object(target)
     most_replicas = max((topic.manifest.replicas for topic in topics.topics), default=0)
     brokers = options.brokers or (
@@ -227,6 +228,7 @@ async def _plan_and_copy(
         brokers=brokers,
         cluster_config=cluster.config if cluster is not None else None,
     )
+    await _check_same_objects(target, objects)
     planned = Restore(options.source, target.where, identity.cluster_id, topics, offsets)
     if options.dry_run:
         return planned
@@ -242,6 +244,14 @@ async def _plan_and_copy(
         spec = {"replicas": brokers, "kafkaAdmin": "All", "deletionPolicy": "Retain"}
         await target.store.create(CLUSTER, new_object(CLUSTER, target.cluster, spec))
     return replace(planned, progress=copying.progress)
+
+
+def _next_step(found: Sequence[FoundTopic], choice: Choice) -> str:
+    if choice.unknown(found):
+        return "nothing was restored; `strandline tier ls` shows the names and ids of the topics"
+    if any(topic.damage for topic in found if choice.takes(topic) or topic.keys.topic == CONSUMER_OFFSETS):
+        return "nothing was restored; --leave-out TOPIC restores all but that topic"
+    return "nothing was restored"
 
 
 def _placement_notes(topics: Sequence[TopicPlan], brokers: int, target: Target) -> Iterator[str]:
@@ -425,6 +435,35 @@ async def check_empty(target: Target, source: UUID) -> None:
         )
 
 
+async def _restored_earlier(
+    target: Target, found: Sequence[FoundTopic], wanted: Sequence[TopicPlan], identity: Identity
+) -> tuple[TopicPlan, ...]:
+    """Return the topics that an earlier run restored and this run does not. Raises NotEmptyError for a name conflict."""
+    if target.store is None:
+        return ()
+    world = await read_world(target.store, target.cluster)
+    ids = {sets.topic_name: sets.topic_id for sets in world.sets if sets.topic_name != CONSUMER_OFFSETS}
+    # A topic that is restored empty has a Topic and no partitions yet.
+    labels = {topic.topic_name: topic.topic_name for topic in world.topics}
+    labels |= {name: f"{name}-{topic_id}" for name, topic_id in ids.items()}
+    for topic in wanted:
+        name, topic_id = topic.keys.topic, topic.manifest.topic_id
+        if ids.get(name, topic_id) != topic_id:
+            raise NotEmptyError(
+                f"{target.where} has another topic {name} from an earlier restore ({ids[name]})"
+            )
+        labels.pop(name, None)
+    if not labels:
+        return ()
+    choice = Choice(frozenset(labels.values()))
+    plan = plan_topics(found, target=identity.cluster_id, choice=choice, tiers=tiers)
+    if plan.problems:
+        raise NotEmptyError(
+            f"{target.where} has topics from an earlier restore whose group offsets cannot be kept: {plan.problems[0]}"
+        )
+    return plan.topics
+
+
 def _is_restored(obj: Object, source: UUID) -> bool:
     return _annotation(obj, ANNOTATION_RESTORED_FROM) == str(source)
 
@@ -511,6 +550,24 @@ async def _cluster_state(target: Target) -> Object | None:
 # -- its objects -----------------------------------------------------------------------------------------------------
 
 
+async def _check_same_objects(target: Target, objects: RestoredObjects) -> None:
+    """Raise NotEmptyError if an earlier run created one of these objects differently. Call it before any write."""
+    if target.store is None:
+        return
+    for kind, wanted in ((TOPIC, objects.topics), (PARTITION_SET, objects.partition_sets)):
+        stored = {obj["metadata"]["name"]: obj for obj in (await target.store.list(kind))[0]}
+        for obj in wanted:
+            _require_same(kind, stored.get(obj["metadata"]["name"], obj), obj)
+
+
+def _require_same(kind: str, stored: Object, wanted: Object) -> None:
+    if _substance(kind, stored) != _substance(kind, wanted):
+        raise NotEmptyError(
+            f"{kind} {wanted['metadata']['name']} exists with another spec, because an earlier restore had other "
+            "options or the bucket has changed"
+        )
+
+
 async def create_objects(target: Target, objects: RestoredObjects) -> None:
     """Create what is not there yet: partitions, then Topics. Raises TargetError, StoreError."""
     assert target.store is not None, "a dry run creates nothing"
@@ -520,16 +577,10 @@ async def create_objects(target: Target, objects: RestoredObjects) -> None:
 
 async def _create_missing(store: ClusterStore, kind: str, objects: Iterable[Object]) -> None:
     for obj in objects:
-        name = obj["metadata"]["name"]
         try:
             await store.create(kind, obj)
         except AlreadyExists:
-            there = await store.get(kind, name)
-            if _substance(kind, there) != _substance(kind, obj):
-                raise TargetError(
-                    f"{kind} {name} exists with another spec; repeat the options of the first run, or restore into "
-                    "another directory or namespace"
-                ) from None
+            _require_same(kind, await store.get(kind, obj["metadata"]["name"]), obj)
 
 
 def _substance(kind: str, obj: Object) -> Any:
@@ -712,7 +763,10 @@ def _notes(restore: Restore) -> Iterator[str]:
     for name, why in restore.topics.skipped:
         yield f"{name}: not restored, {why}"
     if any(why == DELETED for _, why in restore.topics.skipped):
-        yield "--include-deleted or --topic NAME-ID restores deleted topics that are not purged yet"
+        yield (
+            "--topic NAME-ID restores a deleted topic that is not purged yet; --include-deleted restores all whose "
+            "names no live topic has"
+        )
     if restore.progress is not None:
         progress = restore.progress
         yield (
