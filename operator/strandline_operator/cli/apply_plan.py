@@ -27,7 +27,7 @@ from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_broker.cluster.store import AlreadyExists, Conflict, NotFound, Operation, decide_again
 from strandline_operator.cli.layout import ANNOTATION_RESTORED_FROM, CLUSTER_NAME
 from strandline_operator.cli.output import escape_json
-from strandline_operator.cli.scale_check import scale_down_problem
+from strandline_operator.cli.scale_check import scale_down_problem, scale_down_warning
 from strandline_operator.cli.stored_cluster import read_world
 from strandline_operator.controller.adoption import (
     ANNOTATION_ADOPTED_CONFIG,
@@ -201,6 +201,8 @@ class ApplyPlanner:
         change = _change(old, wanted)
         before, after = Cluster.from_object(old), Cluster.from_object(change.new)
         losses = list(cluster_losses(before, after))
+        if warning := scale_down_warning(self._world, after):
+            notes.append(warning)
         if self._has_topics:
             defaults = (replace(self._world, cluster=one).topic_defaults for one in (before, after))
             losses += (f"the default of {loss}" for loss in config_losses(*defaults))

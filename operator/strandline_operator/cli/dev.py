@@ -206,6 +206,8 @@ def _take_over(layout: DataDir) -> None:
 def _accepted_brokers(brokers: int | None, stored: Stored) -> int | None:
     """Return the number of brokers to store; None keeps the cluster's number."""
     if not stored.scale_down_problem:
+        if stored.scale_down_warning:
+            _note(f"warning: {stored.scale_down_warning}")
         return brokers
     _note(f"warning: --brokers {brokers} is ignored, because {stored.scale_down_problem}")
     return None

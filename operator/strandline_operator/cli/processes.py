@@ -236,6 +236,7 @@ class Stored(NamedTuple):
     cluster_id: str = ""
     tiering: Mapping[str, str] = MappingProxyType({})
     scale_down_problem: str = ""
+    scale_down_warning: str = ""
 
 
 def read_stored(layout: DataDir, wanted: int | None) -> Stored:
@@ -250,7 +251,11 @@ def read_stored(layout: DataDir, wanted: int | None) -> Stored:
     from strandline_broker.cluster.model import LEASE
     from strandline_broker.cluster.sqlite_store import SqliteStore
     from strandline_broker.cluster.store import StoreError
-    from strandline_operator.cli.scale_check import brokers_with_replicas, scale_down_problem
+    from strandline_operator.cli.scale_check import (
+        brokers_with_replicas,
+        scale_down_problem,
+        scale_down_warning,
+    )
     from strandline_operator.cli.stored_cluster import read_world
     from strandline_operator.cli.summary import read_leases
     from strandline_operator.controller.scaling import broker_count
@@ -262,9 +267,10 @@ def read_stored(layout: DataDir, wanted: int | None) -> Stored:
             leases = read_leases((await store.list(LEASE))[0])
         finally:
             await store.close()
-        cluster, problem = world.cluster, ""
+        cluster, problem, warning = world.cluster, "", ""
         if cluster is not None and wanted:
             problem = scale_down_problem(world, replace(cluster, replicas=wanted))
+            warning = scale_down_warning(world, replace(cluster, replicas=wanted))
         kept = cluster.replicas if cluster is not None else DEFAULT_BROKERS
         # A restore places replicas on brokers that have no Lease yet.
         known = 1 + max(
@@ -277,6 +283,7 @@ def read_stored(layout: DataDir, wanted: int | None) -> Stored:
             world.state.cluster_id if world.state is not None and world.sets else "",
             (cluster.spec.get("tiering") if cluster is not None else None) or {},
             problem,
+            warning,
         )
 
     try:

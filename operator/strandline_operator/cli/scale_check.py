@@ -9,6 +9,8 @@ from strandline_operator.controller import planner
 from strandline_operator.controller.adoption import current_replicas
 from strandline_operator.controller.world import TopicSets, World
 
+_MAX_NAMES = 10
+
 
 def empties_more(old: Cluster, new: Cluster) -> bool:
     """Say whether a change of the Cluster removes or drains a broker that was in use."""
@@ -39,6 +41,22 @@ def scale_down_problem(world: World, new: Cluster, pending: Iterable[Topic] = ()
     )
     slices = (slice_ for sets in served for slice_ in sets.slices)
     return "; ".join(planner.plan(slices, wish, factors=lowered).refusals)
+
+
+def scale_down_warning(world: World, new: Cluster) -> str:
+    """Return which deleted topics lose replicas by a change of the Cluster; an empty string if none does."""
+    if world.cluster is None or not empties_more(world.cluster, new):
+        return ""
+    count = len(_remaining(new))
+    deleted = (sets for sets in world.sets if sets.deleting and sets.topic_id not in world.purged)
+    names = sorted({sets.topic_name for sets in deleted if current_replicas(sets) > count})
+    if not names:
+        return ""
+    more = f" and {len(names) - _MAX_NAMES} more" if len(names) > _MAX_NAMES else ""
+    return (
+        f"the replication factor of deleted topics falls to {count}: {', '.join(names[:_MAX_NAMES])}{more}. If you "
+        "undelete one, raise its spec.replicas when there are more brokers"
+    )
 
 
 def brokers_with_replicas(topics: Iterable[TopicSets]) -> frozenset[int]:

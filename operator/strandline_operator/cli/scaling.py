@@ -43,7 +43,7 @@ from strandline_operator.cli.client import names_of
 from strandline_operator.cli.inspect import read_slices, store_options, with_store
 from strandline_operator.cli.layout import CLUSTER_NAME, INTERNAL_LISTENER, DataDir
 from strandline_operator.cli.output import FOR_PROGRAMS, print_object
-from strandline_operator.cli.scale_check import empties_more, scale_down_problem
+from strandline_operator.cli.scale_check import empties_more, scale_down_problem, scale_down_warning
 from strandline_operator.cli.stored_cluster import read_world
 from strandline_operator.controller.conditions import Reason
 from strandline_operator.validation.manifests import validate
@@ -410,8 +410,11 @@ class _Session:
             if spec == old["spec"]:
                 return old, old
             wanted = Cluster.from_object(validate({**old, "spec": spec}, old))
-            if problem := scale_down_problem(await read_world(self._store, name), wanted):
+            world = await read_world(self._store, name)
+            if problem := scale_down_problem(world, wanted):
                 raise click.ClickException(f"{problem}; nothing was changed")
+            if warning := scale_down_warning(world, wanted):
+                self.warn(warning)
             operations = [{"op": "replace", "path": "/spec", "value": spec}]
             tests = [("/spec", old["spec"])]
             new = await self._store.patch_if(

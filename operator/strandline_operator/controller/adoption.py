@@ -25,10 +25,12 @@ _MIN_ISR: Final = "min.insync.replicas"
 def current_replicas(sets: TopicSets) -> int:
     """Return the replication factor of a topic; the higher one while it changes.
 
-    A partition that a reassignment gave another number of replicas counts with the factor that it overrides.
+    Partitions that a reassignment gave another number of replicas do not count. The factor that they override applies
+    only if there are no others, because a scale-down may have lowered the factor while the topic was deleted.
     """
-    states = (state for slice_ in sets.slices for state, _ in slice_.groups)
-    return max(state.overrides_factor or len(target_of(state)) for state in states)
+    states = [state for slice_ in sets.slices for state, _ in slice_.groups]
+    regular = [len(target_of(state)) for state in states if not state.overrides_factor]
+    return max(regular or [state.overrides_factor for state in states])
 
 
 def adoption_patch(
