@@ -24,7 +24,7 @@ from strandline_operator.cli.layout import DEFAULT_DATA_DIR, DataDir, open_store
 
 if TYPE_CHECKING:
     from confluent_kafka import Consumer, KafkaError, Producer
-    from confluent_kafka.admin import AdminClient, ClusterMetadata
+    from confluent_kafka.admin import AdminClient
 
 Command = Callable[..., Any]
 T = TypeVar("T")
@@ -257,8 +257,8 @@ class Target:
         self._require_reachable(brokers)
         return admin
 
-    def metadata(self) -> ClusterMetadata:
-        """Return all brokers and topics. The bootstrap address is enough, so this works behind a forwarded port."""
+    def metadata(self) -> Any:
+        """Return the ClusterMetadata with all topics. This needs only the bootstrap address, such as a forwarded port."""
         admin = self._create_admin()
         return self._reach(admin, lambda timeout_s: admin.list_topics(timeout=timeout_s), bootstrap_only=True)
 
