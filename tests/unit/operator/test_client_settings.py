@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives import serialization
 
 from strandline_operator.cli import client_settings
 from strandline_operator.cli.java_formats import parse_jaas, parse_properties
-from strandline_operator.controller import users
+from strandline_operator.controller import user_passwords
 
 DATA = Path(__file__).parent / "data" / "java"
 JAVA = json.loads((DATA / "parsed.json").read_text())
@@ -61,7 +61,9 @@ def test_the_encoding_makes_no_difference(load, encoding: str) -> None:
 
 def test_the_file_of_a_user_yields_its_name_and_password(load) -> None:
     name, password = 'Mü\\ller "😀"', "a\\b\"c';=# \\n"
-    written = users.client_settings(name, password, users.Connection("host:1", "SASL_PLAINTEXT"))
+    written = user_passwords.client_settings(
+        name, password, user_passwords.Connection("host:1", "SASL_PLAINTEXT")
+    )
     values = load(written["client.properties"]).values
     assert (values["sasl.username"], values["sasl.password"]) == (name, password)
 
