@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 from typing import Any
 
-from tests.simulation.combined.mode import fixed_schedule
+from tests.simulation.combined.mode import COMBINED_SEEDS, draw_combined, fixed_schedule
 from tests.simulation.combined.mutants import delete_topic
 from tests.simulation.combined.tiering import QUIET_TOPIC
 from tests.simulation.mutant import step
@@ -74,3 +74,9 @@ def test_compaction_transactions_tiering_moves_and_undelete_work_together() -> N
         "local deletions",
     )
     assert [name for name in exercised if not verdict.counts[name]] == []
+
+
+def test_a_power_loss_right_after_sealing_a_segment_keeps_its_aborted_transactions() -> None:
+    """The producer snapshot survived and the index of aborted transactions did not, so aborted records became visible."""
+    verdict = run_schedule(draw_combined(COMBINED_SEEDS + 174))
+    assert verdict.ok, verdict.violations

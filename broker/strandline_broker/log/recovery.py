@@ -296,14 +296,36 @@ class _Loader:
             if segment.transactions is not None and segment.next_offset > covered:
                 segment.transactions.truncate_to(covered)
         bases = [segment.base_offset for segment in self.segments]
-        for number, found in groupby(replayed, lambda one: bisect_right(bases, one.last_offset) - 1):
+        unproven = self._aborted_before_unsynced_snapshot()
+        by_marker = {one.last_offset: one for one in unproven + replayed}
+        aborted = [by_marker[offset] for offset in sorted(by_marker)]
+        for number, found in groupby(aborted, lambda one: bisect_right(bases, one.last_offset) - 1):
             self.segments[number].index_for_transactions().merge(list(found))
-        for segment in self.segments[:-1]:
-            if segment.transactions is not None and segment.transactions.is_dirty:
-                file = segment.transactions.flush()
+        first_unproven = unproven[0].last_offset if unproven else LONG_MAX
+        for segment in self.segments:
+            index = segment.transactions
+            is_sealed = segment is not self.segments[-1]
+            if index is not None and (segment.next_offset > first_unproven or (is_sealed and index.is_dirty)):
+                file = index.flush()
                 if file is not None:
                     file.datasync()
                 self.names_changed = True
+
+    def _aborted_before_unsynced_snapshot(self) -> list[AbortedTransaction]:
+        """Return the transactions that were aborted between the last two snapshots, unless a sync has followed the last.
+
+        A snapshot and the index entries before it are synced together. Only a recovery point above the snapshot proves that
+        sync. Without it, a power loss may have kept the snapshot and lost the entries.
+        """
+        if self.report.clean or not self.snapshots or self.snapshots[-1] < self.report.recovery_point:
+            return []
+        first_offset = self.segments[0].base_offset
+        earlier = [offset for offset in self.snapshots[:-1] if offset >= first_offset]
+        producers = ProducerState()
+        load_producers(
+            producers, self.segments, earlier, first_offset, self.snapshots[-1], self.now_ms, lambda _: None
+        )
+        return producers.take_aborted()
 
     def _rebuild_transactions(self, number: int) -> None:
         """Find the aborted transactions of a segment again, whose index is damaged."""
