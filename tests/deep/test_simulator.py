@@ -45,7 +45,8 @@ MUTANT_NAMES = [
     *search.sample((name for name in MUTANTS if name not in COMBINED_MUTANTS), in_slice=4),
     *COMBINED_MUTANTS,
 ]
-HARNESS_ERRORS = {"broken off", "broken client", "broken simulator"}
+# A mutant that no longer fits the function that it replaces only raises exceptions.
+HARNESS_ERRORS = {"broken off", "broken client", "broken simulator", "logged error", "unhandled error"}
 
 PRINT_DIGEST = """
 import json, sys

@@ -124,8 +124,8 @@ def _no_sequences() -> list[Patch]:
 def _coordinator_is_hasty() -> list[Patch]:
     append = CoordinatorRuntime._append
 
-    def mutated(self: Any, slot: Any, effects: Any) -> Any:
-        failed = append(self, slot, effects)
+    def mutated(self: Any, slot: Any, *rest: Any) -> Any:
+        failed = append(self, slot, *rest)
         if failed is None and slot.appends:
             last = slot.appends[-1]
             for ticket, body in last.committed:

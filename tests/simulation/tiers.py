@@ -83,9 +83,11 @@ class Tiers:
         return missing
 
     def failing(self, leader: Partition) -> bool:
-        """Whether a leader's archiver is starting, or is retrying a failed request."""
+        """Whether a leader's archiver is starting, waits for a new leader epoch, or is retrying a failed request."""
         archiver = self._archiver(leader)
         if archiver is None or archiver.state.phase is not ArchiverPhase.READY:
+            return True
+        if not archiver.state.may_write:
             return True
         return bool(archiver.state.problem or archiver.problem or archiver._backoffs)
 
