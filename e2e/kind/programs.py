@@ -20,6 +20,10 @@ class SetupError(Exception):
     """A step failed. The message says what to do next."""
 
 
+class ProgramError(SetupError):
+    """A program exited with an error."""
+
+
 def announce(step: str) -> None:
     """Print the step that starts now, with the elapsed time."""
     minutes, seconds = divmod(int(time.monotonic() - _STARTED), 60)
@@ -52,7 +56,7 @@ def run(
         raise SetupError(f"`{shlex.join(command)}` did not finish in {_TIMEOUT_S} s") from None
     if done.returncode != 0:
         detail = "; see its output above" if show else f":\n{(done.stderr or done.stdout).strip()}"
-        raise SetupError(f"`{shlex.join(command)}` failed{detail}")
+        raise ProgramError(f"`{shlex.join(command)}` failed{detail}")
     return done.stdout or ""
 
 

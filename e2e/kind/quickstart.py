@@ -78,7 +78,7 @@ def _install_chart(cluster: KindCluster, image: str) -> None:
         pods = get(cluster, "pods", "--namespace", SYSTEM).get("items", [])
         pods = [pod for pod in pods if pod["metadata"]["name"].startswith(DEPLOYMENT)]
         done = pods and all(is_ready(pod) and image_of(pod) == image for pod in pods)
-        return "" if done else workloads.describe_pods(pods)
+        return "" if done else workloads.describe_pods(pods, image)
 
     workloads.wait(cluster, pending)
 
@@ -93,7 +93,7 @@ def _pending_brokers(cluster: KindCluster, image: str) -> str:
     if len(pods) < spec["replicas"] or not all(
         is_ready(pod) and image_of(pod) == wanted_image for pod in pods
     ):
-        return workloads.describe_pods(pods)
+        return workloads.describe_pods(pods, wanted_image)
     return ", ".join(
         f"{obj['kind']} {obj['metadata']['name']} is not ready" for obj in found if not is_ready(obj)
     )

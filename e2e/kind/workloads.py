@@ -14,7 +14,7 @@ import yaml
 
 from e2e.kind.cluster import KindCluster, has_image
 from e2e.kind.ports import S3_NODE_PORT
-from e2e.kind.programs import SetupError, announce
+from e2e.kind.programs import ProgramError, SetupError, announce
 
 Object = dict[str, Any]
 
@@ -67,7 +67,7 @@ def wait(cluster: KindCluster, pending: Callable[[], str]) -> None:
     """Poll until `pending` returns an empty string, and print each new state. Raises SetupError."""
     deadline = time.monotonic() + _TIMEOUT_S
     shown = ""
-    while state := pending():
+    while state := _poll(pending):
         if state != shown:
             print(f"       {state}", flush=True)
             shown = state
@@ -79,14 +79,23 @@ def wait(cluster: KindCluster, pending: Callable[[], str]) -> None:
         time.sleep(_POLL_INTERVAL_S)
 
 
-def describe_pods(pods: Iterable[Object]) -> str:
-    """Return the states of pods in one line."""
-    return ", ".join(f"{pod['metadata']['name']} {_state(pod)}" for pod in pods) or "no pods yet"
+def _poll(pending: Callable[[], str]) -> str:
+    try:
+        return pending()
+    except ProgramError as error:  # The API server of a busy machine fails now and then.
+        return str(error)
 
 
-def _state(pod: Object) -> str:
+def describe_pods(pods: Iterable[Object], image: str | None = None) -> str:
+    """Return the states of pods in one line. Pods that do not run `image` are outdated."""
+    return ", ".join(f"{pod['metadata']['name']} {_state(pod, image)}" for pod in pods) or "no pods yet"
+
+
+def _state(pod: Object, image: str | None) -> str:
     if pod["metadata"].get("deletionTimestamp"):
         return "Terminating"
+    if image not in (None, image_of(pod)):
+        return "Outdated"
     return "Ready" if is_ready(pod) else _waiting(pod).get("reason") or pod["status"]["phase"]
 
 
