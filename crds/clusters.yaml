@@ -530,6 +530,9 @@ spec:
                       - rule: "!has(self.nodePort) || (has(self.type) && self.type == 'NodePort')"
                         reason: FieldValueInvalid
                         message: nodePort applies only to type NodePort; remove it, or change the type
+                      - rule: "!has(self.externalTrafficPolicy) || (has(self.type) && self.type != 'ClusterIP')"
+                        reason: FieldValueInvalid
+                        message: externalTrafficPolicy applies only to types NodePort and LoadBalancer; remove it, or change the type
                       - rule: "!has(self.advertisedPort) || has(self.nodePort)"
                         reason: FieldValueInvalid
                         message: advertisedPort must be forwarded to a fixed node port; set nodePort too
@@ -550,6 +553,12 @@ spec:
                         type: string
                         enum: [ClusterIP, NodePort, LoadBalancer]
                         default: ClusterIP
+                      externalTrafficPolicy:
+                        description: >-
+                          Policy of the listener's Services. Local preserves client addresses for ACLs and connection limits.
+                          If unset, a new LoadBalancer listener gets Local and an existing one keeps its policy.
+                        type: string
+                        enum: [Local, Cluster]
                       advertisedHost:
                         description: >-
                           Host name or address that clients are told to use; "%d" is replaced by the broker id. Unset

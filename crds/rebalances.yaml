@@ -148,11 +148,11 @@ spec:
                   description: Bytes of the moved partitions that are in the bucket and need no copying.
                   type: string
                 estimatedSeconds:
-                  description: How long the copying takes at the usual speed.
+                  description: Estimated duration of the whole plan, including the pauses between moves.
                   type: integer
                   format: int64
                 spreadBefore:
-                  description: By how much the broker that is furthest from the average is off it, in percent.
+                  description: Imbalance before the moves, as the largest deviation of a broker from the average in percent.
                   type: integer
                   format: int32
                 spreadAfter:
@@ -171,6 +171,40 @@ spec:
                   description: Moves that did not fit into this plan and come in the next.
                   type: integer
                   format: int32
+                conditions:
+                  description: Ready (ended, or planned for a DryRun), Reconciling and Stalled.
+                  type: array
+                  x-kubernetes-list-type: map
+                  x-kubernetes-list-map-keys: [type]
+                  items:
+                    type: object
+                    required: [type, status, reason, message, lastTransitionTime]
+                    properties:
+                      type:
+                        description: Name of the condition.
+                        type: string
+                        maxLength: 316
+                      status:
+                        description: Whether the condition holds.
+                        type: string
+                        enum: ["True", "False", Unknown]
+                      observedGeneration:
+                        description: Generation of spec that the condition describes.
+                        type: integer
+                        format: int64
+                      lastTransitionTime:
+                        description: When status last changed.
+                        type: string
+                        format: date-time
+                      reason:
+                        description: One word for programs.
+                        type: string
+                        pattern: ^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$
+                        maxLength: 1024
+                      message:
+                        description: One sentence for people, with what to do next.
+                        type: string
+                        maxLength: 32768
                 plan:
                   description: The moves, in their order. Written once.
                   type: array
@@ -205,6 +239,10 @@ spec:
                         items:
                           type: integer
                           format: int32
+                      bytes:
+                        description: Bytes that brokers copy for this move, as estimated when the plan was made.
+                        type: integer
+                        format: int64
                       reason:
                         description: Why it moves, for example "broker 4 is emptied".
                         type: string

@@ -689,6 +689,9 @@ spec:
                       - rule: "!has(self.nodePort) || (has(self.type) && self.type == 'NodePort')"
                         reason: FieldValueInvalid
                         message: nodePort applies only to type NodePort; remove it, or change the type
+                      - rule: "!has(self.externalTrafficPolicy) || (has(self.type) && self.type != 'ClusterIP')"
+                        reason: FieldValueInvalid
+                        message: externalTrafficPolicy applies only to types NodePort and LoadBalancer; remove it, or change the type
                       - rule: "!has(self.advertisedPort) || has(self.nodePort)"
                         reason: FieldValueInvalid
                         message: advertisedPort must be forwarded to a fixed node port; set nodePort too
@@ -709,6 +712,12 @@ spec:
                         type: string
                         enum: [ClusterIP, NodePort, LoadBalancer]
                         default: ClusterIP
+                      externalTrafficPolicy:
+                        description: >-
+                          Policy of the listener's Services. Local preserves client addresses for ACLs and connection limits.
+                          If unset, a new LoadBalancer listener gets Local and an existing one keeps its policy.
+                        type: string
+                        enum: [Local, Cluster]
                       advertisedHost:
                         description: >-
                           Host name or address that clients are told to use; "%d" is replaced by the broker id. Unset
@@ -2255,11 +2264,11 @@ spec:
                   description: Bytes of the moved partitions that are in the bucket and need no copying.
                   type: string
                 estimatedSeconds:
-                  description: How long the copying takes at the usual speed.
+                  description: Estimated duration of the whole plan, including the pauses between moves.
                   type: integer
                   format: int64
                 spreadBefore:
-                  description: By how much the broker that is furthest from the average is off it, in percent.
+                  description: Imbalance before the moves, as the largest deviation of a broker from the average in percent.
                   type: integer
                   format: int32
                 spreadAfter:
@@ -2278,6 +2287,40 @@ spec:
                   description: Moves that did not fit into this plan and come in the next.
                   type: integer
                   format: int32
+                conditions:
+                  description: Ready (ended, or planned for a DryRun), Reconciling and Stalled.
+                  type: array
+                  x-kubernetes-list-type: map
+                  x-kubernetes-list-map-keys: [type]
+                  items:
+                    type: object
+                    required: [type, status, reason, message, lastTransitionTime]
+                    properties:
+                      type:
+                        description: Name of the condition.
+                        type: string
+                        maxLength: 316
+                      status:
+                        description: Whether the condition holds.
+                        type: string
+                        enum: ["True", "False", Unknown]
+                      observedGeneration:
+                        description: Generation of spec that the condition describes.
+                        type: integer
+                        format: int64
+                      lastTransitionTime:
+                        description: When status last changed.
+                        type: string
+                        format: date-time
+                      reason:
+                        description: One word for programs.
+                        type: string
+                        pattern: ^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$
+                        maxLength: 1024
+                      message:
+                        description: One sentence for people, with what to do next.
+                        type: string
+                        maxLength: 32768
                 plan:
                   description: The moves, in their order. Written once.
                   type: array
@@ -2312,6 +2355,10 @@ spec:
                         items:
                           type: integer
                           format: int32
+                      bytes:
+                        description: Bytes that brokers copy for this move, as estimated when the plan was made.
+                        type: integer
+                        format: int64
                       reason:
                         description: Why it moves, for example "broker 4 is emptied".
                         type: string

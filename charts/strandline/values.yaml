@@ -45,7 +45,7 @@ brokers:
   # A NetworkPolicy for each Cluster: only brokers reach the port between brokers, the others as its spec.networkPolicy says.
   networkPolicy: true
   # Whether clients may log in by a password (authentication scram-sha-512). The operator then may read and change Secrets,
-  # and does so with its own. Without it, it can only make them.
+  # and does so with its own. It also reads a listener's CA certificate for Users. Without this value it can only create Secrets.
   passwords: true
   # Labels of nodes that Clusters may take racks from (spec.rack.topologyKey); `*` at the end stands for anything. Their values
   # are shown to people who may not read nodes.

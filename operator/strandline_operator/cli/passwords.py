@@ -53,6 +53,11 @@ class FolderPasswords:
         self._replace(self._file(user), f"# {json.dumps(known)}\n{values['client.properties']}")
         return Kept(version, settings)
 
+    async def ca_certificate(self, namespace: str, tls_secret: str) -> str:
+        """See `Passwords.ca_certificate`. Local listeners have no Secret."""
+        del namespace, tls_secret
+        return ""
+
     def _replace(self, file: Path, text: str) -> None:
         try:
             self._folder.mkdir(mode=0o700, exist_ok=True)

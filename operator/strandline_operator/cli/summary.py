@@ -25,7 +25,7 @@ from strandline_broker.cluster.model import (
 from strandline_operator.cli.layout import INTERNAL_LISTENER
 from strandline_operator.cli.output import printable
 from strandline_operator.controller.conditions import Reason
-from strandline_operator.controller.scaling import CREATED_BY_OPERATOR
+from strandline_operator.controller.scaling import CREATED_BY_OPERATOR, remaining_work
 from strandline_operator.controller.status import (
     DISK_PRESSURE,
     POSITIVE,
@@ -236,12 +236,13 @@ def rebalance_line(one: Rebalance, slices: Iterable[PartitionSet]) -> str:
         if not slice_.deleting
     }
     states = [(move, found.get((move.topic, move.partition))) for move in one.plan]
-    there = sum(
-        state is None or (state.replicas == move.after and not transitions.is_reassigning(state))
-        for move, state in states
-    )
-    moved = max(there, one.status.get("moved", 0))
-    return f"{what}: {moved} of {len(one.plan)} partitions moved, {_to_copy(one)}"
+    unfinished = [
+        index
+        for index, (move, state) in enumerate(states)
+        if state is not None and (state.replicas != move.after or transitions.is_reassigning(state))
+    ]
+    moved = max(len(one.plan) - len(unfinished), one.status.get("moved", 0))
+    return f"{what}: {moved} of {len(one.plan)} partitions moved, {remaining_work(one, unfinished)}"
 
 
 def plan_line(one: Rebalance) -> str:

@@ -102,7 +102,8 @@ class Plan:
     """Moves, the most urgent first, and what they mean.
 
     `later` is how many more moves there are than fit; the next plan finds them. `to_copy` and `in_bucket` are bytes of the
-    new replicas. A `spread` is how many percent the broker furthest from the average is off it, in bytes or in replicas.
+    new replicas, and `move_bytes` is each move's part of `to_copy`. A `spread` is the imbalance: the largest deviation of a
+    broker from the average, in percent of bytes or of replicas.
     `shared_nodes` counts the partitions that have two copies on one machine afterwards. With `refusals`, texts for people,
     nothing may move.
     """
@@ -116,6 +117,7 @@ class Plan:
     shared_nodes: int
     remark: str
     later: int = 0
+    move_bytes: tuple[int, ...] = ()
 
 
 def plan(
@@ -144,9 +146,10 @@ def plan(
     later = draft.cut()
     draft.order(among_all=wish.spread and not later)
     added = [(one, len(set(one.after).difference(one.before, one.in_sync))) for one in draft.moved]
+    move_bytes = tuple(one.copied * count for one, count in added)
     return Plan(
         moves=tuple(one.move() for one in draft.moved),
-        to_copy=sum(one.copied * count for one, count in added),
+        to_copy=sum(move_bytes),
         in_bucket=sum(one.tiered * count for one, count in added),
         spread_before=spread_before,
         spread_after=draft.spread(),
@@ -154,6 +157,7 @@ def plan(
         shared_nodes=draft.shared_nodes(),
         remark=_remark(wish, len(draft.moved), later, spread_before, draft.spread()),
         later=later,
+        move_bytes=move_bytes,
     )
 
 
@@ -163,8 +167,8 @@ def _remark(wish: Wish, moves: int, later: int, before: int, after: int) -> str:
     if not wish.spread:
         return f"{moves} moves" if moves else f"0 moves: nothing is on {_brokers(wish.emptied)}"
     if moves:
-        return f"{moves} moves; spread is {before} % before and {after} % after them"
-    text = f"0 moves: spread is {after} %, limit {LIMIT_PERCENT} %"
+        return f"{moves} moves; imbalance is {before} % before and {after} % after them"
+    text = f"0 moves: imbalance is {after} %, limit {LIMIT_PERCENT} %"
     return text if after <= LIMIT_PERCENT else f"{text}, but no move would lower it"
 
 

@@ -19,6 +19,7 @@ partitions that somebody else moved meanwhile; one that empties a broker goes th
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
@@ -46,8 +47,9 @@ from strandline_broker.cluster.model import (
 )
 from strandline_operator.controller import planner
 from strandline_operator.controller.actions import Action, Create, Delete, Patch, Priority, StatusWrite
-from strandline_operator.controller.conditions import Reason, Trouble
+from strandline_operator.controller.conditions import Reason, Trouble, conditions
 from strandline_operator.controller.reassignments import blocker, can_begin, is_copied, max_moving
+from strandline_operator.controller.shared_machines import shared_machines
 from strandline_operator.controller.slices import patch_slice
 from strandline_operator.controller.world import TopicSets, World, is_paused
 from strandline_operator.validation.quantity import format_time, parse_time_ms, size
@@ -57,7 +59,6 @@ KEPT: Final = 10
 """Rebalances of the operator that are kept when they have ended."""
 COPY_BYTES_PER_S: Final = 50_000_000
 """What brokers copy from each other in a second when nothing else holds them up; for estimates."""
-_NAMED: Final = 3
 _MOVES_FOR_EACH_MORE: Final = 50
 """A plan moves one partition at a time, and one more for each so many moves."""
 _PATIENCE_MS: Final = 60_000
@@ -119,7 +120,7 @@ def decide_scaling(world: World) -> Scaling:
         return decision
     wish = _wish(world, named)
     current = _Rebalances(world, wish, decision).decide()
-    decision.troubles += _shared_machines(world)
+    decision.troubles += shared_machines(world, rebalancing=current is not None)
     decision.troubles += _leaving_troubles(world, named, current)
     return decision
 
@@ -323,6 +324,10 @@ class _Rebalances:
                 self._say(
                     one, phase="Planned", message=f"waits until {current.name if current else ''} is done"
                 )
+        for one in self._all:
+            # `kubectl wait` ignores the conditions of an earlier generation.
+            if one.ended and one.status.get("observedGeneration", one.meta.generation) != one.meta.generation:
+                self._say(one)
         if self._wish is not None and not any(map(self._is_wished, open_ones)):
             self._create(self._wish)
         return current
@@ -354,32 +359,36 @@ class _Rebalances:
         """Say which moves begin now, and how far all are."""
         assert one.plan is not None
         goals: dict[tuple[str, int], tuple[int, ...]] = {}
-        begun, moved, waiting = one.begun, 0, None
+        begun, waiting = one.begun, None
+        unfinished: list[int] = []
         all_begun = True
         due = self._due(one)
         states = self._states(one.plan)
         room = self._pace(one) - sum(is_copied(state, self._world) for state in states if state is not None)
         for index, (move, state) in enumerate(zip(one.plan, states, strict=True)):
             if state is None or not self._concerns(one, move, state):
-                moved += 1
-            elif transitions.target_of(state) != move.after and index >= one.begun:
+                begun = index + 1 if all_begun else begun
+                continue
+            if transitions.target_of(state) != move.after and index >= one.begun:
                 # One that cannot begin takes no place: it would hold up all behind it.
                 if len(goals) < room and index < due and can_begin(state, move.after, self._world):
                     goals[move.topic, move.partition] = move.after
                 waiting = waiting or (move, state)
+                unfinished.append(index)
                 all_begun = False
             elif transitions.is_reassigning(state):
                 waiting = waiting or (move, state)
-            else:
-                moved += 1
+                unfinished.append(index)
             if all_begun:
                 begun = index + 1
         self._decision.goals = goals
-        if moved < len(one.plan):
+        moved = len(one.plan) - len(unfinished)
+        if unfinished:
             message = f"{moved} of {len(one.plan)} partitions are where they should be"
             if waiting is not None:
                 _, what = blocker(self._world, f"{waiting[0].topic}-{waiting[0].partition}", waiting[1])
                 message += f"; waiting for {what}" if what else ""
+            message += f"; {remaining_work(one, unfinished)}"
             self._say(one, phase="Running", message=message, begun=begun, moved=moved)
         elif self._may_end(one):
             # Why nothing had to move is worth more than that nothing did.
@@ -395,7 +404,7 @@ class _Rebalances:
     def _due(self, one: Rebalance) -> int:
         """Return how many moves may have begun by now, and see to it that somebody asks again when more may."""
         assert one.plan is not None
-        rest_ms = min(LONGEST_REST_MS, max(1, SPREAD_MS // max(1, len(one.plan))))
+        rest_ms = _move_interval_ms(len(one.plan))
         elapsed_ms = self._elapsed_ms(one)
         due = 1 + elapsed_ms // rest_ms
         next_ms = rest_ms if due < len(one.plan) else _PATIENCE_MS
@@ -459,12 +468,12 @@ class _Rebalances:
             self._end(one, "Cancelled", "cancelled; what had been copied stays where it is")
 
     def _say(self, one: Rebalance, **columns: Any) -> None:
-        self._decision.statuses += _status_writes(one, columns)
+        self._decision.statuses += _status_writes(one, columns, self._world.now_ms)
 
     def _end(self, one: Rebalance, phase: str, message: str, **columns: Any) -> None:
         time = format_time(self._world.now_ms)
         self._decision.statuses += _status_writes(
-            one, {"phase": phase, "message": message, "completionTime": time, **columns}
+            one, {"phase": phase, "message": message, "completionTime": time, **columns}, self._world.now_ms
         )
 
 
@@ -472,19 +481,57 @@ def _is_automatic(one: Rebalance) -> bool:
     return one.meta.labels.get(LABEL_CREATED_BY) == CREATED_BY_OPERATOR
 
 
-def _status_writes(one: Rebalance, columns: Mapping[str, Any]) -> Iterator[StatusWrite]:
+def _status_writes(one: Rebalance, columns: Mapping[str, Any], now_ms: int) -> Iterator[StatusWrite]:
     """Yield the write of what differs; the plan, which is long, is not sent again."""
     columns = {"observedGeneration": one.meta.generation, **columns}
     changed = {key: value for key, value in columns.items() if one.status.get(key) != value}
     if not changed:
         return
+    flips = not changed.keys() <= {"message", "moved"}
+    changed["conditions"] = _rebalance_conditions(one, {**one.status, **columns}, now_ms)
     operations: list[dict[str, Any]] = (
         [{"op": "add", "path": "/status", "value": {}}] if not one.status else []
     )
     operations += ({"op": "add", "path": f"/status/{key}", "value": value} for key, value in changed.items())
     tests = (("/metadata/resourceVersion", one.resource_version),)
     patch = Patch(REBALANCE, one.name, one.uid, tests, tuple(operations), "status", Priority.STATUS)
-    yield StatusWrite(patch, flips=not changed.keys() <= {"message", "moved"})
+    yield StatusWrite(patch, flips=flips)
+
+
+def _rebalance_conditions(one: Rebalance, status: Mapping[str, Any], now_ms: int) -> list[dict[str, Any]]:
+    """Return the conditions for a new status. A Rebalance is ready when it has ended, and a dry run when it has a plan."""
+    phase, message = status.get("phase"), status.get("message", "")
+    pending = []
+    if phase == "Refused":
+        pending.append(Trouble(Reason.SCALE_DOWN_REFUSED, message, stalled=True, own_condition=False))
+    elif "completionTime" not in status and one.mode is not RebalanceMode.DRY_RUN:
+        pending.append(Trouble(Reason.REBALANCING, message, own_condition=False))
+    return conditions(
+        pending,
+        ready_message=message,
+        generation=one.meta.generation,
+        previous=one.status.get("conditions") or (),
+        now_ms=now_ms,
+    )
+
+
+def _move_interval_ms(moves: int) -> int:
+    """Return the time between the starts of two moves in a plan of this length."""
+    return min(LONGEST_REST_MS, max(1, SPREAD_MS // max(1, moves)))
+
+
+def _estimate_s(planned_moves: int, moves: int, byte_count: int) -> int:
+    """Return how long some moves of a plan take. The pacing of moves determines this unless there is much to copy."""
+    return math.ceil(max(byte_count / COPY_BYTES_PER_S, moves * _move_interval_ms(planned_moves) / 1000))
+
+
+def remaining_work(one: Rebalance, unfinished: Sequence[int]) -> str:
+    """Return the bytes and the time that a Rebalance still needs for the moves with these indexes."""
+    plan = one.status["plan"]
+    # Plans of older operators have no sizes.
+    byte_count = sum(plan[index].get("bytes", 0) for index in unfinished)
+    duration = f"about {_estimate_s(len(plan), len(unfinished), byte_count)} s left"
+    return f"{size(byte_count)} to copy, {duration}" if byte_count else duration
 
 
 def partition_of(sets: TopicSets, number: int) -> PartitionState | None:
@@ -515,7 +562,7 @@ def make_plan(world: World, one: Rebalance, factors: Mapping[UUID, int]) -> Plan
     made = planner.plan(served, wish, world.sizes, factors)
     if made.refusals:
         columns: dict[str, Any] = {"phase": "Refused", "message": "; ".join(made.refusals)}
-        return Planned(next(_status_writes(one, columns), None), refused=True)
+        return Planned(next(_status_writes(one, columns, world.now_ms), None), refused=True)
     columns = {
         "phase": "Planned",
         "message": made.remark,
@@ -524,15 +571,18 @@ def make_plan(world: World, one: Rebalance, factors: Mapping[UUID, int]) -> Plan
         "begun": 0,
         "toCopy": size(made.to_copy),
         "inBucket": size(made.in_bucket),
-        "estimatedSeconds": -(-made.to_copy // COPY_BYTES_PER_S),
+        "estimatedSeconds": _estimate_s(len(made.moves), len(made.moves), made.to_copy),
         "spreadBefore": made.spread_before,
         "spreadAfter": made.spread_after,
         "brokers": sorted(broker.broker_id for broker in brokers),
         "later": made.later,
         "startTime": format_time(world.now_ms),
-        "plan": [move.to_object() for move in made.moves],
+        "plan": [
+            {**move.to_object(), "bytes": byte_count}
+            for move, byte_count in zip(made.moves, made.move_bytes, strict=True)
+        ],
     }
-    return Planned(next(_status_writes(one, columns), None), refused=False)
+    return Planned(next(_status_writes(one, columns, world.now_ms), None), refused=False)
 
 
 # -- what people see --------------------------------------------------------------------------------------------------
@@ -543,7 +593,7 @@ def _leaving_troubles(world: World, named: _Named, current: Rebalance | None) ->
     assert world.state is not None
     leaving = sorted(world.state.leaving)
     if current is not None:
-        yield _progress(world, current)
+        yield _progress(current)
         return
     waiting = [b for b in leaving if not may_remove(world.state, b)]
     if world.emptied and world.emptied & named.by_trash:
@@ -579,29 +629,7 @@ def _hidden_progress(world: World, brokers: Sequence[int]) -> Trouble:
     return Trouble(Reason.REBALANCING, message, ready=True)
 
 
-def _shared_machines(world: World) -> Iterator[Trouble]:
-    """Say whether topics have more replicas than there are machines, so that the end of one may take two copies."""
-    machines = {broker.node or str(broker.broker_id) for broker in world.usable}
-    if len(machines) == len(world.usable):
-        return
-    wanted = {
-        sets.topic_name: len(transitions.target_of(sets.head.partitions[0]))
-        for sets in world.sets
-        if not sets.deleting and sets.head.partitions
-    }
-    shared = sorted(name for name, factor in wanted.items() if factor > len(machines))
-    if shared:
-        named = ", ".join(shared[:_NAMED]) + (
-            f" and {len(shared) - _NAMED} more" if len(shared) > _NAMED else ""
-        )
-        message = (
-            f"brokers run on {len(machines)} machines, so topics with more replicas have two copies on one of them "
-            f"({named}): add machines, or accept that the end of one may take both"
-        )
-        yield Trouble(Reason.MACHINES_SHARED, message, ready=True, note=True)
-
-
-def _progress(world: World, current: Rebalance) -> Trouble:
+def _progress(current: Rebalance) -> Trouble:
     status = current.status
     what = (
         f"emptying {_brokers(sorted(current.leaving))}"
@@ -619,18 +647,9 @@ def _progress(world: World, current: Rebalance) -> Trouble:
     if current.plan is None:
         return Trouble(Reason.REBALANCING, f"{what}: a plan is being made", ready=True)
     message = f"{what}: {status.get('message', '')}"
-    if status.get("estimatedSeconds"):
+    if status.get("phase") == "Planned" and status.get("estimatedSeconds"):
         message += f"; {status['toCopy']} to copy, about {status['estimatedSeconds']} s"
-    blocked = any(_needs_stopped_broker(world, move) for move in current.plan)
-    return Trouble(Reason.REBALANCING, f"{message} (Rebalance {current.name})", ready=True, told=blocked)
-
-
-def _needs_stopped_broker(world: World, move: Move) -> bool:
-    """Return whether a move that has not finished copies to a broker that is down."""
-    stopped = {broker_id for broker_id in move.after if _is_down(world, broker_id)}.difference(move.before)
-    sets = world.live_sets(move.topic) if stopped else None
-    state = partition_of(sets, move.partition) if sets is not None else None
-    return state is not None and (state.replicas != move.after or transitions.is_reassigning(state))
+    return Trouble(Reason.REBALANCING, f"{message} (Rebalance {current.name})", ready=True)
 
 
 def _brokers(ids: Sequence[int]) -> str:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import hashlib
 import secrets
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple, Protocol
@@ -26,6 +27,7 @@ from strandline_broker.security.users import (
 from strandline_operator.controller.conditions import Reason, Trouble
 from strandline_operator.controller.user_plans import credential_source, password_version, store_problem
 
+CA_KEY: Final = "ca.crt"
 _MECHANISM: Final = ScramMechanism.SHA_512
 # 190 bits, in letters that need no quotes anywhere.
 _PASSWORD_CHARACTERS: Final = 32
@@ -33,10 +35,15 @@ _ALPHABET: Final = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz01234567
 
 
 class Connection(NamedTuple):
-    """How clients with a password reach the brokers; `bootstrap` is empty while there is no address."""
+    """How clients with a password reach the brokers; `bootstrap` is empty while there is no address.
+
+    `tls_secret` names the listener's certificate. `ca_certificate` is the PEM text that verifies it, if that is known.
+    """
 
     bootstrap: str
     security_protocol: str
+    tls_secret: str = ""
+    ca_certificate: str = ""
 
 
 class Kept(NamedTuple):
@@ -74,6 +81,10 @@ class Passwords(Protocol):
         """Store `values` for a User in place of `old`. Raises TakenError, and Conflict after a concurrent write."""
         ...
 
+    async def ca_certificate(self, namespace: str, tls_secret: str) -> str:
+        """Return the PEM certificates that verify a listener, or an empty string if they are not known."""
+        ...
+
     async def keep_only(self, users: Iterable[User]) -> None:
         """Remove the passwords of all other Users, unless the platform does that."""
         ...
@@ -89,13 +100,18 @@ def client_settings(user: str, password: str, connection: Connection) -> dict[st
         "sasl.mechanism": str(_MECHANISM),
         "sasl.jaas.config": f'{module} required username="{quoted[0]}" password="{quoted[1]}";',
     }
-    lines = (f"{key}={_as_property(value)}\n" for key, value in settings.items())
+    properties = dict(settings)
+    if connection.ca_certificate:
+        settings[CA_KEY] = connection.ca_certificate
+        # Inline, because the path at which a client mounts the Secret is not known.
+        properties |= {"ssl.truststore.type": "PEM", "ssl.truststore.certificates": connection.ca_certificate}
+    lines = (f"{key}={_as_property(value)}\n" for key, value in properties.items())
     return {"username": user, "password": password, **settings, "client.properties": "".join(lines)}
 
 
 def _as_property(text: str) -> str:
     """Return a value as Java's properties files have it: Latin-1, with a backslash that escapes."""
-    escaped = text.replace("\\", "\\\\")
+    escaped = text.replace("\\", "\\\\").replace("\n", "\\n")
     return "".join(char if " " <= char <= "~" else _utf16(char) for char in escaped)
 
 
@@ -138,6 +154,8 @@ async def _credential(
     passwords: Passwords, user: User, connection: Connection, kept: Kept | None, current: UserEntry | None
 ) -> UserEntry:
     settings = f"{user.username} {connection.security_protocol} {connection.bootstrap}"
+    if connection.ca_certificate:
+        settings += f" {hashlib.sha256(connection.ca_certificate.encode()).hexdigest()[:16]}"
     if kept is not None and current is not None and kept == (password_version(current), settings):
         return dataclasses.replace(current, source=credential_source(user, kept.version))
     password = await passwords.read(user) if kept is not None else ""

@@ -31,6 +31,7 @@ from strandline_operator.controller.user_plans import (
     Plan,
     key_of,
     may_issue_credential,
+    store_problem,
 )
 from strandline_operator.controller.user_writes import Enforcement, for_each, in_background, is_done_before
 
@@ -124,9 +125,8 @@ class UserKeeper:
         first = self._latest
         if cluster is None:
             return first.needs_retry
-        connection = self._connection_of(cluster)
         keys = [key for key, plan in first.plans.items() if may_issue_credential(plan, key, first.stored)]
-        logins = await self._while_enforcing(for_each(keys, lambda key: self._login(first, key, connection)))
+        logins = await self._while_enforcing(self._logins(first, keys, cluster))
         # A User may have been changed or deleted while its password was read.
         latest = self._latest
         current = {
@@ -205,6 +205,18 @@ class UserKeeper:
         if not connection.bootstrap:
             return Trouble(Reason.CREATING, "waiting for the address of the listener for passwords")
         return connection
+
+    async def _logins(self, enforcement: Enforcement, keys: list[str], cluster: Cluster) -> dict[str, Login]:
+        connection = self._connection_of(cluster)
+        if keys and isinstance(connection, Connection) and connection.tls_secret:
+            try:
+                certificate = await self._passwords.ca_certificate(
+                    cluster.meta.namespace, connection.tls_secret
+                )
+                connection = connection._replace(ca_certificate=certificate)
+            except StoreError as error:
+                connection = store_problem(f"Secret {connection.tls_secret}", error)
+        return await for_each(keys, lambda key: self._login(enforcement, key, connection))
 
     async def _login(self, enforcement: Enforcement, key: str, connection: Connection | Trouble) -> Login:
         plan = enforcement.plans[key]

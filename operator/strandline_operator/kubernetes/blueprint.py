@@ -202,6 +202,7 @@ class ClientListener:
     advertised_port: int | None = None
     audience: str | None = None
     issuer_ca_bundle: Mapping[str, str] | None = field(default=None, hash=False)
+    traffic_policy: str | None = None
 
     @property
     def slug(self) -> str:
@@ -242,6 +243,7 @@ def client_listeners(spec: Mapping[str, Any]) -> tuple[ClientListener, ...]:
             authentication=(entry.get("authentication") or {}).get("type", NO_LOGIN),
             client_ca_secret=((entry.get("authentication") or {}).get("clientCa") or {}).get("secretName"),
             issuer=(entry.get("authentication") or {}).get("issuer"),
+            traffic_policy=entry.get("externalTrafficPolicy"),
             node_port=entry.get("nodePort"),
             advertised_port=entry.get("advertisedPort"),
             audience=(entry.get("authentication") or {}).get("audience"),
@@ -277,7 +279,8 @@ class Blueprint:
     `replicas` is the number of places in the StatefulSet. `pods` is one above the highest broker that has a pod:
     one that ends needs its rights and its Services until it has. `template_size` is the size of new volumes where the
     StatefulSet has it already and cannot change it. `running_image` is what brokers were started with, empty if there are
-    none. `origin` says what the pod template is made from (`Origin`).
+    none. `origin` says what the pod template is made from (`Origin`). `traffic_policies` has the `externalTrafficPolicy` of
+    each existing LoadBalancer Service by name.
     """
 
     cluster: Cluster
@@ -289,6 +292,7 @@ class Blueprint:
     kept: Kept | None = None
     origin: str = ""
     pods: int = 0
+    traffic_policies: Mapping[str, str] = field(default_factory=dict)
 
     @property
     def broker_ids(self) -> range:
@@ -480,7 +484,9 @@ def blueprint_of(
 
     Pods count like places: they remember the number of brokers when somebody deleted the StatefulSet.
     """
-    first = Blueprint(cluster, namespace, settings, cluster.replicas)
+    first = Blueprint(
+        cluster, namespace, settings, cluster.replicas, traffic_policies=_traffic_policies(observed)
+    )
     existing = observed.get(("StatefulSet", first.set_name))
     brokers = {
         int(pod["metadata"]["labels"]["apps.kubernetes.io/pod-index"]): pod
@@ -502,9 +508,7 @@ def blueprint_of(
             (image for _, pod in sorted(brokers.items()) if (image := _image(pod.get("spec") or {}))), ""
         )
         origin = replace(origin, image=running or settings.image)
-        return Blueprint(
-            cluster, namespace, settings, replicas, running_image=running, origin=str(origin), pods=present
-        )
+        return replace(first, replicas=replicas, running_image=running, origin=str(origin), pods=present)
     spec = existing["spec"]
     template = (spec.get("template") or {}).get("spec") or {}
     before = _origin_of(existing, cluster, origin)
@@ -529,7 +533,16 @@ def blueprint_of(
         kept=kept,
         origin=str(replace(origin, image=image)),
         pods=present,
+        traffic_policies=first.traffic_policies,
     )
+
+
+def _traffic_policies(observed: Mapping[tuple[str, str], Object]) -> dict[str, str]:
+    return {
+        name: obj["spec"].get("externalTrafficPolicy", "Cluster")
+        for (kind, name), obj in observed.items()
+        if kind == "Service" and obj["spec"].get("type") == LOAD_BALANCER
+    }
 
 
 def _rack_keys_in_use(pod_spec: Mapping[str, Any]) -> list[str]:

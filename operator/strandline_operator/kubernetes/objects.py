@@ -44,6 +44,7 @@ from strandline_operator.kubernetes.blueprint import (
     HOST_KEY,
     INTERNAL_LISTENER,
     KEEP_ANNOTATIONS,
+    LOAD_BALANCER,
     NODE_PORT,
     OAUTH,
     PERMISSIONS_CONTAINER,
@@ -227,9 +228,16 @@ def services(blueprint: Blueprint) -> Iterator[Object]:
         if not listener.external:
             continue
         name = bounded_name(f"{blueprint.bootstrap_service}-{listener.slug}")
-        yield _service(blueprint, name, listener.type, (listener,))
-        for broker_id in blueprint.broker_ids:
-            yield _of_broker(blueprint, listener, broker_id)
+        policy = listener.traffic_policy
+        if policy is None and listener.type == LOAD_BALANCER:
+            # Local preserves client addresses. An existing load balancer keeps its policy, because a change can
+            # interrupt its traffic.
+            policy = blueprint.traffic_policies.get(name, "Local")
+        bootstrap = _service(blueprint, name, listener.type, (listener,))
+        for service in (bootstrap, *(_of_broker(blueprint, listener, one) for one in blueprint.broker_ids)):
+            if policy is not None:
+                service["spec"]["externalTrafficPolicy"] = policy
+            yield service
 
 
 def _headless(blueprint: Blueprint) -> Object:

@@ -1,7 +1,8 @@
 """Passwords of Users in Secrets: each has the name and namespace of its User, and what a client needs to connect.
 
-The operator changes only Secrets that it made, and reads no other: whose a Secret is it learns from its metadata alone,
-which the API server sends without the content. Kubernetes removes a Secret with its User.
+The operator changes only Secrets that it created. It learns the owner of a Secret from its metadata, which the API server
+sends without the content. The only other Secret that it reads is the listener's TLS Secret, for the CA certificate.
+Kubernetes removes a Secret with its User.
 """
 
 from __future__ import annotations
@@ -10,6 +11,9 @@ import base64
 import contextlib
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
+
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding
 
 from strandline_broker.cluster.kubernetes_api import ApiRefusal
 from strandline_broker.cluster.model import (
@@ -22,7 +26,7 @@ from strandline_broker.cluster.model import (
     new_secret,
 )
 from strandline_broker.cluster.store import Conflict, Invalid
-from strandline_operator.controller.user_passwords import Connection, Kept, TakenError
+from strandline_operator.controller.user_passwords import CA_KEY, Connection, Kept, TakenError
 from strandline_operator.kubernetes.blueprint import CLUSTER_IP, FIELD_MANAGER, SCRAM, client_listeners
 from strandline_operator.kubernetes.client import KubernetesClient
 
@@ -34,7 +38,9 @@ def login_connection(cluster: Cluster) -> Connection | None:
     addresses = {one["name"]: one.get("bootstrap", "") for one in cluster.status.get("listeners") or ()}
     found = [one for one in client_listeners(cluster.spec) if one.authentication == SCRAM]
     found.sort(key=lambda one: (not addresses.get(one.name), one.type != CLUSTER_IP))
-    return Connection(addresses.get(found[0].name, ""), found[0].security_protocol) if found else None
+    if not found:
+        return None
+    return Connection(addresses.get(found[0].name, ""), found[0].security_protocol, found[0].tls_secret or "")
 
 
 class SecretPasswords:
@@ -98,14 +104,34 @@ class SecretPasswords:
                     "resourceVersion": version,
                     "annotations": secret["metadata"]["annotations"],
                 }
-                patch = {"metadata": metadata, "data": data}
+                patch = {"metadata": metadata, "data": {CA_KEY: None, **data}}  # null removes a former CA
                 stored = await self._client.merge("Secret", user.meta.namespace, user.name, patch)
         if stored is None:
             raise Conflict("Secret", user.name, ())
         return _kept(stored)
 
+    async def ca_certificate(self, namespace: str, tls_secret: str) -> str:
+        """See `Passwords.ca_certificate`. Without `ca.crt`, a self-signed certificate in `tls.crt` is the CA."""
+        try:
+            secret = await self._client.get("Secret", namespace, tls_secret)
+        except ApiRefusal as error:
+            raise Invalid(str(error)) from None
+        data = (secret or {}).get("data") or {}
+        self_signed = [one for one in _certificates(data.get("tls.crt", "")) if one.issuer == one.subject]
+        trusted = _certificates(data.get(CA_KEY, "")) or self_signed
+        # Encoded again, so that a private key in the same file never reaches a User.
+        return "".join(one.public_bytes(Encoding.PEM).decode() for one in trusted)
+
     async def keep_only(self, users: Iterable[User]) -> None:
         """See `Passwords.keep_only`. Kubernetes removes what belonged to a User that is gone."""
+
+
+def _certificates(encoded: str) -> list[x509.Certificate]:
+    """Return the certificates in a value of a Secret. A value that is empty or not PEM has none."""
+    try:
+        return x509.load_pem_x509_certificates(base64.b64decode(encoded))
+    except ValueError:
+        return []
 
 
 @contextlib.contextmanager

@@ -87,6 +87,8 @@ class Trace:
         spec["flush"] = options.pop("flush", "Fsync")
         if options.pop("tiering", ""):
             spec["tiering"] = {"bucket": "b"}
+        if "drained" in options:
+            spec["drainedBrokers"] = [int(options.pop("drained"))]
         annotations = {"strandline.io/paused": options.pop("paused")} if "paused" in options else {}
         spec["config"] = options
         await self._put(CLUSTER, "demo", spec, annotations)
@@ -494,14 +496,15 @@ def rebalance_text(obj: dict[str, Any]) -> list[str]:
     shown = {
         key: value
         for key, value in status.items()
-        if key not in ("plan", "message", "startTime", "observedGeneration")
+        if key not in ("plan", "message", "startTime", "observedGeneration", "conditions")
     }
     head = f"Rebalance {obj['metadata']['name']} {obj['spec']['mode']} {shown}".replace("'", "")
     moves = [
         f"  {one['topic']}-{one['partition']}: {one['from']} to {one['to']}, {one.get('reason', '')}"
         for one in status.get("plan", ())
     ]
-    return [head, f"  {status.get('message', '')}", *moves]
+    true = [one["type"] for one in status.get("conditions", ()) if one["status"] == "True"]
+    return [head, f"  {', '.join(true)}: {status.get('message', '')}", *moves]
 
 
 def describe(action: Action) -> list[str]:

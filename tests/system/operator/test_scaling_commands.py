@@ -161,10 +161,9 @@ def test_it_is_said_what_is_left_to_do() -> None:
         seen(2, 2, slices=[partition_set(partition(0, 1, target=(1, 0)))]).unfinished()
         == "1 partition being moved"
     )
-    moving = rebalance({"plan": PLAN, "toCopy": "1.0 MiB", "inBucket": "9.0 MiB", "estimatedSeconds": 1})
+    moving = rebalance({"plan": [{**move, "bytes": 1 << 20} for move in PLAN], "toCopy": "2.0 MiB"})
     assert seen(3, 3, moving).unfinished() == (
-        "spreading partitions over all brokers: 1 of 2 partitions moved, 1.0 MiB to copy (9.0 MiB more are in the bucket), "
-        "about 1 s"
+        "spreading partitions over all brokers: 1 of 2 partitions moved, 1.0 MiB to copy, about 3 s left"
     )
 
 

@@ -93,7 +93,7 @@ def test_new_brokers_get_their_share_and_no_more_moves_than_that() -> None:
     assert found.to_copy == 24 * GIB
     assert (found.spread_before, found.spread_after) == (100, 0)
     again = plan(after, Wish(brokers(*range(5))), stored(sets, GIB))
-    assert (again.moves, again.remark) == ((), "0 moves: spread is 0 %, limit 10 %")
+    assert (again.moves, again.remark) == ((), "0 moves: imbalance is 0 %, limit 10 %")
 
 
 def test_brokers_that_leave_are_emptied_together_and_nothing_else_moves() -> None:

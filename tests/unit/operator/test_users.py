@@ -496,12 +496,12 @@ def test_the_listener_for_passwords_is_the_one_inside() -> None:
         {"name": "IN", "port": 9093, "tls": {"secretName": "s"}, **login},
     ]
     cluster = cluster_of({"listeners": listeners})
-    assert login_connection(cluster) == Connection("", "SASL_SSL"), "it has no address yet"
+    assert login_connection(cluster) == Connection("", "SASL_SSL", "s"), "it has no address yet"
     assert login_connection(cluster_of({"listeners": listeners[:1]})) is None
     cluster.status["listeners"] = [
         {"name": one["name"], "bootstrap": f"{one['name']}:1"} for one in listeners
     ]
-    assert login_connection(cluster) == Connection("IN:1", "SASL_SSL")
+    assert login_connection(cluster) == Connection("IN:1", "SASL_SSL", "s")
 
 
 def test_dev_keeps_passwords_in_files_for_their_owner_alone(tmp_path: Path) -> None:

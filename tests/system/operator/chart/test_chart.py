@@ -17,6 +17,7 @@ from tests.harness.operator.kubernetes.builders import blueprint_of_spec
 from strandline_broker.cluster.model import Object
 from strandline_operator.kubernetes.blueprint import OperatorSettings
 from strandline_operator.kubernetes.objects import children
+from strandline_operator.kubernetes.pod_security import PodPermissions
 
 ROOT = Path(__file__).resolve().parents[4]
 CHART = ROOT / "charts" / "strandline"
@@ -300,3 +301,18 @@ def test_grafana_finds_the_dashboard() -> None:
     assert json.loads(shown["data"]["strandline.json"]) == json.loads(written)
     assert not of_kind(rendered("--set=monitoring.dashboard=false"), "ConfigMap")
     assert rendered("--set=monitoring=null") == rendered(), "values of an earlier release lack them"
+
+
+@needs_helm
+def test_pod_permissions_are_off_unless_a_value_sets_them() -> None:
+    def permissions(*arguments: str) -> PodPermissions:
+        return OperatorSettings.from_environment(environment(rendered(*arguments))).pod_permissions
+
+    assert permissions() == permissions("--set", "brokers.podTemplate=null") == PodPermissions()
+    for value, expected in (
+        ("allowHostPath=true", PodPermissions(host_path=True)),
+        ("allowPrivileged=true", PodPermissions(privileged=True)),
+        ("allowRoot=true", PodPermissions(root=True)),
+        ("allowedCapabilities={CHOWN,KILL}", PodPermissions(capabilities=("CHOWN", "KILL"))),
+    ):
+        assert permissions("--set", f"brokers.podTemplate.{value}") == expected

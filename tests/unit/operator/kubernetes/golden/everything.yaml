@@ -473,6 +473,7 @@ spec:
     port: 9095
     targetPort: 9095
     protocol: TCP
+  externalTrafficPolicy: Local
 ---
 apiVersion: v1
 kind: Service
@@ -508,6 +509,7 @@ spec:
     targetPort: 9095
     protocol: TCP
   publishNotReadyAddresses: true
+  externalTrafficPolicy: Local
 ---
 apiVersion: v1
 kind: Service
@@ -543,6 +545,7 @@ spec:
     targetPort: 9095
     protocol: TCP
   publishNotReadyAddresses: true
+  externalTrafficPolicy: Local
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget

@@ -1,0 +1,49 @@
+"""The API server stores the whole status of a planned Rebalance, which `kubectl wait` reads."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from tests.harness.operator.trace_harness import Trace
+from tests.kubernetes.api import open_api
+
+from strandline_broker.cluster.kubernetes_store import KubernetesStore
+from strandline_broker.cluster.model import REBALANCE, new_object
+
+pytestmark = pytest.mark.kubernetes
+
+COMMANDS = (
+    "cluster replicas=2",
+    "broker 0 running",
+    "broker 1 running",
+    "topic orders partitions=2",
+    "settle quietly",
+    "rebalance preview leaving=1",
+    "settle quietly",
+)
+
+
+def test_the_status_of_a_dry_run_is_stored_unchanged(kubeconfig: str, namespace: str) -> None:
+    async def scenario() -> None:
+        trace, api = Trace(), open_api(kubeconfig)
+        try:
+            for command in COMMANDS:
+                await trace.run(command)
+            planned = await trace.store.get(REBALANCE, "preview")
+            store = KubernetesStore(api, namespace)
+            uid = (await store.create(REBALANCE, new_object(REBALANCE, "preview", planned["spec"])))[
+                "metadata"
+            ]["uid"]
+            operations = [{"op": "add", "path": "/status", "value": planned["status"]}]
+            await store.patch_if(
+                REBALANCE, "preview", uid=uid, tests=[], operations=operations, subresource="status"
+            )
+            status = (await store.get(REBALANCE, "preview"))["status"]
+            assert status == planned["status"]
+            assert (status["conditions"][0]["type"], status["conditions"][0]["status"]) == ("Ready", "True")
+        finally:
+            await trace.store.close()
+            await api.close()
+
+    asyncio.run(scenario())

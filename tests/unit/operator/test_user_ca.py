@@ -1,0 +1,72 @@
+"""A User's Secret has the CA certificate of the listener."""
+
+from __future__ import annotations
+
+import base64
+from pathlib import Path
+
+from tests.harness import virtual_run
+from tests.harness.net.certificates import Authority
+from tests.harness.operator.kopf_app.fake_api import FakeApi
+from tests.harness.operator.kubernetes.builders import cluster_of
+
+from strandline_broker.cluster.model import USER, User, new_object, new_secret
+from strandline_operator.cli import client_settings
+from strandline_operator.controller.user_passwords import sync_password
+from strandline_operator.kubernetes.client import KubernetesClient
+from strandline_operator.kubernetes.passwords import SecretPasswords, login_connection
+
+SECRETS = "/api/v1/namespaces/shop/secrets"
+LISTENER = {
+    "name": "USERS",
+    "port": 9093,
+    "tls": {"secretName": "tls"},
+    "authentication": {"type": "scram-sha-512"},
+}
+
+
+def user_secrets(*tls_secrets):
+    """Return the User's Secret after each version of the listener's Secret."""
+
+    async def scenario():
+        api = FakeApi()
+        passwords = SecretPasswords(KubernetesClient(api))
+        obj = new_object(
+            USER, "alice", {"clusterRef": {"name": "demo"}, "authentication": LISTENER["authentication"]}
+        )
+        obj["metadata"] |= {"namespace": "shop", "uid": "u1"}
+        connection = login_connection(cluster_of({"listeners": [LISTENER]}))._replace(bootstrap="demo:9093")
+        credential, results = None, []
+        for files in tls_secrets:
+            data = {name: base64.b64encode(text.encode()).decode() for name, text in files.items()}
+            await api.put(f"{SECRETS}/tls", new_secret("tls", data))
+            certificate = await passwords.ca_certificate("shop", connection.tls_secret)
+            credential, problem = await sync_password(
+                passwords, User.from_object(obj), connection._replace(ca_certificate=certificate), credential
+            )
+            assert problem is None
+            stored = api.objects[f"{SECRETS}/alice"]["data"]
+            results.append({name: base64.b64decode(text).decode() for name, text in stored.items()})
+        return results
+
+    return virtual_run.run(scenario())
+
+
+def test_the_ca_is_copied_renewed_and_removed_and_the_password_stays(tmp_path):
+    old, new = (Authority(tmp_path, name).ca_path.read_text() for name in ("old", "new"))
+    results = user_secrets({"ca.crt": old}, {"ca.crt": new}, {"ca.crt": "not PEM"})
+    assert [one.get("ca.crt") for one in results] == [old, new, None]
+    assert len({one["password"] for one in results}) == 1
+    assert "truststore" not in results[2]["client.properties"]
+    properties = tmp_path / "client.properties"
+    properties.write_text(results[1]["client.properties"])
+    assert client_settings.load(properties).values["ssl.ca.pem"].strip() == new.strip()
+
+
+def test_only_ca_certificates_leave_the_listeners_secret(tmp_path):
+    authority = Authority(tmp_path)
+    authority.issue("server", "localhost")
+    ca, leaf, key = (Path(one).read_text() for one in (authority.ca_path, *sorted(tmp_path.glob("server.*"))))
+    results = user_secrets({"ca.crt": key + ca, "tls.key": key}, {"tls.crt": leaf}, {"tls.crt": ca})
+    assert [one.get("ca.crt") for one in results] == [ca, None, ca]
+    assert "PRIVATE" not in str(results)
