@@ -43,6 +43,8 @@ def cluster(environment: Environment, name: str, bucket: Bucket, prefix: str) ->
             "replicas": 3,
             "storage": {"size": "1Gi"},
             "deletionPolicy": "Delete",
+            # By default, uploaded segments stay on the volumes for up to five more minutes.
+            "brokerConfig": {"log.retention.check.interval.ms": 10_000},
             "listeners": [{"name": "PLAIN", "port": 9092}, environment.outside_listener(slot=1)],
             "tiering": {
                 "bucket": bucket["bucket"],

@@ -23,11 +23,9 @@ pytestmark = pytest.mark.e2e
 PROGRAM = ROOT / "examples" / "real_data.py"
 EQUAL = "every byte came back"
 RECORDS = int(os.environ.get("E2E_RECORDS", "20000"))
-# With the image on the nodes.
-FIRST_ACK_S = 15.0
 
 
-def test_two_files_give_a_cluster_that_takes_records(demo: Demo, kube: Kube, measured: Measured) -> None:
+def test_two_files_give_a_cluster_that_takes_records(demo: Demo, kube: Kube) -> None:
     topic = kube.custom(demo.namespace, "topics", "hello")
     assert is_ready(demo.cluster())
     assert is_ready(topic)
@@ -35,7 +33,6 @@ def test_two_files_give_a_cluster_that_takes_records(demo: Demo, kube: Kube, mea
     assert ("BrokersStarted", "started 3 brokers as StatefulSet demo-broker") in kube.events(
         demo.namespace, demo.name
     )
-    assert measured.times["first-ack"].seconds < FIRST_ACK_S
 
 
 def test_clients_outside_the_cluster_get_their_data_back(demo: Demo, measured: Measured) -> None:

@@ -31,7 +31,6 @@ pytestmark = pytest.mark.e2e
 
 RECORDS = 24_000
 TIERED_S = 420.0
-"""Brokers look every five minutes for segments that need not be local (`log.retention.check.interval.ms`)."""
 CLUSTER = "bucketed"
 
 
