@@ -38,12 +38,14 @@ class Connection(NamedTuple):
     """How clients with a password reach the brokers; `bootstrap` is empty while there is no address.
 
     `tls_secret` names the listener's certificate. `ca_certificate` is the PEM text that verifies it, if that is known.
+    `ca_error` is set if the Secret could not be read.
     """
 
     bootstrap: str
     security_protocol: str
     tls_secret: str = ""
     ca_certificate: str = ""
+    ca_error: StoreError | None = None
 
 
 class Kept(NamedTuple):
@@ -140,6 +142,8 @@ async def sync_password(
         kept = await passwords.look(user)
         if kept is None:
             current = None
+        if connection.ca_error is not None:  # a write now would remove the CA that clients use
+            return Login(current, store_problem(f"Secret {connection.tls_secret}", connection.ca_error))
         return Login(await _credential(passwords, user, connection, kept, current))
     except TakenError as error:
         return Login(None, Trouble(Reason.RESOURCE_CONFLICT, str(error), stalled=True))

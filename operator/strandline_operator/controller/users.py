@@ -31,7 +31,6 @@ from strandline_operator.controller.user_plans import (
     Plan,
     key_of,
     may_issue_credential,
-    store_problem,
 )
 from strandline_operator.controller.user_writes import Enforcement, for_each, in_background, is_done_before
 
@@ -215,7 +214,7 @@ class UserKeeper:
                 )
                 connection = connection._replace(ca_certificate=certificate)
             except StoreError as error:
-                connection = store_problem(f"Secret {connection.tls_secret}", error)
+                connection = connection._replace(ca_error=error)
         return await for_each(keys, lambda key: self._login(enforcement, key, connection))
 
     async def _login(self, enforcement: Enforcement, key: str, connection: Connection | Trouble) -> Login:

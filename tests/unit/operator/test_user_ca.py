@@ -11,8 +11,9 @@ from tests.harness.operator.kopf_app.fake_api import FakeApi
 from tests.harness.operator.kubernetes.builders import cluster_of
 
 from strandline_broker.cluster.model import USER, User, new_object, new_secret
+from strandline_broker.cluster.store import Invalid
 from strandline_operator.cli import client_settings
-from strandline_operator.controller.user_passwords import sync_password
+from strandline_operator.controller.user_passwords import Connection, sync_password
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.passwords import SecretPasswords, login_connection
 
@@ -25,16 +26,20 @@ LISTENER = {
 }
 
 
+def alice():
+    obj = new_object(
+        USER, "alice", {"clusterRef": {"name": "demo"}, "authentication": LISTENER["authentication"]}
+    )
+    obj["metadata"] |= {"namespace": "shop", "uid": "u1"}
+    return User.from_object(obj)
+
+
 def user_secrets(*tls_secrets):
     """Return the User's Secret after each version of the listener's Secret."""
 
     async def scenario():
         api = FakeApi()
         passwords = SecretPasswords(KubernetesClient(api))
-        obj = new_object(
-            USER, "alice", {"clusterRef": {"name": "demo"}, "authentication": LISTENER["authentication"]}
-        )
-        obj["metadata"] |= {"namespace": "shop", "uid": "u1"}
         connection = login_connection(cluster_of({"listeners": [LISTENER]}))._replace(bootstrap="demo:9093")
         credential, results = None, []
         for files in tls_secrets:
@@ -42,7 +47,7 @@ def user_secrets(*tls_secrets):
             await api.put(f"{SECRETS}/tls", new_secret("tls", data))
             certificate = await passwords.ca_certificate("shop", connection.tls_secret)
             credential, problem = await sync_password(
-                passwords, User.from_object(obj), connection._replace(ca_certificate=certificate), credential
+                passwords, alice(), connection._replace(ca_certificate=certificate), credential
             )
             assert problem is None
             stored = api.objects[f"{SECRETS}/alice"]["data"]
@@ -70,3 +75,20 @@ def test_only_ca_certificates_leave_the_listeners_secret(tmp_path):
     results = user_secrets({"ca.crt": key + ca, "tls.key": key}, {"tls.crt": leaf}, {"tls.crt": ca})
     assert [one.get("ca.crt") for one in results] == [ca, None, ca]
     assert "PRIVATE" not in str(results)
+
+
+def test_an_unreadable_ca_keeps_the_secret_and_does_not_delay_a_revocation():
+    async def scenario():
+        api = FakeApi()
+        passwords = SecretPasswords(KubernetesClient(api))
+        connection = Connection("demo:9093", "SASL_SSL", "tls", "certificate")
+        credential, _ = await sync_password(passwords, alice(), connection, None)
+        failing = connection._replace(ca_certificate="", ca_error=Invalid("forbidden"))
+        kept, problem = await sync_password(passwords, alice(), failing, credential)
+        assert kept == credential
+        assert "Secret tls" in problem.message
+        assert "ca.crt" in api.objects[f"{SECRETS}/alice"]["data"]
+        await api.remove(f"{SECRETS}/alice")
+        assert (await sync_password(passwords, alice(), failing, credential)).credential is None
+
+    virtual_run.run(scenario())
