@@ -88,6 +88,10 @@ def _acls(count: int = 1, **fields: Any) -> Change:
     return lambda u: u["spec"].update(authorization={"type": "simple", "acls": [one] * count})
 
 
+def _listener(**fields: Any) -> Change:
+    return lambda cluster: cluster["spec"]["listeners"][0].update(fields)
+
+
 def _issuer(**fields: Any) -> Change:
     return _login({"type": "oauth", **fields}, tls={"secretName": "s"})
 
@@ -270,6 +274,11 @@ CASES = [
     Case("audience and CA", CLUSTER, _issuer(issuer="https://x", audience="kafka", caBundle={"secretName": "ca"})),
     Case("an audience without an issuer", CLUSTER, _issuer(audience="kafka"), "are for an external issuer"),
     Case("an issuer's CA from nowhere", CLUSTER, _issuer(issuer="https://x", caBundle={}), "with the issuer's CAs"),
+    Case("fixed node ports", CLUSTER, _listener(type="NodePort", nodePort=30092, advertisedPort=9092)),
+    Case("a node port of another type", CLUSTER, _listener(type="ClusterIP", nodePort=30092), "only to type NodePort"),
+    Case("an advertised port alone", CLUSTER, _listener(type="NodePort", advertisedPort=9092), "set nodePort too"),
+    Case("a traffic policy", CLUSTER, _listener(type="LoadBalancer", externalTrafficPolicy="Local")),
+    Case("an internal policy", CLUSTER, _listener(externalTrafficPolicy="Local"), "NodePort and LoadBalancer"),
     Case("two audiences", CLUSTER, _two_audiences, "need the same audience"),
     Case("a password and an issuer", CLUSTER, _login({"type": "scram-sha-512", "issuer": "https://x"}), "for type oauth"),
     Case(

@@ -22,6 +22,8 @@ class Connection:
     listener = SimpleNamespace(internal=False, name="C")
     context = None
     client_id = None
+    principal = "User:ANONYMOUS"
+    quotas = None
 
     def __init__(self) -> None:
         self.resumed = 0

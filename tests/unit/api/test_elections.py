@@ -195,7 +195,7 @@ def test_a_target_that_is_reached_already(version: int) -> None:
             (0, 1),
             True,
             ErrorCode.INVALID_REPLICA_ASSIGNMENT,
-            "All 2 partitions of a topic have the same number",
+            "Until all brokers are upgraded",
         ),
         ((0, 1), False, ErrorCode.INVALID_REPLICATION_FACTOR, "changed from 1 to 2"),
         ((), True, ErrorCode.INVALID_REPLICA_ASSIGNMENT, "empty replica list"),
