@@ -80,3 +80,9 @@ def test_a_power_loss_right_after_sealing_a_segment_keeps_its_aborted_transactio
     """The producer snapshot survived and the index of aborted transactions did not, so aborted records became visible."""
     verdict = run_schedule(draw_combined(COMBINED_SEEDS + 174))
     assert verdict.ok, verdict.violations
+
+
+def test_a_replica_that_copied_a_compacted_log_knows_every_leader_epoch() -> None:
+    """Compaction had removed all batches of an epoch. As the leader, the copy made a follower cut committed records."""
+    verdict = run_schedule(draw_combined(COMBINED_SEEDS + 200))
+    assert verdict.ok, verdict.violations

@@ -288,6 +288,7 @@ class LogCleaner:
                 if entry.last_offset < best.upper_offset
             },
             aborted_later=aborted_later(log, best.upper_offset),
+            epoch_starts=[start for _, start in log.epochs.entries if start > log.start_offset],
             dedupe_buffer_bytes=self.config.dedupe_buffer_bytes,
             io_buffer_bytes=self.config.io_buffer_bytes,
             max_bytes_per_second=self.config.max_bytes_per_second,

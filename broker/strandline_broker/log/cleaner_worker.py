@@ -157,6 +157,8 @@ class Job:
     """Active producers: (offset of the last record, -1 for a marker, and epoch)."""
     aborted_later: tuple[AbortedTransaction, ...] = ()
     """Aborted transactions that begin in the sources and have their markers behind them."""
+    epoch_starts: Sequence[int] = ()
+    """Offsets at which leader epochs begin. Their batches stay, because a new replica learns the epochs from them."""
     dedupe_buffer_bytes: int = DEFAULT_DEDUPE_BUFFER_BYTES
     io_buffer_bytes: int = DEFAULT_IO_BUFFER_BYTES
     max_bytes_per_second: int = 0
@@ -383,6 +385,7 @@ class InlineWorker:
     def _copy(self, group: Group, segment: Segment, result: Cleaned) -> bool:
         """Fill the new segment; return whether it holds anything else than its sources."""
         rewritten = False
+        epoch_starts = frozenset(self._job.epoch_starts)
         filled = [source for source in group.sources if source.size]
         for source in filled:
             end = source.size if source is filled[-1] else -1
@@ -399,9 +402,8 @@ class InlineWorker:
                         raise CorruptBatch(source.path, -1, f"wrong checksum of {where}")
                     result.records_read += header.record_count
                     clean = self._clean_marker if header.is_control else self._clean_batch
-                    kept, timestamp = clean(
-                        source, chunk, batch, start, header, result, segment, keep=position == end
-                    )
+                    keep = position == end or header.base_offset in epoch_starts
+                    kept, timestamp = clean(source, chunk, batch, start, header, result, segment, keep=keep)
                     rewritten = rewritten or kept is not batch
                     if kept is not None:
                         output.append((kept, header.base_offset, header.last_offset, timestamp, len(kept)))
@@ -427,7 +429,8 @@ class InlineWorker:
         """Return what is to be written of a batch, and its largest timestamp; None for nothing.
 
         A batch stays, if need be without records, where it is a producer's last one or the last one of its
-        segment (`keep`), so that segments go on ending where the next ones begin.
+        segment (`keep`), so that segments still end where the next ones begin. `keep` is also set for the first batch of
+        a leader epoch.
         """
         is_aborted = self._outcomes.is_aborted(header)
         if header.base_offset >= self._mapped_end:

@@ -12,7 +12,7 @@ from uuid import UUID
 
 import pytest
 from tests.harness import virtual_run
-from tests.harness.log.cleaner_support import contents, keyed, prepare
+from tests.harness.log.cleaner_support import batches_of, contents, keyed, prepare
 from tests.harness.log.support import NOW_MS, append
 
 from strandline_broker.log.checkpoints import CLEANER_OFFSETS, read_offsets
@@ -289,3 +289,19 @@ def test_the_map_takes_no_more_memory_than_stated() -> None:
         peak = tracemalloc.get_traced_memory()[1] - before
         tracemalloc.stop()
         assert peak / count < ENTRY_BYTES
+
+
+def test_a_copy_of_a_compacted_log_knows_where_each_leader_epoch_begins(tmp_path: Path) -> None:
+    async def test(harness: Harness) -> None:
+        log, copy = harness.log("source", 0), harness.log("copy", 0)
+        for epoch in (0, 0, 1, 1, 2, 2, 2):
+            append(log, keyed([(b"key", b"value")]), epoch=epoch)
+        log.roll(NOW_MS)
+        log.sync()
+        assert await harness.cleaner.clean_once()
+        assert len(contents(log)) == 1
+        for _, batch in batches_of(log):
+            copy.append_follower(memoryview(batch))
+        assert [copy.epoch_end_offset(epoch)[1] for epoch in (0, 1, 2)] == [2, 4, 7]
+
+    run(tmp_path, test)
