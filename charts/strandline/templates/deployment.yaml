@@ -68,7 +68,7 @@ spec:
               value: {{ dig "networkPolicy" "" $brokers | quote }}
             - name: STRANDLINE_OPERATOR_RACK_KEYS
               value: {{ join "," $brokers.rackKeys | quote }}
-            {{- with .Values.brokers.podTemplate }}
+            {{- with $brokers.podTemplate }}
             - name: STRANDLINE_OPERATOR_ALLOW_HOST_PATH
               value: {{ .allowHostPath | default "" | quote }}
             - name: STRANDLINE_OPERATOR_ALLOW_PRIVILEGED
