@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from e2e import installation
+from e2e import installation, operators
 from e2e.names import SYSTEM
 
 if TYPE_CHECKING:
@@ -39,6 +39,11 @@ def pytest_ignore_collect(config: pytest.Config) -> bool | None:
         warnings.simplefilter("ignore", DeprecationWarning)
         import kafka  # type: ignore[import-untyped]  # noqa: F401
     return None
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    # The upgrade test replaces the installation that the other tests share.
+    items.sort(key=lambda item: item.path.name != "test_upgrade.py")
 
 
 _measured: list[Measured] = []
@@ -85,14 +90,18 @@ def hooks(environment: Environment) -> Hooks:
 
 
 @pytest.fixture(scope="session")
-def operator(kube: Kube, environment: Environment) -> Iterator[Kube]:
-    """The operator, installed by Helm."""
-
-    installation.clean_up(kube, SYSTEM, NAMESPACE)
-    installation.install(kube, SYSTEM)
-    yield kube
+def install_log(kube: Kube, environment: Environment) -> Iterator[list[str]]:
+    """Install the operator with Helm, and yield its first log lines."""
+    installation.reset(kube)
+    yield installation.install(kube)
     if not environment.keep:
         installation.clean_up(kube, SYSTEM, NAMESPACE)
+
+
+@pytest.fixture(scope="session")
+def operator(kube: Kube, install_log: list[str]) -> Kube:
+    """The Kubernetes cluster with the operator installed."""
+    return kube
 
 
 @pytest.fixture(scope="session")
@@ -123,9 +132,8 @@ def bucket() -> dict[str, str]:
 
 @pytest.fixture
 def operator_node(operator: Kube) -> str:
-    """The node on which the operator runs."""
-    pods = operator.core.list_namespaced_pod(SYSTEM, _request_timeout=15).items
-    return next(str(pod.spec.node_name) for pod in pods if pod.metadata.deletion_timestamp is None)
+    """The node of the active operator."""
+    return operators.active_and_standby(operator)[0].node
 
 
 @pytest.fixture(autouse=True)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections import Counter
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
@@ -25,6 +27,7 @@ class BrokerPod:
     container_id: str
     restarts: int
     revision: str
+    image: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,6 +81,26 @@ class Demo:
         return len(brokers) == cluster["spec"]["replicas"] and all(
             broker.ready and broker.revision == newest for broker in brokers
         )
+
+    @contextlib.contextmanager
+    def staying_ready(self) -> Iterator[None]:
+        """Watch every version of the Cluster during the block, and fail if its condition `Ready` was ever not true."""
+        ready = '.status.conditions[?(@.type=="Ready")]'
+        output = f'--output=jsonpath={{{ready}.status}} {{{ready}.message}}{{"\\n"}}'
+        with self.kube.start_kubectl(
+            "get", "cluster.strandline.io", self.name, "--namespace", self.namespace, "--watch", output
+        ) as watch:
+            assert watch.stdout is not None
+            try:
+                seen = [watch.stdout.readline()]
+                yield
+                assert watch.poll() is None, "the watch ended early"
+            finally:
+                watch.terminate()
+            seen += watch.stdout.readlines()
+        print(f"Ready in {len(seen)} versions of the Cluster:\n", *dict.fromkeys(seen), end="")
+        assert len(seen) > 1, "the Cluster did not change"
+        assert all(line.startswith("True ") for line in seen), seen
 
     def _doing(self) -> str:
         return f"kubectl -n {self.namespace} describe cluster {self.name}"
@@ -168,4 +191,5 @@ def _broker_pod(pod: Any) -> BrokerPod:
         container_id=running[0].container_id.rpartition("/")[2] if running else "",
         restarts=sum(one.restart_count for one in statuses),
         revision=pod.metadata.labels.get("controller-revision-hash", ""),
+        image=next(one.image for one in pod.spec.containers if one.name == CONTAINER),
     )

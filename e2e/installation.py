@@ -7,8 +7,10 @@ from pathlib import Path
 from typing import IO, Any
 
 import kubernetes
+from e2e import documented, operators
 from e2e.environment import CHART, ROOT
 from e2e.kube import Kube, wait_for
+from e2e.names import SYSTEM, TEST_NAMESPACES
 
 RELEASE = "strandline"
 CLIENT_POD = "client"
@@ -17,22 +19,42 @@ FIRST_ACK = ROOT / "e2e" / "client" / "first_ack.py"
 _GONE_S = 180.0
 
 
-def install(kube: Kube, system: str) -> None:
-    """`helm install`, and wait until the operator is active. Newer definitions than those in the cluster are applied."""
+def install(kube: Kube) -> list[str]:
+    """Run the documented installation with the chart's default values, then set the values that this cluster needs.
+
+    Returns what the operators logged with the default values.
+    """
     environment = kube.environment
-    repository, tag = environment.repository_and_tag
-    kube.kubectl("apply", "--server-side", "--force-conflicts", "-f", str(ROOT / "crds"))
-    values = f"image.repository={repository},image.tag={tag},image.pullPolicy={environment.pull_policy}"
+    documented.run(environment, "install")
+    log = [line for pod in operators.active_and_standby(kube) for line in operators.log(kube, pod)]
     kube.helm(
-        "install", RELEASE, str(CHART), "--namespace", system, "--create-namespace", "--set", values,
-        *environment.helm_arguments, "--wait", "--timeout", "3m",
+        "upgrade", RELEASE, str(CHART), "--namespace", SYSTEM, "--reset-then-reuse-values", "--wait",
+        "--set", f"image.pullPolicy={environment.pull_policy}", *environment.helm_arguments,
     )  # fmt: skip
+    return log
 
 
-def clean_up(kube: Kube, system: str, namespace: str) -> None:
+def reset(kube: Kube) -> None:
+    """Remove what earlier runs left, including the CRDs, so that the next installation is a first one."""
+    if _kind_exists(kube, "clusters"):
+        found = kube.kubectl(
+            "get", "clusters.strandline.io,topics.strandline.io,partitionsets.strandline.io",
+            "--all-namespaces", "--output=jsonpath={.items[*].metadata.namespace}",
+        )  # fmt: skip
+        others = sorted(set(found.split()) - set(TEST_NAMESPACES))
+        assert not others, (
+            f"the tests delete Strandline's CRDs, but {others} use them; use another Kubernetes cluster"
+        )
+    clean_up(kube, SYSTEM, *TEST_NAMESPACES)
+    remove_namespace(kube, SYSTEM)
+    kube.kubectl("delete", "--ignore-not-found", "--filename", str(ROOT / "crds"))
+
+
+def clean_up(kube: Kube, system: str, *namespaces: str) -> None:
     """Remove what a run made, also one that was interrupted. The definitions stay, as Helm leaves them."""
     kube.helm("uninstall", RELEASE, "--namespace", system, "--ignore-not-found", "--wait")
-    remove_namespace(kube, namespace)
+    for namespace in namespaces:
+        remove_namespace(kube, namespace)
 
 
 def remove_namespace(kube: Kube, namespace: str, *, by_force: bool = True) -> None:

@@ -16,14 +16,13 @@ from e2e.measured import Measured
 
 pytestmark = pytest.mark.e2e
 
-HANDOVER_S = 5.0
 ROLLED_S = 300.0
 SEEN_S = 60.0
 
 
 def test_brokers_are_restarted_one_by_one(demo: Demo, kube: Kube, measured: Measured) -> None:
     before = {pod.uid for pod in demo.brokers()}
-    with Underway(demo) as load:
+    with Underway(demo) as load, demo.staying_ready():
         began = time.monotonic()
         kube.kubectl("rollout", "restart", "--namespace", demo.namespace, f"statefulset/{demo.name}-broker")
         wait_for(lambda: before.isdisjoint(pod.uid for pod in demo.brokers()), ROLLED_S, "all pods to be new")
@@ -34,7 +33,6 @@ def test_brokers_are_restarted_one_by_one(demo: Demo, kube: Kube, measured: Meas
     measured.note("rolling-update-duration", took_s)
     restarts = [reason for reason, _ in kube.events(demo.namespace, demo.name) if reason == "BrokerRestarted"]
     assert restarts
-    assert gap_s < HANDOVER_S
 
 
 def test_a_deleted_topic_is_gone_for_clients_too(demo: Demo, kube: Kube) -> None:

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 from examples.real_data import find_source
 
+from e2e import operators
 from e2e.demo import Demo
 from e2e.environment import ROOT
 from e2e.installation import copy_to_client, in_client
@@ -33,6 +34,21 @@ def test_two_files_give_a_cluster_that_takes_records(demo: Demo, kube: Kube) -> 
     assert ("BrokersStarted", "started 3 brokers as StatefulSet demo-broker") in kube.events(
         demo.namespace, demo.name
     )
+
+
+def test_one_operator_is_active_and_one_stands_by(demo: Demo, kube: Kube) -> None:
+    active, standby = operators.active_and_standby(kube)
+    assert "strandline_operator_leader 0.0" in operators.metrics(kube, standby)
+    metrics = operators.metrics(kube, active)
+    assert "strandline_operator_leader 1.0" in metrics
+    labels = f'cluster_name="{demo.name}",cluster_namespace="{demo.namespace}"'
+    assert f"strandline_operator_live_brokers{{{labels}}} 3.0" in metrics
+
+
+def test_a_first_install_logs_no_error(install_log: list[str]) -> None:
+    print(*install_log, sep="\n")
+    assert any("this process is the active operator" in line for line in install_log)
+    assert not [line for line in install_log if " ERROR " in line]
 
 
 def test_clients_outside_the_cluster_get_their_data_back(demo: Demo, measured: Measured) -> None:

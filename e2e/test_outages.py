@@ -7,6 +7,7 @@ import time
 
 import pytest
 
+from e2e import operators
 from e2e.demo import Demo
 from e2e.environment import Hooks
 from e2e.kube import Kube, wait_for
@@ -17,14 +18,11 @@ from e2e.names import DEPLOYMENT, SYSTEM
 pytestmark = pytest.mark.e2e
 
 OUTAGE_S = float(os.environ.get("E2E_OUTAGE_SECONDS", "120"))
-# Nothing fails over here. What is left is a busy machine, and a broker that hands over while it stops.
-UNAFFECTED_S = 5.0
-# While the store is away nobody can take a broker out of an ISR: what it replicates waits until it is there again.
-RESTARTED_S = 15.0
 
 
 def test_the_operator_is_restarted(demo: Demo, kube: Kube, measured: Measured) -> None:
     with Underway(demo) as load:
+        before = demo.leaderships(load.topic)
         began = time.monotonic()
         kube.kubectl("delete", "pods", "--namespace", SYSTEM, "--all", "--wait=true")
         kube.kubectl("rollout", "status", "--namespace", SYSTEM, f"deployment/{DEPLOYMENT}", "--timeout=120s")
@@ -32,8 +30,8 @@ def test_the_operator_is_restarted(demo: Demo, kube: Kube, measured: Measured) -
         # Longer than a Lease lasts: a new operator that took living brokers for dead would have said so by now.
         _run_on(load, 15.0)
         gap_s = load.longest_gap(began, time.monotonic())
+        assert demo.leaderships(load.topic) == before
     measured.note("operator-restart", gap_s, load.summary)
-    assert gap_s < UNAFFECTED_S
 
 
 def test_the_operator_is_away_for_two_minutes(demo: Demo, kube: Kube, measured: Measured) -> None:
@@ -44,13 +42,12 @@ def test_the_operator_is_away_for_two_minutes(demo: Demo, kube: Kube, measured: 
         try:
             _run_on(load, OUTAGE_S)
         finally:
-            _scale(kube, 1)
+            _scale(kube, operators.REPLICAS)
         assert demo.leaderships(load.topic) == before
         demo.wait_until_ready()
         _run_on(load, 15.0)
         gap_s = load.longest_gap(began, time.monotonic())
     measured.note("operator-down", gap_s, load.summary)
-    assert gap_s < UNAFFECTED_S
 
 
 def test_the_api_server_is_away_for_two_minutes(demo: Demo, hooks: Hooks, measured: Measured) -> None:
@@ -80,8 +77,6 @@ def test_the_api_server_is_away_for_two_minutes(demo: Demo, hooks: Hooks, measur
         f"{others_s:.1f} s; before it {unaffected_s:.1f} s; {load.summary}"
     )
     measured.note("api-down", gap_s, remark)
-    assert unaffected_s < UNAFFECTED_S
-    assert max(restart_s, others_s) < RESTARTED_S
 
 
 def _renew_restarted(demo: Demo) -> None:

@@ -1,0 +1,52 @@
+"""Runs the commands of docs/kubernetes.md word for word, so that the page cannot differ from what is tested.
+
+A tested block is the `console` block after `<!-- tested: NAME -->`. The page sets REPOSITORY and TAG in the shell.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import textwrap
+
+from e2e.environment import ROOT, Environment
+
+PAGE = ROOT / "docs" / "kubernetes.md"
+BLOCKS = ("install", "upgrade-operator", "upgrade-brokers")
+_TIMEOUT_S = 900.0
+_PROGRAMS = 'kubectl() { command "$KUBECTL" "$@"; }; helm() { command "$HELM" "$@"; }\n'
+
+
+def commands(name: str) -> list[str]:
+    """Return the commands of a block without their prompts. Raises AssertionError if the page lacks the block."""
+    pattern = rf"<!-- tested: {re.escape(name)} -->\n *```console\n(.*?)```"
+    blocks = re.findall(pattern, PAGE.read_text(encoding="utf-8"), re.DOTALL)
+    assert len(blocks) == 1, f"{PAGE.name} has {len(blocks)} blocks marked `tested: {name}`"
+    return re.findall(r"^\$ ((?:.*\\\n)*.*)", textwrap.dedent(blocks[0]), re.MULTILINE)
+
+
+def run(environment: Environment, name: str) -> None:
+    """Run a block in the repository's root, and print it with its output. Raises AssertionError if a command fails."""
+    repository, tag = environment.repository_and_tag
+    variables = {
+        "REPOSITORY": repository,
+        "TAG": tag,
+        "KUBECONFIG": str(environment.kubeconfig),
+        "KUBECTL": environment.kubectl,
+        "HELM": environment.helm,
+    }
+    for command in commands(name):
+        done = subprocess.run(
+            ["bash", "-euc", _PROGRAMS + command],
+            cwd=ROOT,
+            env=os.environ | variables,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            timeout=_TIMEOUT_S,
+            check=False,
+        )
+        print(f"$ {command}\n{done.stdout}", end="")
+        assert done.returncode == 0, f"{command}: {done.stdout}"

@@ -1,0 +1,56 @@
+"""The operator's pods: which one is active, and what they report."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from e2e.kube import Kube, wait_for
+from e2e.names import DEPLOYMENT, SYSTEM
+
+REPLICAS = 2
+_LEASE = "strandline-operator"
+_PORT = 8080
+
+
+@dataclass(frozen=True, slots=True)
+class OperatorPod:
+    """A ready operator."""
+
+    name: str
+    node: str
+
+
+def active_and_standby(kube: Kube) -> tuple[OperatorPod, OperatorPod]:
+    """Wait until two operators are ready and one of them holds the Lease."""
+
+    def look() -> tuple[OperatorPod, OperatorPod] | None:
+        pods = {
+            pod.metadata.name: OperatorPod(pod.metadata.name, pod.spec.node_name)
+            for pod in kube.core.list_namespaced_pod(SYSTEM, _request_timeout=15).items
+            if pod.metadata.deletion_timestamp is None
+            and any(one.type == "Ready" and one.status == "True" for one in pod.status.conditions or ())
+        }
+        active = pods.pop(lease_holder(kube), None)
+        return (active, pods.popitem()[1]) if active is not None and len(pods) == 1 else None
+
+    found = wait_for(look, 300.0, f"two ready pods of {DEPLOYMENT}", interval_s=1.0)
+    assert found is not None
+    return found
+
+
+def lease_holder(kube: Kube) -> str:
+    """Return the name of the pod that holds the operator's Lease."""
+    return kube.kubectl(
+        "get", "lease", _LEASE, "--namespace", SYSTEM, "--output=jsonpath={.spec.holderIdentity}"
+    )
+
+
+def metrics(kube: Kube, pod: OperatorPod) -> list[str]:
+    """Return the lines of an operator's metrics."""
+    path = f"/api/v1/namespaces/{SYSTEM}/pods/{pod.name}:{_PORT}/proxy/metrics"
+    return kube.kubectl("get", "--raw", path).splitlines()
+
+
+def log(kube: Kube, pod: OperatorPod) -> list[str]:
+    """Return the lines of an operator's log."""
+    return kube.kubectl("logs", "--namespace", SYSTEM, pod.name).splitlines()

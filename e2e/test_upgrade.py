@@ -1,0 +1,141 @@
+"""The documented upgrade from an earlier version's chart, CRDs and image, while clients write and read.
+
+    E2E_PREVIOUS_IMAGE   the earlier image, as nodes know it
+    E2E_PREVIOUS_CHART   the directory of the earlier chart
+
+The test replaces the CRDs and the operator, so it runs before the tests that share an installation.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from e2e import documented, installation, operators, transactions
+from e2e.demo import READY_S, Demo
+from e2e.environment import CHART
+from e2e.kube import Kube, is_ready, wait_for
+from e2e.load import Underway
+from e2e.measured import Measured
+from e2e.names import SYSTEM
+from strandline_broker.cluster.model import FORMAT_VERSION, BrokerLease
+
+pytestmark = pytest.mark.e2e
+
+# The namespace in the documented commands.
+NAMESPACE = "shop"
+LEDGER, DELETED = "ledger", "deleted"
+
+
+@pytest.fixture
+def previous(kube: Kube, tmp_path: Path) -> Iterator[Demo]:
+    """A Cluster `demo` with two Topics, all on the earlier version."""
+    image, chart = os.environ.get("E2E_PREVIOUS_IMAGE"), os.environ.get("E2E_PREVIOUS_CHART")
+    if not image or not chart:
+        pytest.skip("E2E_PREVIOUS_IMAGE and E2E_PREVIOUS_CHART are not set; `make e2e-lab` sets them")
+    installation.reset(kube)
+    repository, _, tag = image.rpartition(":")
+    kube.helm(
+        "install", installation.RELEASE, chart, "--namespace", SYSTEM, "--create-namespace", "--wait",
+        "--set-string", f"image.repository={repository},image.tag={tag}", *kube.environment.helm_arguments,
+    )  # fmt: skip
+    kube.kubectl("create", "namespace", NAMESPACE)
+    listeners = [{"name": "PLAIN", "port": 9092}, {"name": "OUTSIDE", "port": 9094, "type": "NodePort"}]
+    _apply(kube, tmp_path, "Cluster", {"name": "demo"}, {"replicas": 3, "listeners": listeners})
+    demo = Demo(kube, NAMESPACE)
+    demo.wait_until_ready()
+    for name in (LEDGER, DELETED):
+        _apply_topic(kube, tmp_path, {"name": name})
+    assert _images(demo) == {image}
+    yield demo
+    if not kube.environment.keep:
+        installation.clean_up(kube, SYSTEM, NAMESPACE)
+
+
+def test_the_documented_upgrade_loses_nothing(
+    previous: Demo, kube: Kube, measured: Measured, tmp_path: Path
+) -> None:
+    demo, bootstrap = previous, previous.outside()
+    # This transaction stays open through the upgrade, and one of its topics is deleted meanwhile.
+    slow = transactions.transactional_producer(bootstrap, "slow")
+    slow.begin_transaction()
+    pending = {topic: transactions.write(slow, topic, "slow") for topic in (LEDGER, DELETED)}
+    kube.kubectl("delete", "topic.strandline.io", DELETED, "--namespace", NAMESPACE)
+    # Earlier docs told users to pass this flag, which leaves the new chart's values unset.
+    kube.helm(
+        "upgrade",
+        installation.RELEASE,
+        str(CHART),
+        "--namespace",
+        SYSTEM,
+        "--reuse-values",
+        "--dry-run=server",
+    )
+
+    with Underway(demo) as load, transactions.transacting(bootstrap, LEDGER) as committed:
+        began, pods = time.monotonic(), {pod.uid for pod in demo.brokers()}
+        documented.run(kube.environment, "upgrade-operator")
+        _wait_for_new_operator(kube)
+        demo.wait_until_ready()
+        assert {pod.uid for pod in demo.brokers()} == pods, "a new operator restarts no broker"
+        with demo.staying_ready():
+            documented.run(kube.environment, "upgrade-brokers")
+        assert _images(demo) == {kube.environment.image}, "`kubectl wait` returned too early"
+        demo.wait_until_ready()
+        took_s = time.monotonic() - began
+        gap_s = load.longest_gap(began, load.recovery(range(load.partitions), time.monotonic()))
+
+    assert _format_versions(kube) == {FORMAT_VERSION}
+    transactions.end(slow, commit=True)
+    expected = sorted(committed + pending[LEDGER])
+    assert transactions.read_committed(bootstrap, LEDGER, len(expected)) == expected
+    _apply_topic(kube, tmp_path, {"name": DELETED, "annotations": {"strandline.io/undelete": "true"}})
+    assert transactions.read_committed(bootstrap, DELETED, len(pending[DELETED])) == pending[DELETED]
+    measured.note("upgrade", gap_s, f"{load.summary}; {len(expected)} records in committed transactions")
+    measured.note("upgrade-duration", took_s)
+
+
+def _wait_for_new_operator(kube: Kube) -> None:
+    """Wait until the new operator has reconciled the Cluster's Kubernetes objects twice."""
+    active, _ = operators.active_and_standby(kube)
+    series = 'reconcile_duration_seconds_count{cluster_name="demo",cluster_namespace="shop",loop="resources"}'
+
+    def passes() -> float:
+        return sum(float(line.split()[-1]) for line in operators.metrics(kube, active) if series in line)
+
+    wait_for(lambda: passes() >= 2, READY_S, "the new operator to reconcile the Cluster", interval_s=1.0)
+
+
+def _apply(kube: Kube, folder: Path, kind: str, metadata: dict[str, Any], spec: dict[str, Any]) -> None:
+    file = folder / "manifest.json"
+    file.write_text(
+        json.dumps({"apiVersion": "strandline.io/v1alpha1", "kind": kind, "metadata": metadata, "spec": spec})
+    )
+    kube.kubectl("apply", "--namespace", NAMESPACE, "--filename", str(file))
+
+
+def _apply_topic(kube: Kube, folder: Path, metadata: dict[str, Any]) -> None:
+    spec = {
+        "clusterRef": {"name": "demo"},
+        "partitions": transactions.PARTITIONS,
+        "replicas": 3,
+        "deletionPolicy": "Delete",
+    }
+    _apply(kube, folder, "Topic", metadata, spec)
+    name = metadata["name"]
+    wait_for(lambda: is_ready(kube.custom(NAMESPACE, "topics", name)), READY_S, f"Topic {name} to be ready")
+
+
+def _images(demo: Demo) -> set[str]:
+    return {pod.image for pod in demo.brokers()}
+
+
+def _format_versions(kube: Kube) -> set[int]:
+    leases = json.loads(kube.kubectl("get", "leases", "--namespace", NAMESPACE, "--output", "json"))["items"]
+    return {BrokerLease.from_object(lease).format_version for lease in leases}
