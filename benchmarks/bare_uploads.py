@@ -27,6 +27,7 @@ from benchmarks.load import LoadError
 
 PLACES = 16
 """Objects that are written again and again."""
+MIN_SHARE_OF_RATE = 0.9
 _END_S = 60.0
 
 
@@ -57,7 +58,7 @@ def uploads(places: Sequence[str], object_bytes: int, bytes_per_s: int) -> Itera
     took_s = time.monotonic() - began
     if process.returncode != 0 or not output.strip().isdigit():
         raise LoadError(f"bare uploads failed ({process.returncode}): {output[-500:]}")
-    if int(output) < 0.9 * bytes_per_s * (took_s - 2.0):
+    if int(output) < MIN_SHARE_OF_RATE * bytes_per_s * (took_s - 2.0):
         raise LoadError(f"{int(output)} bytes were put in {took_s:.0f} s, less than was asked for")
 
 

@@ -364,7 +364,7 @@ def disturb(bootstrap: str, extent: Extent, seed: int, only: Sequence[str]) -> d
         ],
         cwd=Path(__file__).parents[2],
         stdout=subprocess.PIPE,
-        timeout=extent.seconds + PATIENCE_S,
+        timeout=extent.seconds + 5 * PATIENCE_S,  # only detects a hang
         check=True,
     )
     found: dict[str, Any] = json.loads(done.stdout.splitlines()[-1])

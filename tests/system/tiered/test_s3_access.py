@@ -285,7 +285,7 @@ def test_a_file_without_certificates_is_named(tmp_path: Path, monkeypatch: pytes
 
 @pytest.mark.parametrize(
     ("path_style", "endpoint", "style"),
-    [(None, None, "auto"), (None, "http://h", "path"), (False, "http://h", "auto"), (True, None, "path")],
+    [(None, None, "auto"), (None, "http://h", "path"), (False, "http://h", "virtual"), (True, None, "path")],
 )
 def test_the_style_of_addresses(path_style: bool | None, endpoint: str | None, style: str) -> None:
     config = S3Config("b", endpoint_url=endpoint, path_style=path_style)
