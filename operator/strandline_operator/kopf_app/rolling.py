@@ -124,10 +124,9 @@ class RollingUpdate:
             expected_brokers(stateful_set["spec"]["replicas"], view.leases, view.state),
         )
         cluster = f"{self._namespace}/{self._cluster_name}"
+        if unapplied and isinstance(outcome, Restart):
+            outcome = Wait(f"brokers are not restarted until {unapplied} can be applied")
         match outcome:
-            case Restart() if unapplied:
-                reason = f"brokers are not restarted until {unapplied} can be applied"
-                return Progress(done=False, troubles=(_trouble(reason),))
             case Restart():
                 first = self._turns.take(cluster) if changed_by_operator(stateful_set) else ""
                 if first:
