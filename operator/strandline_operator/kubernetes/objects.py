@@ -27,7 +27,6 @@ from typing import Any, Final
 
 from strandline_broker.cluster.model import GROUP, LABEL_CLUSTER, Object, cluster_state_name
 from strandline_broker.cluster.user_credentials import credentials_secret_name, new_credentials_secret
-from strandline_broker.server.config import RACK_AWARE_REPLICA_SELECTOR
 from strandline_operator.kubernetes.addresses import (
     ANNOTATION_PLACEMENT,
     DEFAULT_RACK_KEY,
@@ -145,7 +144,7 @@ def broker_settings(blueprint: Blueprint) -> dict[str, Any]:
     if blueprint.cluster.spec.get("interBrokerEncryption") == "None" and blueprint.same_version:
         settings["inter_broker_encryption"] = False
     if (blueprint.cluster.spec.get("rack") or {}).get("followerReads"):
-        settings["replica_selector_class"] = RACK_AWARE_REPLICA_SELECTOR
+        settings["replica_selector_class"] = "org.apache.kafka.common.replica.RackAwareReplicaSelector"
     settings |= tiering_settings(blueprint)
     encrypted = [listener for listener in listeners if listener.tls_secret]
     if encrypted:
