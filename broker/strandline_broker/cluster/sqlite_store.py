@@ -95,7 +95,11 @@ def connect(path: str, *, durable: bool = True) -> sqlite3.Connection:
     )
     # FULL: a write that was acknowledged is on disk, also after a power cut. An ISR or an epoch must never
     # step back.
-    connection.execute(f"PRAGMA synchronous={'FULL' if durable else 'NORMAL'}")
+    try:
+        connection.execute(f"PRAGMA synchronous={'FULL' if durable else 'NORMAL'}")
+    except sqlite3.Error:
+        connection.close()
+        raise
     return connection
 
 

@@ -96,6 +96,8 @@ NEXT_STEPS: Final[Mapping[str, str]] = {
     "PartitionsUnderMinIsr": "Start the missing broker, or lower min.insync.replicas.",
     "PartitionsUnderReplicated": "If it lasts, look for a broker that is dead, slow or throttled.",
     "Paused": "Take the pause out of the Cluster's spec when you are done.",
+    "PodFieldsIgnored": "Remove the fields that the message names from spec.pod.",
+    "PodTemplateRejected": "Correct the fields of spec.pod that the message names.",
     "PodsNotRunning": "Look at the pods that the message names: kubectl describe pod.",
     "ProducersRefused": "Delete a topic, lower a retention, or add space.",
     "Reassigning": "Nothing has to be done.",

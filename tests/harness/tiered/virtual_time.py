@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any
 
@@ -14,6 +15,8 @@ def virtually(scenario: Callable[[], Coroutine[Any, Any, None]], *, limit_s: flo
 
         async def main(_: VirtualLoop) -> None:
             await scenario()
+            # The loop closes abandoned asynchronous generators, one nesting level in each turn.
+            await asyncio.sleep(0.001)
 
         simulate(main, loop)
         assert not loop.failures, loop.failures
