@@ -421,3 +421,4 @@ def _run_session(world: World, operations: int) -> None:
 if __name__ == "__main__":
     for argument in sys.argv[1:]:
         run_seed(int(argument))
+        sys.stdout.write(f"seed {argument}: ok\n")

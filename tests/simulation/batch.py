@@ -112,10 +112,13 @@ def _prepare() -> None:
 
 
 def shrink(schedule: Schedule, note: Callable[[str], None]) -> tuple[Schedule, Verdict]:
-    """Leave out single steps as long as one of the same rules is still broken; return the smallest that fails."""
+    """Leave out single steps as long as one of the same rules is still broken; return the smallest that fails.
+
+    A schedule that passes is returned unchanged.
+    """
     verdict = run_schedule(schedule)
     if verdict.ok:
-        raise ValueError(f"seed {schedule.seed} does not fail")
+        return schedule, verdict
     rules = {violation.rule for violation in verdict.violations}
     again = True
     while again:

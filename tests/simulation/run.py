@@ -145,7 +145,9 @@ def _shrink(seed: int) -> int:
     schedule, verdict = shrink(schedule_of(seed), lambda text: print(f"still fails {text}", flush=True))
     _print_schedule(schedule)
     _print_verdict(verdict)
-    return 1
+    if verdict.ok:
+        print("Nothing to shrink, because this seed passes. Use the mode and mutant of the run that failed.")
+    return 0 if verdict.ok else 1
 
 
 # -- mutants -------------------------------------------------------------------------------------------------------
