@@ -118,6 +118,13 @@ class FileCache:
         with self._lock:
             self._files.pop(path, None)
 
+    def forget_directory(self, directory: str) -> None:
+        """Drop all files of a directory, so that a later log with the same path does not get them."""
+        prefix = f"{directory}/"
+        with self._lock:
+            for path in [path for path in self._files if path.startswith(prefix)]:
+                del self._files[path]
+
     def lend(self, writer: Writer) -> None:
         """Take note that `writer` is about to keep its file open. If there are too many, others let go of theirs."""
         most = max(1, self.max_open_files * 15 // 16)

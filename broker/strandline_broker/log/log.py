@@ -214,7 +214,11 @@ class Log:
             files = FileCache(disk, _SMALL_CACHE_FILES)
         log = cls(files, directory, config, producer_expiration_ms)
         log.producers.committed_end = high_watermark
-        log._load(now_ms, clean=clean, recovery_point=recovery_point, start_offset=start_offset)
+        try:
+            log._load(now_ms, clean=clean, recovery_point=recovery_point, start_offset=start_offset)
+        except BaseException:
+            files.forget_directory(directory)
+            raise
         return log
 
     def _load(self, now_ms: int, *, clean: bool, recovery_point: int, start_offset: int) -> None:
@@ -1029,6 +1033,7 @@ class Log:
         # A log that never held anything is as a clean close leaves it; most internal logs are.
         if clean and (self.failed or self.wants_sync or self.end_offset > 0):
             if self.failed:
+                self._forget_files()
                 self._refuse()
             assert not self.staged
             try:
@@ -1041,6 +1046,7 @@ class Log:
                 self.sync()
             except OSError as error:
                 self.fail(f"close failed: {error}")
+                self._forget_files()
                 self._refuse()
         self.failed = self.failed or "closed"
         self._forget_files()
