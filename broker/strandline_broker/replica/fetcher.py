@@ -382,6 +382,7 @@ class LeaderFetcher:
             topics=topics,
             forgotten=forgotten,
         )
+        sent_at = self._clock.monotonic()
         answer = await connection.request(ApiKey.FETCH, FETCH_VERSION, body)
         response = decode_fetch_response(answer, FETCH_VERSION)
         if response.error_code:
@@ -393,7 +394,7 @@ class LeaderFetcher:
         self._session.answered(response.session_id)
         for topic_id, rows in response.topics:
             for row in rows:
-                self._take((topic_id, row.index), row)
+                self._take((topic_id, row.index), row, sent_at)
 
     def _entries(self) -> dict[FetchKey, FetchPartition]:
         """Return what to ask for, of the partitions that changed; of all, while there is no session."""
@@ -504,7 +505,7 @@ class LeaderFetcher:
 
     # -- answers -------------------------------------------------------------------------------------------------------
 
-    def _take(self, key: FetchKey, row: FetchedPartition) -> None:
+    def _take(self, key: FetchKey, row: FetchedPartition, sent_at: float) -> None:
         one = self._followed.get(key)
         if (
             one is None
@@ -536,7 +537,9 @@ class LeaderFetcher:
                 if row.compaction is not None:
                     learn_compaction(partition.log, row.compaction, one.epoch)
                 if row.tier is not None:
-                    partition.start_tiering().learn(row.tier, self._clock.now_ms())
+                    # Ages count from the request, because a delayed response must not make records look younger.
+                    elapsed_ms = round((self._clock.monotonic() - sent_at) * 1000)
+                    partition.start_tiering().learn(row.tier, self._clock.now_ms() - elapsed_ms)
                 if len(row.records):
                     partition.append_from_leader(row.records, self._clock.now_ms())
                     if self._limit is not None:

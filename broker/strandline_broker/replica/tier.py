@@ -129,12 +129,12 @@ class PartitionTier:
             self.segment_key = segment_key
             self._moved()
 
-    def learn(self, news: TierNews, now_ms: int) -> None:
+    def learn(self, news: TierNews, requested_at_ms: int) -> None:
         """Take over, as a follower, what the leader of this epoch authorised."""
         self._bounds.raise_tiered_through(news.tiered_through)
         self._log.append_times.note_uploaded(news.tiered_through)
         if news.ages:
-            self._log.append_times.learn(news.ages, now_ms, self._log.active.base_offset)
+            self._log.append_times.learn(news.ages, requested_at_ms, self._log.active.base_offset)
 
     @property
     def news(self) -> TierNews:

@@ -15,7 +15,7 @@ from strandline_broker.log.producers import ProducerEntry
 from strandline_broker.log.producers import encode as encode_producers
 from strandline_broker.replica.fetcher import Bootstraps
 from strandline_broker.replica.remote import RemoteUnavailable, TailState
-from strandline_broker.wire.fetch import TierNews, TierStart
+from strandline_broker.wire.fetch import AppendAge, TierNews, TierStart
 
 MOVED = ErrorCode.OFFSET_MOVED_TO_TIERED_STORAGE
 TAIL = TailState(((1, 0), (2, 40)), (ProducerEntry(7, 3, (), NOW_MS),))
@@ -70,6 +70,20 @@ def test_it_learns_what_it_may_delete_and_where_the_log_begins() -> None:
         third = await bench.leader.asked(3)
         assert (bench.partition.log_start_offset, bench.log.start_offset) == (1, 1)
         assert third.topics[0][1][0][4] == 1, "the leader waits for it"
+
+    scenario(test)
+
+
+def test_a_delayed_response_does_not_make_records_look_younger() -> None:
+    async def test(bench: Bench, bucket: Bucket) -> None:
+        clock = bench.fetcher._clock
+        bench.follow(3)
+        await bench.leader.asked(1)
+        clock.advance(4.0)
+        news = TierNews(0, 0, "", ages=(AppendAge(0, 1_000, True),))
+        bench.leader.answer(with_news(bench.row(records(0, 3, b"a")), news))
+        await bench.leader.asked(2)
+        assert bench.log.age_ms(0, clock.now_ms()) == 5_000
 
     scenario(test)
 
