@@ -86,3 +86,9 @@ def test_a_replica_that_copied_a_compacted_log_knows_every_leader_epoch() -> Non
     """Compaction had removed all batches of an epoch. As the leader, the copy made a follower cut committed records."""
     verdict = run_schedule(draw_combined(COMBINED_SEEDS + 200))
     assert verdict.ok, verdict.violations
+
+
+def test_the_upload_deadline_allows_for_a_retry_after_that_outlasts_the_faults() -> None:
+    """The check reported a late upload while the leader was waiting as the bucket had requested."""
+    verdict = run_schedule(draw_combined(COMBINED_SEEDS + 779))
+    assert verdict.ok, verdict.violations

@@ -94,7 +94,7 @@ class Bucket:
         found = self._hosts.get(host)
         if found is None:
             way = _Way(self, host, random.Random(self._rng.random()))
-            found = self._hosts[host] = _HostBucket(way, random.Random(self._rng.random()))
+            found = self._hosts[host] = _HostBucket(way, random.Random(self._rng.random()), self.loop)
         return found
 
     def set_faults(self, hosts: Sequence[str], rates: Mapping[str, float], requests: str = "") -> None:
@@ -104,6 +104,12 @@ class Bucket:
         """
         for host in hosts:
             self._of(host).set_faults({Kind[name]: rate for name, rate in rates.items()}, requests)
+
+    def is_throttled(self, prefix: str) -> bool:
+        """Whether the Retry-After of a request for a key with this prefix is still running. `heal` does not end it."""
+        now = self.loop.time()
+        retries = (retry for host in self._hosts.values() for retry in host.retry_at.items())
+        return any(now < at and key.startswith(prefix) for key, at in retries)
 
     def heal(self) -> None:
         """Let every request pass."""
@@ -166,13 +172,19 @@ class Bucket:
 class _HostBucket(FaultyStore):
     """The bucket as one host reaches it, in all lives of its broker."""
 
-    def __init__(self, way: _Way, rng: random.Random) -> None:
+    def __init__(self, way: _Way, rng: random.Random, loop: VirtualLoop) -> None:
         super().__init__(way)
         self._rng = rng
+        self._loop = loop
+        self.retry_at: dict[str, float] = {}
+        """When the last Retry-After for each key ends."""
+
+    def _note_retry_after(self, key: str, delay_s: float) -> None:
+        self.retry_at[key] = self._loop.time() + delay_s
 
     def set_faults(self, rates: Mapping[Kind, float], requests: str) -> None:
         random_faults = RandomFaults(self._rng, rates, longest_delay_s=MAX_LATE_S)
-        self.plan = _FaultsOf(random_faults, requests) if rates else None
+        self.plan = _FaultsOf(random_faults, requests, self._note_retry_after) if rates else None
 
     async def close(self) -> None:
         """Keep what is on its way: it lands although its sender is gone."""
@@ -181,14 +193,18 @@ class _HostBucket(FaultyStore):
 class _FaultsOf:
     """Faults for requests of some kinds only; see `FaultPlan`."""
 
-    def __init__(self, plan: FaultPlan, requests: str) -> None:
+    def __init__(self, plan: FaultPlan, requests: str, on_slow_down: Callable[[str, float], None]) -> None:
         self._plan = plan
         self._requests = requests
+        self._on_slow_down = on_slow_down
 
     def draw(self, operation: str, key: str) -> Fault | None:
         """See `FaultPlan.draw`."""
         befalls = kind_of(operation, key).startswith(self._requests)
-        return self._plan.draw(operation, key) if befalls else None
+        fault = self._plan.draw(operation, key) if befalls else None
+        if fault is not None and fault.kind is Kind.SLOW_DOWN:
+            self._on_slow_down(key, fault.delay_s)
+        return fault
 
 
 class _Way:

@@ -33,7 +33,7 @@ class Tiers:
     def __init__(self, cluster: Cluster, rng: random.Random) -> None:
         self.cluster = cluster
         self.journal = cluster.journal
-        cluster.bucket = Bucket(cluster.loop, cluster.network.links, rng, cluster.journal)
+        self._bucket = cluster.bucket = Bucket(cluster.loop, cluster.network.links, rng, cluster.journal)
         self.ledger = Ledger(cluster.journal, cluster.bucket)
         self.probes = TierProbes(cluster, self.ledger)
 
@@ -88,6 +88,9 @@ class Tiers:
         if archiver is None or archiver.state.phase is not ArchiverPhase.READY:
             return True
         if not archiver.state.may_write:
+            return True
+        # The store client waits for a Retry-After within one call, so the archiver sees no failure.
+        if self._bucket.is_throttled(archiver.keys.prefix):
             return True
         return bool(archiver.state.problem or archiver.problem or archiver._backoffs)
 
