@@ -92,3 +92,9 @@ def test_the_upload_deadline_allows_for_a_retry_after_that_outlasts_the_faults()
     """The check reported a late upload while the leader was waiting as the bucket had requested."""
     verdict = run_schedule(draw_combined(COMBINED_SEEDS + 779))
     assert verdict.ok, verdict.violations
+
+
+def test_a_trap_does_not_spring_after_the_faults_have_ended() -> None:
+    """A delayed bucket request sprang its trap after `heal`, so the simulator paused a broker permanently."""
+    verdict = run_schedule(draw_combined(COMBINED_SEEDS + 571))
+    assert verdict.ok, verdict.violations

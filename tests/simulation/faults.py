@@ -359,6 +359,8 @@ class Faults:
         sprung: asyncio.Future[Node] = self.cluster.loop.create_future()
 
         def spring(host: str) -> None:
+            if sprung.cancelled():
+                return  # the request arrived after `heal`, so nothing would undo the fault
             node = next(node for node in self.cluster.nodes if node.host == host)
             self.journal.event(f"{host} falls into the trap at {details['request']}")
             self.journal.count("traps sprung")
