@@ -172,12 +172,14 @@ def read_batches(partition: Partition, end: int) -> dict[int, bytes]:
         found = log.read(offset, 1 << 20, end, min_one_batch=True)
         if found is None:
             break
-        data = found.read()
+        data, previous = found.read(), offset
         for start, header in iter_batches(data):
             if start + header.size > len(data):
                 break
             batches[header.base_offset] = data[start : start + header.size]
             offset = header.next_offset
+        if offset <= previous:
+            raise DecodeError(f"a read at offset {previous} returned no whole batch at or after it")
     return batches
 
 

@@ -1067,6 +1067,7 @@ class Log:
                 self.keeper.recovery_point_falls(self, self.end_offset)
         except OSError as error:
             self.fail(f"reopening failed: {error}")
+            self.files.forget_directory(self.directory)
             self._refuse()
 
     def abandon(self, reason: str) -> None:
