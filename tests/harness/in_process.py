@@ -17,7 +17,8 @@ from typing import Any, TypeVar
 
 from tests.harness.machines import RealMachines, SimulatedBroker, SimulatedMachines
 from tests.harness.raw_client import TIMEOUT_S, Client
-from tests.simulation.loop import VirtualLoop, simulate
+from tests.harness.virtual_run import run_with_processes
+from tests.simulation.loop import VirtualLoop
 
 from strandline_broker.cluster.cluster_settings import OFFSETS_PARTITIONS, TRANSACTIONS_PARTITIONS
 from strandline_broker.cluster.model import CLUSTER, TOPIC, new_object
@@ -38,34 +39,7 @@ INTERNAL_PARTITIONS = 3
 
 def run(test: Coroutine[Any, Any, None]) -> None:
     """Run a test on virtual time. An exception that no task or callback handles fails the test."""
-    tasks: list[asyncio.Task[Any]] = []
-
-    def create_task(loop: Any, coroutine: Any, **options: Any) -> asyncio.Task[Any]:
-        tasks.append(asyncio.Task(coroutine, loop=loop, **options))
-        return tasks[-1]
-
-    async def main(loop: VirtualLoop) -> None:
-        loop.set_task_factory(create_task)
-        try:
-            await test
-            assert not loop.failures
-            assert not [task for task in tasks if task._log_traceback], "nothing retrieved these exceptions"
-        finally:
-            for task in tasks:
-                _abandon(task)
-
-    simulate(main, VirtualLoop())
-
-
-def _abandon(task: asyncio.Task[Any]) -> None:
-    """Close the coroutine of an unfinished task, such as one of a killed broker.
-
-    Otherwise the garbage collector would run its `finally` blocks in the middle of a later test.
-    """
-    coroutine: Any = task.get_coro()
-    while getattr(coroutine, "cr_frame", None) is not None:
-        with contextlib.suppress(BaseException):
-            coroutine.close()
+    run_with_processes(lambda _: test, VirtualLoop())
 
 
 def run_on_real_time(test: Coroutine[Any, Any, None]) -> None:

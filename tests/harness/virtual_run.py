@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, TypeVar
 from unittest import mock
 
-from tests.simulation.loop import VirtualLoop
+from tests.simulation.loop import VirtualLoop, simulate
 
 T = TypeVar("T")
 
@@ -37,6 +38,39 @@ def run(main: Coroutine[Any, Any, T], *, timeout_s: float = 600.0) -> T:
         result = runner.run(limited())
     assert not loop.failures, loop.failures
     return result
+
+
+def run_with_processes(main: Callable[[VirtualLoop], Coroutine[Any, Any, T]], loop: VirtualLoop) -> T:
+    """Run a scenario that may kill simulated processes. An exception that no task or callback handles fails it.
+
+    The tasks of a killed process cannot be cancelled, so the coroutines of all unfinished tasks are closed at the end.
+    Otherwise the garbage collector would run their `finally` blocks in the middle of a later test.
+    """
+    tasks: list[asyncio.Task[Any]] = []
+
+    def create_task(loop: Any, coroutine: Any, **options: Any) -> asyncio.Task[Any]:
+        tasks.append(asyncio.Task(coroutine, loop=loop, **options))
+        return tasks[-1]
+
+    async def run_and_close(_: VirtualLoop) -> T:
+        loop.set_task_factory(create_task)
+        try:
+            result = await main(loop)
+            assert not loop.failures, loop.failures
+            assert not [task for task in tasks if task._log_traceback], "nothing retrieved these exceptions"
+            return result
+        finally:
+            for task in tasks:
+                _close(task.get_coro())
+
+    return simulate(run_and_close, loop)
+
+
+def _close(coroutine: Any) -> None:
+    # A coroutine that awaits in a `finally` block survives `close`, so repeat it.
+    while getattr(coroutine, "cr_frame", None) is not None:
+        with contextlib.suppress(BaseException):
+            coroutine.close()
 
 
 def _complete(future: Future[T], job: Callable[[], T]) -> None:

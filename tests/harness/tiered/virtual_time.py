@@ -6,17 +6,14 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from tests.simulation.loop import VirtualLoop, no_collections, simulate
+from tests.harness.virtual_run import run_with_processes
+from tests.simulation.loop import VirtualLoop
 
 
 def virtually(scenario: Callable[[], Coroutine[Any, Any, None]], *, limit_s: float = 100_000.0) -> None:
-    with no_collections():
-        loop = VirtualLoop(limit_s=limit_s)
+    async def main(_: VirtualLoop) -> None:
+        await scenario()
+        # The loop closes abandoned asynchronous generators, one nesting level in each turn.
+        await asyncio.sleep(0.001)
 
-        async def main(_: VirtualLoop) -> None:
-            await scenario()
-            # The loop closes abandoned asynchronous generators, one nesting level in each turn.
-            await asyncio.sleep(0.001)
-
-        simulate(main, loop)
-        assert not loop.failures, loop.failures
+    run_with_processes(main, VirtualLoop(limit_s=limit_s))

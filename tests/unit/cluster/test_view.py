@@ -11,8 +11,8 @@ from uuid import UUID
 
 import pytest
 from tests.harness.cluster.support import TOPIC_ID, partition, partition_set, replace, rng, topic_object
-from tests.harness.virtual_run import run
-from tests.simulation.loop import VirtualLoop, no_collections, simulate
+from tests.harness.virtual_run import run, run_with_processes
+from tests.simulation.loop import VirtualLoop
 
 from strandline_broker.cluster.model import (
     ACCESS_RULES,
@@ -427,8 +427,7 @@ def test_a_quiet_watch_is_resumed_at_once_and_one_that_does_not_last_with_pauses
             async with asyncio.timeout(3_000):
                 await view.run()
 
-    with no_collections():
-        simulate(main, VirtualLoop(limit_s=3_600))
+    run_with_processes(main, VirtualLoop(limit_s=3_600))
     assert len(store.pauses) > 8
     assert (max(store.pauses) > 2.0) == blind
     assert len(store.pauses) < 2_000, "a busy loop"
@@ -596,5 +595,4 @@ def test_a_refresh_does_not_wait_for_the_pause_after_a_watch_that_ended_at_once(
             await asyncio.sleep(1.0)
         task.cancel()
 
-    with no_collections():
-        simulate(main, VirtualLoop())
+    run_with_processes(main, VirtualLoop())

@@ -10,7 +10,8 @@ import random
 from collections.abc import Awaitable, Callable
 
 import pytest
-from tests.simulation.loop import VirtualLoop, no_collections, simulate
+from tests.harness.virtual_run import run_with_processes
+from tests.simulation.loop import VirtualLoop
 from tests.simulation.network import SimNetwork
 from tests.simulation.store import MemoryStore, StoreFaults, StorePath, T
 from tests.simulation.store_server import StoreServer
@@ -131,8 +132,7 @@ def on_stage(brokers: int, act: Callable[[Stage], Awaitable[None]]) -> None:
         finally:
             await stage.stop()
 
-    with no_collections():
-        simulate(main, VirtualLoop(rng=random.Random(5)))
+    run_with_processes(main, VirtualLoop(rng=random.Random(5)))
 
 
 def test_a_healthy_cluster_costs_no_lists() -> None:

@@ -9,7 +9,8 @@ from typing import Any
 
 from tests.harness import virtual_run
 from tests.harness.doubles.sim_disk import SimDisk
-from tests.simulation.loop import VirtualLoop, simulate
+from tests.harness.virtual_run import run_with_processes
+from tests.simulation.loop import VirtualLoop
 from tests.simulation.seams import SimClock
 
 from strandline_broker.seams.disk import DiskError
@@ -98,7 +99,7 @@ def watched(test: Callable[[Watched], Coroutine[Any, Any, None]]) -> None:
         await test(made)
         task.cancel()
 
-    simulate(main, VirtualLoop())
+    run_with_processes(main, VirtualLoop())
 
 
 def test_a_full_disk_is_announced_at_once_and_its_end_when_a_trial_lasts() -> None:

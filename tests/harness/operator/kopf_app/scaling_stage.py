@@ -16,7 +16,8 @@ from typing import Any, TypeVar, cast
 
 from tests.harness.operator.kopf_app.fake_api import FakeApi
 from tests.harness.operator.kubernetes.builders import SETTINGS
-from tests.simulation.loop import Process, VirtualLoop, current_process, no_collections, simulate
+from tests.harness.virtual_run import run_with_processes
+from tests.simulation.loop import Process, VirtualLoop, current_process
 from tests.simulation.seams import SimThreads
 from tests.simulation.store import MemoryStore
 from tests.simulation.store_server import StoreServer
@@ -297,11 +298,7 @@ def staged(scenario: Callable[[Stage], Coroutine[Any, Any, T]], *, kill_at: int 
         assert not playing.done()
         return result
 
-    with no_collections():
-        loop = VirtualLoop(limit_s=LIMIT_S)
-        result = simulate(main, loop)
-        assert not loop.failures, loop.failures
-    return result
+    return run_with_processes(main, VirtualLoop(limit_s=LIMIT_S))
 
 
 async def down_and_up(stage: Stage) -> None:
