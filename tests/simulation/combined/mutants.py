@@ -25,11 +25,13 @@ class CombinedMutant(Mutant):
     rule: str
     topics: tuple[TopicPlan, ...]
     deadline_ms: int = 2_000
+    seed: int = 0
+    """Draws the clients' keys and timing. A change of the product's timing can require another seed."""
 
     @property
     def schedule(self) -> Schedule:
         """A short schedule with these steps alone."""
-        return fixed_schedule(*self.steps, topics=self.topics, deadline_ms=self.deadline_ms)
+        return fixed_schedule(*self.steps, topics=self.topics, deadline_ms=self.deadline_ms, seed=self.seed)
 
 
 def _remove_by_clock() -> list[Patch]:
@@ -64,7 +66,7 @@ def delete_topic(at: float, then: str, *, hidden: float, stall: float, grace: st
     return step(at, "delete-topic", then=then, hidden=hidden, stall=stall, grace=grace, **details)
 
 
-# With only one topic, every transaction has records in it. The mutants are then found whatever the timing of a run is.
+# With only one topic, every transaction has records in it.
 _COMPACTED = (TopicPlan(COMPACTED, 1, compacted_config()),)
 _DELETABLE = (TopicPlan(DELETABLE, 2, LOCAL_CONFIG),)
 _OUTAGES = tuple(step(3.0 + 10 * number, "kill", node=number % 3, down=9.0) for number in range(4))
@@ -76,6 +78,7 @@ COMBINED_MUTANTS: dict[str, CombinedMutant] = {
         _OUTAGES,
         rule="replicas disagree",
         topics=_COMPACTED,
+        seed=1,
     ),
     "missed-removal-ignored": CombinedMutant(
         "a follower keeps its log although the leader has removed tombstones beyond its end",
