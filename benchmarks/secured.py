@@ -21,7 +21,7 @@ from tests.harness.ports import reserve_ports
 
 from benchmarks.login import MECHANISM, Login
 from benchmarks.systems import HOST, Broker, Kafka, Strandline
-from strandline_broker.server.peer_tls import make_key
+from strandline_broker.authentication.peer_tls import make_key
 
 RULES = 100
 _AUTHORIZER = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"

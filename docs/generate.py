@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 from strandline_broker.api.dispatch import RIGHTS
 from strandline_broker.cluster.cluster_settings import CLUSTER_SETTINGS
 from strandline_broker.cluster.topic_config import LONG_MAX, TABLE, ConfigType, TopicConfig, Unit
-from strandline_broker.server.config import BrokerConfig, TieringConfig, spec_of
+from strandline_broker.config.broker import BrokerConfig, TieringConfig, spec_of
 from strandline_broker.wire.apis import KAFKA_RANGES, ApiKey, ApiRange
 
 DOCS: Final = Path(__file__).resolve().parent
@@ -56,7 +56,7 @@ BrokerRegistration, ...).
 _CONFIGURATION_HEAD: Final = """\
 # Configuration of a broker
 
-<!-- Written by `make docs`; edit the declarations in `server/config.py` instead. -->
+<!-- Written by `make docs`; edit the declarations in `config/broker.py` instead. -->
 
 Settings of `strandline broker`. It takes each from the first of these that has it:
 

@@ -176,6 +176,10 @@ class KafkaError(Exception):
         return f"{self.code.name}: {self.message}" if self.message else self.code.name
 
 
+class IdentityError(Exception):
+    """The volume belongs to another broker, cluster or bucket, or its owner is unknown. The broker must not start."""
+
+
 class DecodeError(ValueError):
     """Bytes from outside are not what the protocol says. The connection they came from is closed."""
 

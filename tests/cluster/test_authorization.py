@@ -44,10 +44,10 @@ from strandline_broker.cluster.model import (
     TOPIC,
     AccessRules,
 )
+from strandline_broker.config.broker import STANDARD_AUTHORIZER
 from strandline_broker.errors import ErrorCode
 from strandline_broker.security.acl import CLUSTER_NAME, AclRule, Operation, ResourceType
 from strandline_broker.server.broker import Broker
-from strandline_broker.server.config import STANDARD_AUTHORIZER
 from strandline_broker.wire.apis import BY_KEY, ApiKey
 
 Body = Mapping[str, Any]

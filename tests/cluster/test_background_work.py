@@ -12,7 +12,7 @@ from tests.harness.in_process import cluster, leads, run, running, until
 from tests.harness.raw_client import batch, produce, row
 
 from strandline_broker.server import broker as broker_module
-from strandline_broker.server.tasks import Tasks, name_of
+from strandline_broker.tasks import Tasks, name_of
 from strandline_broker.wire.apis import ApiKey
 
 BESIDE_TASKS = {"LogCleaner.run"}

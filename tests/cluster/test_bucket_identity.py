@@ -8,7 +8,8 @@ import pytest
 from tests.harness.in_process import cluster, run, running, until
 from tests.harness.tiered.bucket_support import ORDERS, put_partition
 
-from strandline_broker.server.volume import Identity, IdentityError, load
+from strandline_broker.errors import IdentityError
+from strandline_broker.server.volume import Identity, load
 from strandline_tiered.bucket_move import first_missing_key
 from strandline_tiered.directory_store import DirectoryStore
 

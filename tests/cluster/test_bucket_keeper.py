@@ -17,8 +17,8 @@ from tests.harness.trio import Trio, trio
 
 from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_broker.cluster.model import TOPIC, new_object
+from strandline_broker.monitoring.metrics import MetricsRegistry, take_snapshot
 from strandline_broker.server.broker import Broker
-from strandline_broker.server.metrics import MetricsRegistry, take_snapshot
 from strandline_broker.wire.apis import ApiKey
 from strandline_tiered.directory_store import DirectoryStore
 from strandline_tiered.keys import PartitionKeys, TopicKeys

@@ -12,8 +12,8 @@ from tests.harness.trio import TOPIC, trio
 
 from strandline_broker.cluster.internal_topics import partition_for
 from strandline_broker.errors import ErrorCode
-from strandline_broker.server import group_lag
-from strandline_broker.server.group_lag import GroupLag, GroupLags, Lags
+from strandline_broker.monitoring import group_lag
+from strandline_broker.monitoring.group_lag import GroupLag, GroupLags, Lags
 from strandline_broker.wire.apis import ApiKey
 
 WRITTEN = (1, 2, 3)

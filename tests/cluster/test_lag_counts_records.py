@@ -15,9 +15,9 @@ from tests.harness.trio import TOPIC, Trio, trio
 
 from strandline_broker.api.handlers import list_offsets
 from strandline_broker.errors import ErrorCode
+from strandline_broker.monitoring import group_lag
+from strandline_broker.monitoring.group_lag import GroupLags
 from strandline_broker.replica import record_count
-from strandline_broker.server import group_lag
-from strandline_broker.server.group_lag import GroupLags
 from strandline_broker.wire.apis import ApiKey
 
 

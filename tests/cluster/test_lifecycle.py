@@ -17,10 +17,9 @@ from tests.harness.raw_client import FETCH_V, PRODUCE_V, TIMEOUT_S, batch, fetch
 
 from strandline_broker.cluster.model import CLUSTER, CLUSTER_STATE, TOPIC, ClusterState, Object, new_object
 from strandline_broker.cluster.store import ClusterStore
-from strandline_broker.errors import ErrorCode
+from strandline_broker.errors import ErrorCode, IdentityError
 from strandline_broker.seams.disk import Buffer, DiskError, File
 from strandline_broker.server.broker import Broker
-from strandline_broker.server.volume import IdentityError
 from strandline_broker.wire.apis import ApiKey
 
 

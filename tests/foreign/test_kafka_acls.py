@@ -13,7 +13,7 @@ from tests.harness.kafka_tools import (
     TOPICS,
 )
 
-from strandline_broker.server.config import STANDARD_AUTHORIZER
+from strandline_broker.config.broker import STANDARD_AUTHORIZER
 
 pytestmark = pytest.mark.foreign
 

@@ -15,14 +15,14 @@ from crc32c import crc32c
 from tests.fuzz.target import Target, split
 from tests.harness.doubles.sim_disk import SimDisk
 
-from strandline_broker.errors import KafkaError
+from strandline_broker.errors import IdentityError, KafkaError
 from strandline_broker.log import checkpoints, producers
 from strandline_broker.log.checkpoints import CorruptCheckpoint
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
 from strandline_broker.log.producers import CorruptSnapshot
 from strandline_broker.seams.disk import DiskError
-from strandline_broker.server.volume import META_FILE, IdentityError, load
+from strandline_broker.server.volume import META_FILE, load
 from strandline_broker.wire.batch import Record, build_batch, iter_batches
 
 _CONFIG = LogConfig(segment_bytes=1500, index_interval_bytes=100, segment_index_bytes=1200)

@@ -25,6 +25,7 @@ from tests.simulation.store import MemoryStore
 from tests.simulation.store_server import StoreServer
 
 from strandline_broker.api.authorization import READ_TOPIC, WRITE_TOPIC, Access
+from strandline_broker.authentication.sasl import KnownUsers
 from strandline_broker.cluster.kubernetes_api import ApiRefusal
 from strandline_broker.cluster.model import (
     ACCESS_RULES,
@@ -42,7 +43,6 @@ from strandline_broker.cluster.user_credentials import UserEntry, change_credent
 from strandline_broker.cluster.view import ClusterView
 from strandline_broker.security.acl import AclRule, Operation, PatternType, Permission, ResourceType
 from strandline_broker.security.users import DEFAULT_ITERATIONS, ScramMechanism, derive
-from strandline_broker.server.sasl import KnownUsers
 from strandline_operator.controller.users import Connection, UserKeeper
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.passwords import SecretPasswords, login_connection

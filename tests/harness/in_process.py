@@ -23,9 +23,9 @@ from tests.simulation.loop import VirtualLoop
 from strandline_broker.cluster.cluster_settings import OFFSETS_PARTITIONS, TRANSACTIONS_PARTITIONS
 from strandline_broker.cluster.model import CLUSTER, TOPIC, new_object
 from strandline_broker.cluster.store import AlreadyExists, ClusterStore
+from strandline_broker.config.broker import load
 from strandline_broker.seams.disk import Disk
 from strandline_broker.server.broker import Broker
-from strandline_broker.server.config import load
 from strandline_operator.controller.loop import Controller
 from strandline_tiered.object_store import ObjectStore
 

@@ -8,8 +8,8 @@ from pathlib import Path
 from tests.harness.in_process import until
 from tests.harness.trio import Trio, trio
 
+from strandline_broker.config.broker import RACK_AWARE_REPLICA_SELECTOR
 from strandline_broker.server.broker import Broker
-from strandline_broker.server.config import RACK_AWARE_REPLICA_SELECTOR
 
 RACKS = ("a", "b", "c")
 MIN_ISR_2 = {"min.insync.replicas": "2"}

@@ -10,10 +10,10 @@ import pytest
 from tests.harness.kubernetes.accounts import as_account
 from tests.kubernetes.api import open_api, post
 
+from strandline_broker.authentication import token_issuer
+from strandline_broker.authentication.token_issuer import IssuerSettings, TokenIssuer
 from strandline_broker.cluster.kubernetes_api import KubernetesApi
 from strandline_broker.security.oauth import TokenRefused
-from strandline_broker.server import token_issuer
-from strandline_broker.server.token_issuer import IssuerSettings, TokenIssuer
 
 pytestmark = pytest.mark.kubernetes
 

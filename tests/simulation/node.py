@@ -13,10 +13,10 @@ from tests.simulation.loop import Process, VirtualLoop
 from tests.simulation.peers import SimPeers
 from tests.simulation.seams import SimClock, SimThreads
 
+from strandline_broker.config.broker import load
+from strandline_broker.errors import IdentityError
 from strandline_broker.log.names import LOG_START_CHECKPOINT, SEGMENT_SUFFIXES
 from strandline_broker.server.broker import Broker
-from strandline_broker.server.config import load
-from strandline_broker.server.volume import IdentityError
 
 if TYPE_CHECKING:
     from tests.simulation.cluster import Cluster

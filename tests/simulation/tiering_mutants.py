@@ -10,10 +10,9 @@ from tests.simulation.schedule import Schedule, Step
 from tests.simulation.tiering_schedule import MAY_LOSE, tiered_topics, tiering_settings
 
 from strandline_broker.replica.tier import PartitionTier
-from strandline_broker.server import bucket
-from strandline_broker.server.bucket import Tiering
-from strandline_broker.tiering import archiver
+from strandline_broker.tiering import archiver, bucket
 from strandline_broker.tiering.archiver import Archiver
+from strandline_broker.tiering.bucket import Tiering
 from strandline_tiered import protocol
 from strandline_tiered.protocol import ArchiverPhase
 from strandline_tiered.protocol_messages import ListManifests

@@ -37,7 +37,7 @@ SETTINGS = {
 @pytest.fixture(autouse=True)
 def _no_periodic_reload(monkeypatch: pytest.MonkeyPatch) -> None:
     """A change must reach every broker by notification, not by the periodic reload of the credentials."""
-    monkeypatch.setattr("strandline_broker.server.sasl.LOOK_INTERVAL_S", 3600.0)
+    monkeypatch.setattr("strandline_broker.authentication.sasl.LOOK_INTERVAL_S", 3600.0)
 
 
 @contextlib.asynccontextmanager
@@ -97,7 +97,7 @@ def test_all_brokers_know_a_new_user_soon_and_end_a_removed_one(tmp_path: Path) 
 
 
 def test_the_users_file_goes_on_working_beside(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("strandline_broker.server.sasl.USERS_CHECK_INTERVAL_S", 0.05)
+    monkeypatch.setattr("strandline_broker.authentication.sasl.USERS_CHECK_INTERVAL_S", 0.05)
     file = Written(tmp_path / "users.json")
     file.users(alice="from-file", bob="from-file", __broker="x")
 

@@ -16,8 +16,8 @@ INTER_BROKER = """
 import asyncio, random, sys
 from concurrent.futures import ThreadPoolExecutor
 from strandline_broker.seams.clock import SystemClock
-from strandline_broker.server.config import load
-from strandline_broker.server.inter_broker import InterBroker
+from strandline_broker.config.broker import load
+from strandline_broker.authentication.inter_broker import InterBroker
 from strandline_broker.net.peers import PeerError
 from strandline_broker.seams.local_network import LocalNetwork
 keys = ["broker_id=1", "data_dir=/d", "store=sqlite:/c", f"inter_broker_token_file={sys.argv[1]}"]
@@ -81,7 +81,7 @@ print(*(handler.id for handler in registries.get_default_registry()._spawning.ge
 def test_the_first_group_shard_loads_nothing_after_the_warm_up():
     code = """
 import random
-import strandline_broker.server.run
+import strandline_broker.run
 from strandline_broker.coordinator import groups
 from strandline_broker.group.config import GroupConfig
 groups.warm_up()

@@ -22,8 +22,8 @@ from tests.harness.raw_client import FETCH_V, PRODUCE_V, batch, fetch, produce
 
 from strandline_broker import limits
 from strandline_broker.errors import ErrorCode
+from strandline_broker.monitoring.http import HttpServer
 from strandline_broker.replica.transaction_watch import HangingTransaction
-from strandline_broker.server.http import HttpServer
 from strandline_broker.wire.apis import ApiKey
 from strandline_operator.kopf_app.metrics import OperatorMetrics
 

@@ -17,8 +17,8 @@ from tests.harness.trio import TOPIC, Trio, trio
 
 from strandline_broker.cluster.model import REBALANCE, Move, new_object
 from strandline_broker.errors import ErrorCode
-from strandline_broker.server.http import HttpServer
-from strandline_broker.server.overview import ANSWER_S, REST
+from strandline_broker.monitoring.http import HttpServer
+from strandline_broker.monitoring.overview import ANSWER_S, REST
 from strandline_broker.wire.apis import ApiKey
 
 GROUP = "<img src=x onerror=alert(1)>"

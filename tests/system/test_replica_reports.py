@@ -11,9 +11,9 @@ import aiohttp
 from tests.harness.in_process import eventually, run_on_real_time, until
 from tests.harness.trio import TOPIC, Trio, limit, trio
 
+from strandline_broker.monitoring.http import HttpServer
+from strandline_broker.monitoring.metrics import TopicTotals, take_snapshot
 from strandline_broker.server.broker import Broker
-from strandline_broker.server.http import HttpServer
-from strandline_broker.server.metrics import TopicTotals, take_snapshot
 from strandline_broker.wire.apis import ApiKey
 
 MIN_ISR_2 = {"min.insync.replicas": "2"}

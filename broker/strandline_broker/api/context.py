@@ -232,7 +232,7 @@ class TransactionGate(Protocol):
 
 
 class BrokerSettings(Protocol):
-    """The part of the broker's configuration that handlers use (`server.config.BrokerConfig`)."""
+    """The part of the broker's configuration that handlers use (`config.broker.BrokerConfig`)."""
 
     @property
     def broker_id(self) -> int:

@@ -8,7 +8,7 @@ The token has 256 random bits where the operator or `strandline dev` makes it, s
 would protect nothing: the server asks for SCRAM's minimum of 4,096 iterations. Deriving keys takes 2 ms, in a thread, and
 once per broker that is talked to: the salt is the server's until it starts anew.
 
-Before that the connection is encrypted, where the other broker announces a certificate (`server.peer_tls`).
+Before that the connection is encrypted, where the other broker announces a certificate (`authentication.peer_tls`).
 
 Once logged in, a request goes out, its answer comes in, and nothing else is under way:
 

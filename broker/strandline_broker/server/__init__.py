@@ -1,1 +1,1 @@
-"""Composition of one broker process: configuration, start-up, shutdown, HTTP port."""
+"""One broker, assembled from its components: start-up, registration, storage health and shutdown."""

@@ -33,8 +33,10 @@ from strandline_broker.api.fetch_sessions import FetchSessionCache
 from strandline_broker.api.handlers.fetch import FetchHandler
 from strandline_broker.api.handlers.produce import ProduceHandler
 from strandline_broker.api.held_requests import HeldRequests
+from strandline_broker.authentication.inter_broker import InterBroker, open_inter_broker
 from strandline_broker.cluster.model import FORMAT_VERSION, BrokerPhase, ReplicaRef
 from strandline_broker.cluster.view import ClusterView
+from strandline_broker.config.broker import INT_MAX, RACK_AWARE_REPLICA_SELECTOR
 from strandline_broker.coordinator import groups
 from strandline_broker.coordinator.orphans import ORPHAN_CHECK_INTERVAL_S
 from strandline_broker.coordinator.producer_ids import ProducerIds
@@ -48,14 +50,10 @@ from strandline_broker.replica.copying import LOOK_INTERVAL_S
 from strandline_broker.replica.transaction_watch import WATCH_INTERVAL_S, TransactionWatch
 from strandline_broker.seams.local_disk import LocalDisk
 from strandline_broker.server import reports
-from strandline_broker.server.bucket import BucketKeeper, Tiering
-from strandline_broker.server.bucket_watch import BucketWatch
-from strandline_broker.server.config import INT_MAX, RACK_AWARE_REPLICA_SELECTOR
 from strandline_broker.server.coordinators import Coordinators
 from strandline_broker.server.disk_health import DiskHealthWatch
 from strandline_broker.server.disk_space import DiskSpace
 from strandline_broker.server.endpoints import Endpoints
-from strandline_broker.server.inter_broker import InterBroker, open_inter_broker
 from strandline_broker.server.log_failures import RETRY_INTERVAL_S, LogFailures
 from strandline_broker.server.registration import (
     Registration,
@@ -65,9 +63,11 @@ from strandline_broker.server.registration import (
     while_nobody_waits,
 )
 from strandline_broker.server.replication import Replication
-from strandline_broker.server.tasks import OPENINGS_AT_ONCE, DiskThreads, Tasks
 from strandline_broker.server.view_follower import DynamicConfig, ViewFollower
 from strandline_broker.server.volume import Volume, write_incarnation
+from strandline_broker.tasks import OPENINGS_AT_ONCE, DiskThreads, Tasks
+from strandline_broker.tiering.bucket import BucketKeeper, Tiering
+from strandline_broker.tiering.bucket_watch import BucketWatch
 from strandline_broker.wire.apis import ApiKey
 
 if TYPE_CHECKING:
@@ -78,6 +78,7 @@ if TYPE_CHECKING:
     from strandline_broker.api.handlers.fetch_replica import ReplicaFetchHandler
     from strandline_broker.cluster.lease_keeper import LeaseThread
     from strandline_broker.cluster.store import ClusterStore
+    from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.coordinator.groups import GroupCoordinator
     from strandline_broker.coordinator.transaction_gate import CoordinatorGate
     from strandline_broker.coordinator.transactions import TransactionCoordinator
@@ -92,7 +93,6 @@ if TYPE_CHECKING:
     from strandline_broker.seams.disk import Disk
     from strandline_broker.seams.network import Network
     from strandline_broker.seams.threads import Threads
-    from strandline_broker.server.config import BrokerConfig
     from strandline_tiered.object_store import ObjectStore
 
 logger = logging.getLogger(__name__)
@@ -300,7 +300,14 @@ class Broker:
     def _make_replication(self) -> None:
         config, volume = self.config, self._volume
         self.tiering = Tiering.open(
-            config, self._bucket, volume, self.clock, self.rng, self._threads, self._disk
+            config,
+            self._bucket,
+            volume.identity.cluster_id,
+            volume.incarnation,
+            self.clock,
+            self.rng,
+            self._threads,
+            self._disk,
         )
         self.replication = Replication(
             config,

@@ -22,11 +22,11 @@ if TYPE_CHECKING:
 
     from strandline_broker.cluster.store import ClusterStore
     from strandline_broker.cluster.view import ClusterView
+    from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.coordinator.groups import SnapshotSource
     from strandline_broker.net.peers import PeerConnection
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.seams.clock import Clock
-    from strandline_broker.server.config import BrokerConfig
 
 
 class Coordinators:

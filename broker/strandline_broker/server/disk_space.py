@@ -19,10 +19,10 @@ from strandline_broker.replica.disk_pressure import DiskPressure, Pressure
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable
 
+    from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.log.log import Log
     from strandline_broker.seams.clock import Clock
     from strandline_broker.seams.disk import Disk
-    from strandline_broker.server.config import BrokerConfig
 
 logger = logging.getLogger(__name__)
 

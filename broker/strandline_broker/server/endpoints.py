@@ -26,17 +26,17 @@ from strandline_broker.net.metrics import CloseReason
 if TYPE_CHECKING:
     import random
 
+    from strandline_broker.authentication.inter_broker import InterBroker
+    from strandline_broker.authentication.sasl import SaslService
     from strandline_broker.cluster.store import ClusterStore
     from strandline_broker.cluster.view import ClusterView
+    from strandline_broker.config.broker import BrokerConfig
+    from strandline_broker.config.listeners import ResolvedListener
     from strandline_broker.net.connection import Connection
     from strandline_broker.net.server import Server
     from strandline_broker.seams.clock import Clock
     from strandline_broker.seams.threads import Threads
-    from strandline_broker.server.config import BrokerConfig
-    from strandline_broker.server.inter_broker import InterBroker
-    from strandline_broker.server.listeners import ResolvedListener
-    from strandline_broker.server.sasl import SaslService
-    from strandline_broker.server.tasks import Tasks
+    from strandline_broker.tasks import Tasks
 
     Guard = Callable[[Connection], None]
 
@@ -92,7 +92,7 @@ class Endpoints:
         listeners = config.resolve_listeners()
         sasl = None
         if any(listener.sasl_mechanisms for listener in listeners):
-            from strandline_broker.server.sasl import USERS_CHECK_INTERVAL_S, SaslService
+            from strandline_broker.authentication.sasl import USERS_CHECK_INTERVAL_S, SaslService
 
             names = frozenset(listener.name for listener in listeners if listener.sasl_mechanisms)
             sasl = await SaslService.open(

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.seams.clock import Clock
-    from strandline_broker.server.tasks import Tasks
+    from strandline_broker.tasks import Tasks
 
 logger = logging.getLogger(__name__)
 

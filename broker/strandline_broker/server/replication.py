@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from strandline_broker.cluster.model import BrokerIdentity, PartitionState
     from strandline_broker.cluster.store import ClusterStore
     from strandline_broker.cluster.view import ClusterCache, ClusterView
+    from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.log.manager import LogManager
     from strandline_broker.net.peers import Peers
     from strandline_broker.replica.isr_keeper import TopicIdPartition
@@ -37,7 +38,6 @@ if TYPE_CHECKING:
     from strandline_broker.replica.remote import TierBootstrap
     from strandline_broker.seams.clock import Clock
     from strandline_broker.seams.disk import Disk
-    from strandline_broker.server.config import BrokerConfig
     from strandline_broker.server.volume import Volume
 
 logger = logging.getLogger(__name__)

@@ -24,9 +24,9 @@ if TYPE_CHECKING:
     from strandline_broker.replica.copying import Copying
     from strandline_broker.replica.transaction_watch import HangingTransaction
     from strandline_broker.seams.disk import Disk
-    from strandline_broker.server.bucket import TierFigures, Tiering, TierTrouble
     from strandline_broker.server.disk_health import DiskHealth
     from strandline_broker.server.disk_space import DiskSpace
+    from strandline_broker.tiering.bucket import TierFigures, Tiering, TierTrouble
 
 logger = logging.getLogger(__name__)
 _UNKNOWN = -1

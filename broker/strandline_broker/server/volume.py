@@ -30,6 +30,7 @@ import orjson
 from strandline_broker.cluster.model import CLUSTER_STATE, MALFORMED, ClusterState, cluster_state_name
 from strandline_broker.cluster.store import NotFound, Unavailable
 from strandline_broker.cluster.view import ClusterCache
+from strandline_broker.errors import IdentityError
 from strandline_broker.log.checkpoints import HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS
 from strandline_broker.log.names import parse_log_directory
 from strandline_broker.seams.randomness import new_id, new_uuid
@@ -41,9 +42,9 @@ if TYPE_CHECKING:
 
     from strandline_broker.cluster.store import ClusterStore
     from strandline_broker.cluster.view import ClusterView
+    from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.log.manager import LogManager
     from strandline_broker.seams.disk import Disk
-    from strandline_broker.server.config import BrokerConfig
 
 logger = logging.getLogger(__name__)
 META_FILE = "meta.json"
@@ -277,10 +278,6 @@ def read_boot_id() -> str:
         return _BOOT_ID.read_text(encoding="ascii").strip()
     except OSError:
         return ""
-
-
-class IdentityError(Exception):
-    """The volume is not this broker's, or it cannot be told whose it is. The broker must not start."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,7 +16,7 @@ from strandline_operator.cli.words import LazyCommands
 # Command -> (module below this package that has a function of the command's name, help for the overview). Those without
 # help are there for habits that other tools form.
 COMMANDS = {
-    "dev": ("dev", "Run a cluster on this machine, without Kubernetes."),
+    "dev": ("dev.command", "Run a cluster on this machine, without Kubernetes."),
     "broker": ("broker", "Run one broker."),
     "operator": ("operate", "Run the operator in Kubernetes."),
     "apply": ("apply", "Apply manifests to a cluster started with `strandline dev`."),

@@ -24,7 +24,7 @@ _PR_SET_PDEATHSIG = 1
 )
 def broker(file: str | None, assignments: tuple[str, ...]) -> None:
     """Run one broker until SIGTERM. Every key can also come from the environment as STRANDLINE_<KEY>."""
-    from strandline_broker.server.config import ConfigError, load
+    from strandline_broker.config.broker import ConfigError, load
 
     _end_with_supervisor()
     try:
@@ -33,7 +33,7 @@ def broker(file: str | None, assignments: tuple[str, ...]) -> None:
         raise click.UsageError(str(error)) from error
     except OSError as error:
         raise click.ClickException(f"{file}: {error.strerror}") from error
-    from strandline_broker.server.run import run
+    from strandline_broker.run import run
 
     code = run(config)
     sys.stdout.flush()

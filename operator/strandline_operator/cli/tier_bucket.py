@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from strandline_operator.cli.dev_bucket import recorded_bucket
+from strandline_operator.cli.dev.bucket import recorded_bucket
 from strandline_operator.cli.layout import DEFAULT_DATA_DIR, DataDir, LayoutError
 from strandline_tiered.bucket_location import S3_SCHEME, BucketLocation
 

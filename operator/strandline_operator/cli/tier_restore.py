@@ -56,7 +56,7 @@ from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_broker.cluster.store import AlreadyExists, ClusterStore, NotFound, StoreError
 from strandline_broker.cluster.topic_config import InvalidTopicConfig
 from strandline_operator.cli.batch_check import BatchCheck
-from strandline_operator.cli.dev_bucket import record_bucket
+from strandline_operator.cli.dev.bucket import record_bucket
 from strandline_operator.cli.layout import ANNOTATION_RESTORED_FROM, CLUSTER_NAME, DataDir, LayoutError
 from strandline_operator.cli.stored_cluster import read_world
 from strandline_operator.cli.summary import format_table

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
-from strandline_broker.server.config import parse_setting
+from strandline_broker.config.broker import parse_setting
 
 _FIELDS: Final = {
     "flush": "spec.flush",

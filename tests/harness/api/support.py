@@ -40,13 +40,13 @@ from strandline_broker.cluster.patches import patch_topic_epoch
 from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_broker.cluster.store import ClusterStore
 from strandline_broker.cluster.view import ClusterView
+from strandline_broker.config.broker import BrokerConfig
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.producers import ProducerEntry
 from strandline_broker.machine import Ticket, TxnPartition
 from strandline_broker.replica.partition import Marker
 from strandline_broker.replica.remote import OffsetAt
 from strandline_broker.seams.clock import ManualClock
-from strandline_broker.server.config import BrokerConfig
 from strandline_broker.wire import cold
 from strandline_broker.wire.apis import ApiKey, decode_request_header
 

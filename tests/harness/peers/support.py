@@ -12,14 +12,14 @@ from typing import Any
 
 from strandline_broker.api.handlers.sasl_authenticate import SaslAuthenticateHandler
 from strandline_broker.api.handlers.sasl_handshake import SaslHandshakeHandler
+from strandline_broker.authentication.inter_broker import InterBroker, TokenFile
+from strandline_broker.config.broker import load
 from strandline_broker.net.buffers import Response
 from strandline_broker.net.connection import Connection, Pending
 from strandline_broker.net.peers import SocketPeers
 from strandline_broker.net.server import ListenerConfig, Server
 from strandline_broker.seams.clock import ManualClock
 from strandline_broker.seams.local_network import LocalNetwork
-from strandline_broker.server.config import load
-from strandline_broker.server.inter_broker import InterBroker, TokenFile
 from strandline_broker.wire.apis import ApiKey, RequestHeader, decode_request_header
 
 EXECUTOR = ThreadPoolExecutor(1, "peers-tests")

@@ -28,10 +28,10 @@ from strandline_broker.cluster.model import (
     new_object,
 )
 from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_operator.cli.layout import DataDir
-from strandline_operator.cli.processes import (
+from strandline_operator.cli.dev.processes import (
     BrokerProcess,
 )
+from strandline_operator.cli.layout import DataDir
 
 pytestmark = pytest.mark.long_running
 HERE = Path(__file__).parent
@@ -39,7 +39,8 @@ FAKE = str(HERE.parents[1] / "harness" / "operator" / "fake_broker.py")
 # Runs the real command line with the fake broker in place of the real one.
 DRIVER = """
 import sys
-from strandline_operator.cli import main, processes
+from strandline_operator.cli import main
+from strandline_operator.cli.dev import processes
 fail = {fail!r}
 processes.broker_command = lambda settings: [sys.executable, {fake!r}, *fail, *settings]
 main(prog_name="strandline")

@@ -15,12 +15,12 @@ import pytest
 from tests.harness.net import idle_clock
 from tests.harness.peers.support import OTHER_TOKEN, TOKEN, answer, between_brokers, peers_with
 
+from strandline_broker.authentication.inter_broker import FORMER_TOKEN_S, SESSION_MS
 from strandline_broker.net.connection import Pending
 from strandline_broker.net.metrics import CloseReason
 from strandline_broker.net.peers import PeerError
 from strandline_broker.seams.local_network import LocalNetwork, LocalStream
 from strandline_broker.security import scram
-from strandline_broker.server.inter_broker import FORMER_TOKEN_S, SESSION_MS
 from strandline_broker.wire.apis import ApiKey, RequestHeader, decode_request_header
 from strandline_broker.wire.sasl import encode_sasl_authenticate_response, encode_sasl_handshake_response
 

@@ -13,7 +13,7 @@ from tests.harness import virtual_run
 from tests.harness.doubles.sim_disk import PowerLoss, SimDisk
 from tests.harness.log.support import NOW_MS, FailingDisk, append, make_batch, offsets
 
-from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.errors import ErrorCode, IdentityError, KafkaError
 from strandline_broker.log.checkpoints import (
     CorruptCheckpoint,
     decode_partition_metadata,
@@ -29,7 +29,7 @@ from strandline_broker.log.manager import LogManager, NewLog
 from strandline_broker.log.names import file_name, log_directory, parse_log_directory, split_name
 from strandline_broker.seams.clock import ManualClock
 from strandline_broker.seams.disk import DiskError
-from strandline_broker.server.volume import Identity, IdentityError, load
+from strandline_broker.server.volume import Identity, load
 
 T1, T2 = UUID(int=1), UUID(int=2)
 

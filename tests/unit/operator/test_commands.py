@@ -15,10 +15,11 @@ PACKAGE = Path(cli.__file__).parent
 def test_every_command_stands_in_the_table_and_does_what_it_says() -> None:
     context = click.Context(cli.main)
     found: set[str] = set()
-    for path in PACKAGE.glob("*.py"):
+    for path in PACKAGE.rglob("*.py"):
         if path.stem.startswith("__"):
             continue
-        module = importlib.import_module(f"strandline_operator.cli.{path.stem}")
+        dotted = ".".join(path.relative_to(PACKAGE).with_suffix("").parts)
+        module = importlib.import_module(f"strandline_operator.cli.{dotted}")
         commands = {one for one in vars(module).values() if isinstance(one, click.Command)}
         inner = {
             one for group in commands if isinstance(group, click.Group) for one in group.commands.values()

@@ -8,9 +8,9 @@ from tests.harness.commands import invoke
 from tests.harness.operator.stored_cluster import StoredCluster
 from tests.harness.tiered.bucket_support import OLD, ORDERS, put_partition, put_topic
 
-from strandline_operator.cli.dev_bucket import choose_bucket, record_bucket, recorded_bucket
+from strandline_operator.cli.dev.bucket import choose_bucket, record_bucket, recorded_bucket
+from strandline_operator.cli.dev.processes import Stored, read_stored
 from strandline_operator.cli.layout import DataDir, LayoutError
-from strandline_operator.cli.processes import Stored, read_stored
 from strandline_tiered.bucket_location import BucketLocation
 from strandline_tiered.directory_store import DirectoryStore
 
@@ -117,7 +117,7 @@ def test_dev_starts_no_broker_with_another_bucket(tmp_path):
     cluster.add_topic("orders")
     record_bucket(DataDir(cluster.path), BucketLocation.of(str(tmp_path / "b")))
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("strandline_operator.cli.dev.read_stored", lambda *_: USED_CLUSTER)
+        patch.setattr("strandline_operator.cli.dev.command.read_stored", lambda *_: USED_CLUSTER)
         result = invoke("dev", "--port", 0, "--data-dir", cluster.path, "--bucket", tmp_path / "other")
     assert (result.exit_code, "--force-bucket" in result.stderr) == (1, True)
     assert DataDir(cluster.path).broker_ids() == []

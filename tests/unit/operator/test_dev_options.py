@@ -21,10 +21,9 @@ from strandline_broker.cluster.model import (
     new_object,
 )
 from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_broker.server.config import BrokerConfig, load
-from strandline_operator.cli.dev import is_loopback, warn_of_strangers
-from strandline_operator.cli.layout import DataDir, LayoutError, choose_ports
-from strandline_operator.cli.processes import (
+from strandline_broker.config.broker import BrokerConfig, load
+from strandline_operator.cli.dev.command import is_loopback, warn_of_strangers
+from strandline_operator.cli.dev.processes import (
     DevOptions,
     Restarts,
     listener_of,
@@ -32,6 +31,7 @@ from strandline_operator.cli.processes import (
     racks_of,
     read_stored,
 )
+from strandline_operator.cli.layout import DataDir, LayoutError, choose_ports
 
 
 def stored(tmp_path: Path, wanted: int | None, *, replicas: int, leases: int, removing: int) -> int:

@@ -1,6 +1,6 @@
 """`strandline dev` warns when a restart omits a broker setting that protects data."""
 
-from strandline_operator.cli.dev_settings import omitted_settings
+from strandline_operator.cli.dev.settings import omitted_settings
 from strandline_operator.cli.layout import DataDir
 
 

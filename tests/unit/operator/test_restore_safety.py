@@ -13,8 +13,8 @@ from tests.harness.tiered.bucket_support import OLD, ORDERS, put_partition, put_
 
 from strandline_broker.cluster.model import TOPIC
 from strandline_broker.cluster.sqlite_store import SqliteStore
+from strandline_operator.cli.dev.processes import read_stored
 from strandline_operator.cli.layout import DataDir
-from strandline_operator.cli.processes import read_stored
 from strandline_tiered.directory_store import DirectoryStore
 from strandline_tiered.keys import TopicKeys
 from strandline_tiered.topic_manifest import FINAL

@@ -6,8 +6,8 @@ import pytest
 from tests.harness.commands import invoke
 from tests.harness.operator.stored_cluster import StoredCluster
 
+from strandline_operator.cli.dev.processes import read_stored
 from strandline_operator.cli.layout import DataDir
-from strandline_operator.cli.processes import read_stored
 from strandline_operator.cli.stored_cluster import read_world
 from strandline_operator.controller.adoption import current_replicas
 

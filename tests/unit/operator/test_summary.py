@@ -13,7 +13,8 @@ from tests.harness.cluster.support import offline, partition, partition_set, ref
 
 from strandline_broker.cluster.model import BrokerLease, BrokerPhase, Endpoint, PartitionState
 from strandline_broker.cluster.transitions import request_reassignment, start_reassignment
-from strandline_operator.cli import dev_session, summary
+from strandline_operator.cli import summary
+from strandline_operator.cli.dev import session as dev_session
 
 TWO = {"min.insync.replicas": "2"}
 

@@ -8,9 +8,9 @@ from tests.harness.replica.tiered_support import KEYS, NOW_MS, led
 from tests.harness.replica.transactional import end, write
 from tests.harness.server.fake_broker import fake_broker
 
+from strandline_broker.monitoring.metrics import MetricsRegistry, take_snapshot
 from strandline_broker.replica.transaction_watch import GRACE_S, HangingTransaction, TransactionWatch
 from strandline_broker.seams.clock import ManualClock
-from strandline_broker.server.metrics import MetricsRegistry, take_snapshot
 from strandline_broker.server.reports import TierReport
 
 

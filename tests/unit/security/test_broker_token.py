@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import pytest
 
-from strandline_broker.server.inter_broker import MAX_TOKEN_CHARACTERS, TokenError, parse_token
+from strandline_broker.authentication.inter_broker import MAX_TOKEN_CHARACTERS, TokenError, parse_token
 
 TOKEN = "0123456789abcdef" * 2
 

@@ -10,13 +10,13 @@ from typing import Any
 
 from strandline_broker.cluster.model import ALL_BROKERS, ClusterState
 from strandline_broker.cluster.view import ClusterCache
+from strandline_broker.config.broker import BrokerConfig
 from strandline_broker.errors import ErrorCode
 from strandline_broker.replica.throttle import FOLLOWER_RATE, LEADER_RATE
 from strandline_broker.seams.clock import ManualClock
 from strandline_broker.seams.disk import DiskError
 from strandline_broker.seams.local_disk import LocalDisk
 from strandline_broker.server import reports
-from strandline_broker.server.config import BrokerConfig
 from strandline_broker.server.replication import Throttles
 from strandline_broker.server.view_follower import DynamicConfig
 

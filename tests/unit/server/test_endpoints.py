@@ -14,11 +14,11 @@ from tests.harness.replica.tiered_support import LoopClock
 from tests.harness.tiered.virtual_time import virtually
 
 from strandline_broker.cluster.model import Endpoint
+from strandline_broker.config.broker import load
 from strandline_broker.net.server import ListenerConfig
 from strandline_broker.seams.threads import SystemThreads
-from strandline_broker.server.config import load
 from strandline_broker.server.endpoints import CHECK_INTERVAL_S, Advertised, Endpoints
-from strandline_broker.server.tasks import Tasks
+from strandline_broker.tasks import Tasks
 
 BOUND = 40000
 LISTENERS = (

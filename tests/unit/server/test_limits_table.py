@@ -1,7 +1,7 @@
 """The table of limits in docs/operations.md, compared with the program.
 
-A row names a setting (`max_connections`) or a constant by its place in `strandline_broker`: `server.http.HTTP_IDLE_S`, or a
-field of a dataclass there. Its default is written as people do: `10,000`, `16 KiB`, `30 s`, `none`. To add a row, nothing
+A row names a setting (`max_connections`) or a constant by its path in `strandline_broker`: `monitoring.http.HTTP_IDLE_S`,
+or a dataclass field. Its default is written as people do: `10,000`, `16 KiB`, `30 s`, `none`. To add a row, nothing
 has to change here.
 """
 
@@ -16,8 +16,8 @@ from typing import Any
 
 import pytest
 
+from strandline_broker.config.broker import BrokerConfig
 from strandline_broker.net.limits import Limits
-from strandline_broker.server.config import BrokerConfig
 
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "operations.md"
 UNITS = {"KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}

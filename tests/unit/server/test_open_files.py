@@ -8,9 +8,9 @@ import resource
 
 import pytest
 
+from strandline_broker.config.broker import BrokerConfig
+from strandline_broker.run import LEAST_LIMIT, RESERVED, most_connections, raise_limit, share_out
 from strandline_broker.seams.disk import DiskError, lacks_descriptors
-from strandline_broker.server.config import BrokerConfig
-from strandline_broker.server.run import LEAST_LIMIT, RESERVED, most_connections, raise_limit, share_out
 
 CONFIG = BrokerConfig(broker_id=0, data_dir="/d", store="sqlite:/d/c")
 

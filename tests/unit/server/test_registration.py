@@ -13,7 +13,7 @@ from tests.harness.tiered.virtual_time import virtually
 
 from strandline_broker.cluster.model import BrokerLease, BrokerPhase, Endpoint, Object
 from strandline_broker.cluster.store import NotFound, Unavailable
-from strandline_broker.server.config import load
+from strandline_broker.config.broker import load
 from strandline_broker.server.endpoints import Advertised
 from strandline_broker.server.registration import LAST_WORDS_S, Registration
 

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from strandline_broker import run
 from strandline_broker.cluster.model import CLUSTER, new_object
 from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_broker.server import run
-from strandline_broker.server.config import load
+from strandline_broker.config.broker import load
 
 OWN = ["broker_id=0", "data_dir=/d"]
 

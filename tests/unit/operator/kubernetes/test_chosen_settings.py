@@ -7,7 +7,7 @@ from dataclasses import fields
 import yaml
 from tests.harness.operator.kubernetes.builders import blueprint_of_spec
 
-from strandline_broker.server.config import BrokerConfig
+from strandline_broker.config.broker import BrokerConfig
 from strandline_operator.kopf_app.resources import outside_troubles
 from strandline_operator.kubernetes.chosen_settings import OF_THE_OPERATOR, chosen_settings
 from strandline_operator.kubernetes.objects import config_map, pod_template

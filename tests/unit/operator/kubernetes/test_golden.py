@@ -10,7 +10,7 @@ import yaml
 from tests.harness.operator.kubernetes.builders import blueprint_of_spec, named
 from tests.harness.operator.kubernetes.golden_cases import CASES
 
-from strandline_broker.server.config import load
+from strandline_broker.config.broker import load
 from strandline_operator.kubernetes.objects import children
 
 GOLDEN = Path(__file__).with_name("golden")

@@ -9,7 +9,7 @@ import pytest
 from tests.harness.operator.kubernetes.builders import SETTINGS, blueprint_of_spec, cluster_of
 from tests.harness.operator.kubernetes.full_pod import FULL_POD
 
-from strandline_broker.server.config import RACK_AWARE_REPLICA_SELECTOR
+from strandline_broker.config.broker import RACK_AWARE_REPLICA_SELECTOR
 from strandline_operator.kubernetes.addresses import refused_rack_key
 from strandline_operator.kubernetes.blueprint import OperatorSettings, blueprint_of
 from strandline_operator.kubernetes.objects import broker_settings, children, merged_template, network_policy

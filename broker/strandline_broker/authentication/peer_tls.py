@@ -1,0 +1,225 @@
+"""Encryption between brokers: TLS, by certificates that their Leases name.
+
+No authority signs anything, and there is nothing to set up. Each broker makes a key and a certificate once, keeps both in
+`inter-broker.pem` on its volume, and announces the certificate in its Lease. Only brokers of a cluster may write its
+Leases, so a certificate that a Lease names is a broker's. Both sides ask for it: who connects accepts the one in the Lease
+of the broker that it wants, and who is connected to accepts any that a Lease of its cluster names. Names and dates in
+certificates say nothing.
+
+The key outlives the process because the data plane outlives the control plane (invariant 3): a broker that restarts while
+the cluster store is away could tell nobody of a new one, and would be kept out.
+
+Brokers that do not encrypt (older versions, or `inter_broker_encryption` off) announce no certificate:
+
+| who connects | who is connected to | they speak |
+|---|---|---|
+| encrypts | announces a certificate | TLS |
+| encrypts | announces none | plain |
+| does not encrypt | encrypts | plain, which is accepted as long as some other broker that runs announces none |
+
+So a rolling update goes through in either direction. When the last broker encrypts, plain connections are refused, and
+those that are open end.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import ctypes
+import logging
+import os
+import ssl
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from strandline_broker.cluster.model import LEASE
+from strandline_broker.net.tls import NotTlsError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from strandline_broker.cluster.model import BrokerLease
+    from strandline_broker.cluster.view import ClusterView
+    from strandline_broker.tasks import Tasks
+
+logger = logging.getLogger(__name__)
+
+KEY_FILE: Final = "inter-broker.pem"
+LOOK_INTERVAL_S: Final = 10.0
+"""Strangers can have the Leases listed anew, but not more often than this."""
+_MAX_FILE_BYTES: Final = 64 * 1024
+_MFD_CLOEXEC: Final = 1
+
+
+def plain_brokers(leases: Iterable[BrokerLease], own_id: int) -> list[int]:
+    """Return the other brokers that run and announce no certificate; plain connections are accepted while there are any.
+
+    A broker that was removed has no Lease, and one that stopped does not hold its own.
+    """
+    return [
+        lease.broker_id
+        for lease in leases
+        if lease.held and not lease.certificate and lease.broker_id != own_id
+    ]
+
+
+class PeerTls:
+    """One broker's TLS with the others. It is the `TlsSource` of the listener between them."""
+
+    def __init__(self, pem: bytes, own_id: int, view: ClusterView, tasks: Tasks) -> None:
+        """`pem` is what `load_or_make_key` returns. Raises ssl.SSLError, ValueError."""
+        self._pem = pem
+        self._own_id = own_id
+        self._view = view
+        self._tasks = tasks
+        self.certificate = _text_of(pem)
+        """This broker's certificate, as its Lease names it."""
+        # The certificate of the other side is compared as a whole once it has shown that it has the key.
+        self.client_context = self._context(ssl.PROTOCOL_TLS_CLIENT)
+        self.client_context.check_hostname = False
+        self.client_context.verify_mode = ssl.CERT_NONE
+        self._trusted: frozenset[str] = frozenset()
+        self._server_context = self._make_server_context(self._trusted)
+        self._looked_at = float("-inf")
+
+    @property
+    def current(self) -> ssl.SSLContext:
+        """See `TlsSource.current`; it trusts what the Leases name now."""
+        # Also those of brokers that stopped: while the store is away, nobody hears that they run again.
+        trusted = frozenset(lease.certificate for lease in self._view.leases.values() if lease.certificate)
+        if trusted != self._trusted:
+            self._server_context = self._make_server_context(trusted)
+            self._trusted = trusted
+        return self._server_context
+
+    @property
+    def accepts_plain(self) -> bool:
+        """See `TlsSource.accepts_plain`."""
+        return bool(plain_brokers(self._view.leases.values(), self._own_id))
+
+    def check(self) -> bool:
+        """See `TlsSource.check`."""
+        return False
+
+    def refused(self, error: OSError) -> str:
+        """See `TlsSource.refused`."""
+        if isinstance(error, NotTlsError):
+            self.look_again()
+            return (
+                "it does not encrypt, and all brokers of this cluster do; clients must use another listener"
+            )
+        if isinstance(error, ssl.SSLCertVerificationError):
+            self.look_again()
+            return "its certificate is in no Lease of this cluster; a new broker gets in as soon as its Lease is seen here"
+        return f"TLS handshake failed: {error}"
+
+    def look_again(self) -> None:
+        """List the Leases anew, since somebody is not as they say: the watch may be late."""
+        now = asyncio.get_running_loop().time()
+        if now - self._looked_at >= LOOK_INTERVAL_S:
+            self._looked_at = now
+            self._tasks.spawn(self._list_leases())
+
+    async def _list_leases(self) -> None:
+        await self._view.refresh(LEASE)
+
+    def _context(self, protocol: int) -> ssl.SSLContext:
+        context = ssl.SSLContext(protocol)
+        context.minimum_version = ssl.TLSVersion.TLSv1_3
+        # `ssl` takes keys from files only. This one is in memory, so that a disk that hangs stops nobody here.
+        with open(_file_in_memory(), "wb") as file:
+            file.write(self._pem)
+            file.flush()
+            context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
+        return context
+
+    def _make_server_context(self, trusted: frozenset[str]) -> ssl.SSLContext:
+        context = self._context(ssl.PROTOCOL_TLS_SERVER)
+        context.verify_mode = ssl.CERT_REQUIRED
+        context.verify_flags |= ssl.VerifyFlags.VERIFY_X509_PARTIAL_CHAIN
+        context.num_tickets = 0  # connections last: nobody resumes a session
+        for certificate in sorted(trusted):
+            try:
+                context.load_verify_locations(cadata=base64.b64decode(certificate, validate=True))
+            except (ssl.SSLError, ValueError) as error:
+                logger.error(
+                    "a Lease names something that is no certificate, %.40s...: %s", certificate, error
+                )
+        return context
+
+
+def _file_in_memory() -> int:
+    """Return the descriptor of a new one. Conda's Python lacks `os.memfd_create`. Raises OSError."""
+    descriptor: int = ctypes.CDLL(None, use_errno=True).memfd_create(KEY_FILE.encode(), _MFD_CLOEXEC)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return descriptor
+
+
+def load_or_make_key(data_dir: str, broker_id: int) -> bytes:
+    """Return the key and certificate of this volume, in PEM; a volume without a usable file gets new ones.
+
+    Blocks. Raises OSError, with a text for the user, if the file can neither be read nor written.
+    """
+    path = Path(data_dir, KEY_FILE)
+    try:
+        with path.open("rb") as file:
+            pem = file.read(_MAX_FILE_BYTES)
+        ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(path)
+    except FileNotFoundError:
+        pass
+    except ssl.SSLError as error:
+        logger.warning("%s cannot be used, this broker gets a new key for other brokers: %s", path, error)
+    except OSError as error:
+        raise OSError(f"{path} cannot be read: {error.strerror}") from error
+    else:
+        return pem
+    pem = make_key(f"broker-{broker_id}")
+    temporary = path.with_suffix(".tmp")
+    try:
+        with open(
+            os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600), "wb"
+        ) as file:
+            file.write(pem)
+            file.flush()
+            os.fsync(file.fileno())
+        temporary.replace(path)
+    except OSError as error:
+        raise OSError(f"{path} cannot be written: {error.strerror}") from error
+    return pem
+
+
+def make_key(name: str) -> bytes:
+    """Return a new key and a certificate for it, in PEM. The certificate is valid at any time: no clock decides."""
+    # Once in the life of a volume: loading it takes longer than all else here.
+    from datetime import datetime
+
+    from cryptography import x509
+    from cryptography.hazmat.primitives import hashes, serialization
+    from cryptography.hazmat.primitives.asymmetric import ec
+    from cryptography.x509.oid import NameOID
+
+    key = ec.generate_private_key(ec.SECP256R1())
+    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
+    certificate = (
+        x509.CertificateBuilder()
+        .subject_name(subject)
+        .issuer_name(subject)
+        .public_key(key.public_key())
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(datetime(1970, 1, 1))  # noqa: DTZ001 - as the builder wants it: UTC
+        .not_valid_after(datetime(9999, 12, 31, 23, 59, 59))  # noqa: DTZ001
+        # It vouches for nobody else.
+        .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+        .sign(key, hashes.SHA256())
+    )
+    return key.private_bytes(
+        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    ) + certificate.public_bytes(serialization.Encoding.PEM)
+
+
+def _text_of(pem: bytes) -> str:
+    """Return the certificate in a PEM file as Leases have it: DER in base64."""
+    text = pem.decode("ascii")
+    der = ssl.PEM_cert_to_DER_cert(text[text.index(ssl.PEM_HEADER) :])
+    return base64.b64encode(der).decode("ascii")

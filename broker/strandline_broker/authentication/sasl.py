@@ -1,0 +1,348 @@
+"""What a broker with SASL listeners needs: its users, a thread for key derivations, and who guards connections.
+
+Users come from two places, and one of the cluster wins over one of the same name in the file:
+
+- the *users file* is read again when it changes; a version that cannot be used changes nothing. `security.users` describes
+  its format;
+- the *cluster's users* are made by Kafka clients and by User resources. `cluster.user_credentials` says where they are kept
+  and how brokers hear of changes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import contextlib
+import logging
+import os
+import random
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from strandline_broker.api.sasl import SaslAuthenticator, SaslSettings
+from strandline_broker.cluster.store import Unavailable
+from strandline_broker.cluster.user_credentials import SALT_SECRET, entries_of, read_credentials
+from strandline_broker.config.listeners import SASL_PLAINTEXT, ResolvedListener
+from strandline_broker.security.exchange import OAUTHBEARER, PLAIN
+from strandline_broker.security.users import (
+    MAX_FILE_BYTES,
+    SECRET_BYTES,
+    Users,
+    UsersError,
+    parse_document,
+    stored_users,
+    users_of,
+)
+from strandline_broker.yaml_text import TextError, decode
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from strandline_broker.authentication.token_issuer import TokenIssuer
+    from strandline_broker.cluster.store import ClusterStore
+    from strandline_broker.cluster.view import ClusterView
+    from strandline_broker.config.broker import BrokerConfig
+    from strandline_broker.net.connection import Connection
+    from strandline_broker.seams.clock import Clock
+    from strandline_broker.seams.threads import Threads
+
+logger = logging.getLogger(__name__)
+_Signature = tuple[int, int, int]
+
+USERS_CHECK_INTERVAL_S = 2.0
+_MAX_THREADS = 4
+LOOK_INTERVAL_S: Final = 30.0
+"""The cluster's users are read again after so long, although nobody told of a change."""
+_RETRY_S: Final = 2.0
+# So long a start waits for the cluster store; then it takes what the pod has.
+_FIRST_LOOK_S: Final = 2.0
+
+
+class SaslService:
+    """Authentication for the SASL listeners of one broker."""
+
+    def __init__(
+        self,
+        config: BrokerConfig,
+        users: KnownUsers,
+        issuer: TokenIssuer | None,
+        *,
+        clock: Clock,
+        rng: random.Random,
+        threads: Threads,
+    ) -> None:
+        self._users = users
+        self.issuer = issuer
+        """Whose tokens are taken, if any listener takes some."""
+        # Guessing passwords costs us time as well: never all cores.
+        self._executor = threads.pool("sasl", max(1, min(_MAX_THREADS, (os.cpu_count() or 1) // 2)))
+        settings = SaslSettings(
+            max_receive_bytes=config.sasl_server_max_receive_size,
+            timeout_ms=config.sasl_authentication_timeout_ms,
+            failure_delay_ms=config.connection_failed_authentication_delay_ms,
+            max_reauth_ms=config.connections_max_reauth_ms,
+        )
+        self._authenticator = SaslAuthenticator(
+            settings,
+            lambda: users.current,
+            clock=clock,
+            rng=rng,
+            executor=self._executor,
+            verifier=lambda: issuer.verifier if issuer is not None else None,
+        )
+
+    @classmethod
+    async def open(
+        cls,
+        config: BrokerConfig,
+        *,
+        store: ClusterStore,
+        view: ClusterView,
+        on_removed: Callable[[frozenset[str]], None],
+        objection: Callable[[str], str],
+        clock: Clock,
+        rng: random.Random,
+        threads: Threads,
+    ) -> SaslService:
+        """Read the users. `on_removed` is called with the names of those that are no more.
+
+        `objection` says why whom a token names may not log in, if there is a reason.
+
+        Raises OSError, with a text for the user, if the users file cannot be used.
+        """
+        file = None
+        if config.sasl_users_file is not None:
+            try:
+                file = await asyncio.to_thread(UsersFile, config.sasl_users_file, rng)
+            except UsersError as error:
+                raise OSError(f"sasl_users_file: {error}") from None
+        users = KnownUsers(
+            file, store, view, rng.randbytes(SECRET_BYTES), config.sasl_users_directory, on_removed
+        )
+        await users.begin()
+        issuer = await _open_issuer(config, clock, objection)
+        return cls(config, users, issuer, clock=clock, rng=rng, threads=threads)
+
+    def guard_of(self, listener: ResolvedListener) -> Callable[[Connection], None]:
+        """Return what guards the new connections of a listener."""
+        mechanisms = listener.sasl_mechanisms
+        if not len(self._users.current) and OAUTHBEARER not in mechanisms:
+            logger.warning(
+                "there are no users yet, so nobody can log in on listener %s: make some with kafka-configs on a listener "
+                "without a login, or with a users file (sasl_users_file)",
+                listener.name,
+            )
+        if listener.security_protocol == SASL_PLAINTEXT:
+            for mechanism, secrets in ((PLAIN, "passwords"), (OAUTHBEARER, "tokens")):
+                if mechanism in mechanisms:
+                    logger.warning(
+                        "listener %s takes %s without TLS: everybody on the way can read the %s",
+                        listener.name,
+                        mechanism,
+                        secrets,
+                    )
+        return lambda connection: self._authenticator.guard(connection, mechanisms)
+
+    async def check_users(self) -> None:
+        """Take up a changed users file."""
+        await self._users.check_file()
+
+    async def follow_cluster(self) -> None:
+        """Take up changed users of the cluster until cancelled."""
+        await self._users.follow_cluster()
+
+    def close(self) -> None:
+        """Give up what waits; the connections are closed."""
+        self._executor.shutdown(cancel_futures=True)
+
+
+async def _open_issuer(
+    config: BrokerConfig, clock: Clock, objection: Callable[[str], str]
+) -> TokenIssuer | None:
+    if not any(OAUTHBEARER in listener.sasl_mechanisms for listener in config.resolve_listeners()):
+        return None
+    from strandline_broker.authentication.token_issuer import IssuerSettings, TokenIssuer
+
+    assert config.sasl_oauthbearer_expected_audience is not None, "checked by the configuration"
+    settings = IssuerSettings(
+        config.sasl_oauthbearer_expected_audience,
+        config.sasl_oauthbearer_expected_issuer,
+        config.sasl_oauthbearer_jwks_endpoint_url,
+        config.sasl_oauthbearer_sub_claim_name,
+        ca_file=config.sasl_oauthbearer_ca_file,
+    )
+    issuer = TokenIssuer(settings, Path(config.data_dir), clock.monotonic, objection)
+    await issuer.open()
+    return issuer
+
+
+class KnownUsers:
+    """The users of the file and of the cluster together, as `current`."""
+
+    def __init__(
+        self,
+        file: UsersFile | None,
+        store: ClusterStore,
+        view: ClusterView,
+        spare_secret: bytes,
+        backup: str | None,
+        on_removed: Callable[[frozenset[str]], None],
+    ) -> None:
+        """`backup` is a folder with what the store has, for a start while the store is away."""
+        self._file = file
+        self._store = store
+        self._view = view
+        self._spare_secret = spare_secret
+        self._backup = Path(backup) if backup else None
+        self._on_removed = on_removed
+        self._data: Mapping[str, str] | None = None
+        self._of_cluster = Users({}, spare_secret)
+        self.current = self._joined()
+
+    async def begin(self) -> None:
+        """Read the cluster's users for the first time, from wherever they can be had."""
+        with contextlib.suppress(Unavailable, TimeoutError):
+            async with asyncio.timeout(_FIRST_LOOK_S):
+                await self._read_cluster()
+        if self._data is None and self._backup is not None:
+            await self._take_up(await asyncio.to_thread(_read_folder, self._backup))
+            logger.warning(
+                "the cluster's users are those of %s until the cluster store answers", self._backup
+            )
+
+    async def check_file(self) -> None:
+        """Take up a changed users file."""
+        if self._file is not None and await asyncio.to_thread(self._file.check):
+            self._replace()
+
+    async def follow_cluster(self) -> None:
+        """Read the cluster's users whenever somebody tells of a change, and now and then."""
+        away = False
+        while True:
+            version = self._version()
+            wait_s = LOOK_INTERVAL_S
+            try:
+                await self._read_cluster()
+                away = False
+            except Unavailable as error:
+                if not away:
+                    logger.warning("the cluster's users stay as they were, they cannot be read: %s", error)
+                away, wait_s = True, _RETRY_S
+            await self._wait_for_change(version, wait_s)
+
+    async def _wait_for_change(self, version: str, wait_s: float) -> None:
+        with contextlib.suppress(TimeoutError):
+            await self._view.wait_until(lambda _: self._version() != version, wait_s)
+
+    def _version(self) -> str:
+        state = self._view.state
+        return state.users_version if state is not None else ""
+
+    async def _read_cluster(self) -> None:
+        data = await read_credentials(self._store, self._view.cluster_name)
+        if data != self._data:
+            await self._take_up(data)
+
+    async def _take_up(self, data: Mapping[str, str]) -> None:
+        self._of_cluster, problems = await asyncio.to_thread(_users_in, data, self._spare_secret)
+        for problem in problems:
+            logger.error("one of the cluster's users cannot log in: %s", problem)
+        self._data = data
+        self._replace()
+
+    def _joined(self) -> Users:
+        return self._file.current.joined_by(self._of_cluster) if self._file is not None else self._of_cluster
+
+    def _replace(self) -> None:
+        before, self.current = self.current, self._joined()
+        removed = before.missing_in(self.current)
+        if removed:
+            self._on_removed(removed)
+
+
+def _users_in(data: Mapping[str, str], spare_secret: bytes) -> tuple[Users, list[str]]:
+    """Return the users of a Secret's `data`, and what is wrong with others. A User resource wins over a client's."""
+    entries = sorted(entries_of(data).items())  # "client." comes before "user."
+    secret = base64.b64decode(data[SALT_SECRET]) if SALT_SECRET in data else spare_secret
+    return stored_users(((entry.name, entry.credentials) for _, entry in entries), secret)
+
+
+def _read_folder(folder: Path) -> dict[str, str]:
+    """Return the `data` of a Secret that is mounted, empty where it is missing."""
+    try:
+        files = [file for file in folder.iterdir() if not file.name.startswith(".") and file.is_file()]
+        return {file.name: base64.b64encode(file.read_bytes()).decode() for file in files}
+    except OSError as error:
+        logger.error("the cluster's users cannot be read: %s", error)
+        return {}
+
+
+class UsersFile:
+    """Users of the newest version of a file that can be used. All methods block: call them in a thread."""
+
+    def __init__(self, path: str, rng: random.Random) -> None:
+        """Read the file. Raises OSError, and UsersError with a text for the user."""
+        self._path = Path(path)
+        self._spare_secret = rng.randbytes(SECRET_BYTES)
+        self._signature: _Signature | None = self._look()
+        document = self._read()
+        if "users" not in document:
+            logger.warning("%s holds no users: nobody can log in until it does", path)
+        self.current = self._users(document)
+
+    def check(self) -> bool:
+        """Read the file again if it changed; return whether there are new users.
+
+        A file that cannot be used is logged once, and the users stay as they were.
+        """
+        signature: _Signature | None = None
+        try:
+            signature = self._look()
+            if signature == self._signature:
+                return False
+            document = self._read()
+            if "users" not in document:
+                raise UsersError(
+                    f"{self._path}: holds no users; `users: {{}}` is how to say that nobody may log in"
+                )
+            self.current = self._users(document)
+        except (OSError, UsersError) as error:
+            if signature is not None or self._signature is not None:
+                logger.error("users stay as they were, the changed file cannot be used: %s", error)
+            self._signature = signature
+            return False
+        self._signature = signature
+        logger.info("%s has changed: %d users", self._path, len(self.current))
+        return True
+
+    def _look(self) -> _Signature:
+        status = os.stat(self._path)  # noqa: PTH116 - follows Kubernetes' symlinks
+        return status.st_mtime_ns, status.st_ino, status.st_size
+
+    def _read(self) -> dict[str, Any]:
+        with self._path.open("rb") as file:
+            data = file.read(MAX_FILE_BYTES + 1)
+        if len(data) > MAX_FILE_BYTES:
+            raise UsersError(f"{self._path}: more than {MAX_FILE_BYTES} bytes")
+        try:
+            return parse_document(decode(data), is_json=self._path.suffix.lower() == ".json")
+        except (TextError, UsersError) as error:
+            raise UsersError(f"{self._path}: {error}") from None
+
+    def _users(self, document: dict[str, Any]) -> Users:
+        try:
+            users = users_of(document, self._spare_secret)
+        except UsersError as error:
+            raise UsersError("\n".join(f"{self._path}: {line}" for line in str(error).splitlines())) from None
+        users, reserved = users.without_reserved()
+        if reserved:
+            names = ", ".join(map(repr, reserved[:10]))
+            logger.error("%s: users with reserved names cannot log in: %s", self._path, names)
+        if users.clear_passwords:
+            logger.warning(
+                "%s holds %d clear passwords: this is for development only; `strandline users add` makes entries "
+                "that nobody can log in with",
+                self._path,
+                users.clear_passwords,
+            )
+        return users

@@ -1,0 +1,967 @@
+"""The one configuration of a broker: every key with its type, default, limits and documentation.
+
+A value comes from `--set`, else from the environment (`STRANDLINE_<KEY>`), else from the YAML file, else it is the
+default. Keys are written as here or under Kafka's name for the same setting (`socket.request.max.bytes`). `load` reads
+the sources as they are written, and only then decides what spellings and values mean; the result is frozen.
+
+Which topics are tiered is said by `remote.storage.enable` of the Cluster's defaults and of Topics; here is where to.
+
+What is *not* here: defaults for topic configurations (`retention.ms`, `min.insync.replicas`, ...). They belong to the
+cluster, not to one broker: `Cluster.spec.config`.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import socket
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, fields
+from pathlib import Path
+from typing import Any
+
+from strandline_broker.cluster.cluster_settings import CLUSTER_SETTINGS
+from strandline_broker.cluster.model import Authorization
+from strandline_broker.cluster.topic_config import TOPIC_CONFIGS, Unit, parse_whole_number, suggest
+from strandline_broker.config.listeners import ListenerSettings, ResolvedListener, resolve
+from strandline_broker.group.config import GroupConfig
+from strandline_broker.net.limits import MAX_FRAME_BYTES_CEILING, Limits
+from strandline_broker.security.exchange import OAUTHBEARER
+from strandline_broker.txn.config import TransactionConfig
+from strandline_tiered.counting_store import Prices
+
+INT_MAX = (1 << 31) - 1
+LONG_MAX = (1 << 63) - 1
+_METADATA_KEY = "key"
+
+ENVIRONMENT_PREFIX = "STRANDLINE_"
+# Options of other `strandline` commands, which share their environment with brokers.
+_OF_CLIENTS = ("SERVER", "PROPERTIES", "DEV_HOST")
+# Kubernetes sets such variables in every container for a Service whose name begins with `strandline`.
+_SERVICE_VARIABLE = re.compile(r".*_SERVICE_(HOST|PORT)(_.*)?|.*_PORT_[0-9]+_(TCP|UDP|SCTP)(_.*)?")
+_SERVICE_ADDRESS = re.compile(r"(tcp|udp|sctp)://.*")
+
+DIRECTORY_PREFIX = "dir:"
+S3_PREFIX = "s3://"
+
+# Kafka's names of the two ways to choose a replica for a consumer; `replica_selector_class` is one of them or unset.
+LEADER_SELECTOR = "org.apache.kafka.common.replica.LeaderSelector"
+RACK_AWARE_REPLICA_SELECTOR = "org.apache.kafka.common.replica.RackAwareReplicaSelector"
+# Kafka's name of the one authorizer that there is; `authorizer_class_name` is it or unset.
+STANDARD_AUTHORIZER = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
+# Certificates' names have commas, so users are separated by semicolons; a YAML list arrives with commas.
+_BETWEEN_USERS = re.compile(r"(?<!\\);|,\s*(?=User:)")
+
+_REQUIRED = ("broker_id", "data_dir", "store")
+_TYPES: dict[str, type] = {"int": int, "bool": bool, "str": str, "str | None": str}
+_TOPIC_KEYS = {
+    synonym.replace(".", "_"): config.name
+    for config in TOPIC_CONFIGS.values()
+    for synonym in (config.name, *config.broker_synonyms)
+} | {name.replace(".", "_"): name for name in CLUSTER_SETTINGS}
+
+
+@dataclass(frozen=True, slots=True)
+class KeySpec:
+    """What is known of a key besides its type and default.
+
+    `kafka` is Kafka's name for the same setting, which DescribeConfigs shows and files may use.
+    """
+
+    doc: str
+    kafka: str | None = None
+    minimum: int | None = None
+    maximum: int | None = None
+    choices: tuple[str, ...] = ()
+
+
+def key(
+    default: Any,
+    doc: str,
+    *,
+    kafka: str | None = None,
+    minimum: int | None = None,
+    maximum: int | None = None,
+    choices: tuple[str, ...] = (),
+) -> Any:
+    """Declare a field of BrokerConfig with its documentation and limits."""
+    spec = KeySpec(doc, kafka, minimum, maximum, choices)
+    return field(default=default, metadata={_METADATA_KEY: spec})
+
+
+def spec_of(metadata: Any) -> KeySpec:
+    """Return the KeySpec in a dataclass field's metadata."""
+    spec = metadata[_METADATA_KEY]
+    assert isinstance(spec, KeySpec)
+    return spec
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TieringConfig:
+    """Keys of tiered storage; `key()` carries the documentation of each field."""
+
+    tiering_bucket: str | None = key(
+        None,
+        "Where sealed segments go: `s3://NAME[/PREFIX]`, or `dir:PATH`, a directory that all brokers share. Unset: all "
+        "records stay on the brokers' volumes. Credentials come from `tiering_credentials_directory`, or the usual AWS "
+        "environment or files.",
+    )
+    tiering_endpoint_url: str | None = key(None, "Address of an S3-compatible server; unset means AWS.")
+    tiering_force_bucket: bool = key(
+        default=False,
+        doc="Start although this volume was used with another bucket, and `tiering_bucket` is unset or lacks that "
+        "bucket's objects. Records that are only in the former bucket are unavailable.",
+    )
+    tiering_region: str | None = key(None, "Region of the bucket; unset: what the AWS environment says.")
+    tiering_path_style: str = key(
+        "auto",
+        "Whether the bucket's name is in the path of addresses (`endpoint/bucket`) instead of the host "
+        "(`bucket.endpoint`). `auto`: if there is a `tiering_endpoint_url`.",
+        choices=("auto", "true", "false"),
+    )
+    tiering_ca_file: str | None = key(
+        None,
+        "PEM file of the authorities that may have signed the certificate of the bucket's server; unset: the public ones. "
+        "Reloaded when it changes.",
+    )
+    tiering_credentials_directory: str | None = key(
+        None,
+        "Directory with the files `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and, for temporary keys, "
+        "`AWS_SESSION_TOKEN`; or with `credentials`, a file like `~/.aws/credentials`. Reloaded when they change or are "
+        "refused. Unset: the usual AWS environment or files.",
+    )
+    tiering_max_unuploaded_age_ms: int = key(
+        600_000,
+        "Age at which a segment is sealed and uploaded even when it is not full. Records of a quiet partition are only on "
+        "the brokers' volumes for about that long.",
+        minimum=1000,
+    )
+    tiering_uploads_max: int = key(4, "Segments that this broker uploads at once.", minimum=1, maximum=64)
+    tiering_upload_max_bytes_per_second: int = key(
+        0, "Bytes per second that this broker uploads at most, on average; 0 for no limit.", minimum=0
+    )
+    tiering_cache_memory_bytes: int = key(
+        64 << 20, "Memory for records that were read from the bucket.", minimum=24 << 20
+    )
+    tiering_cache_disk_bytes: int = key(
+        1 << 30,
+        "Space on the broker's volume for records that were read from the bucket; 0 for none.",
+        minimum=0,
+    )
+    tiering_scrub_interval_ms: int = key(
+        6 * 3_600_000, "Time between two searches for objects in the bucket that nothing needs.", minimum=1000
+    )
+    tiering_offsets_snapshot_interval_ms: int = key(
+        60_000,
+        "Time between two copies of the committed group offsets to the bucket, if they changed. Newer ones are only on the "
+        "brokers' volumes.",
+        minimum=1000,
+    )
+    tiering_disk_throttle_percent: int = key(
+        85,
+        "Used share of the volume, in percent, at which the broker begins to slow producers down, because records cannot "
+        "move to the bucket fast enough. 100: never.",
+        minimum=1,
+        maximum=100,
+    )
+    tiering_disk_refuse_percent: int = key(
+        95,
+        "Used share of the volume, in percent, at which producers get KAFKA_STORAGE_ERROR, which they retry. The rest is "
+        "for replication and for the cluster's own topics. 100: never.",
+        minimum=1,
+        maximum=100,
+    )
+    tiering_prices: str = key(
+        "",
+        "Prices for `strandline_tier_monthly_cost`, as `name=number,...` of `per_gib_month`, `per_1000_puts`, "
+        "`per_1000_gets`, `per_1000_lists`, `per_1000_deletes`, `per_gib_put`, `per_gib_got`; unset: those of S3 Standard "
+        "in US dollars.",
+    )
+
+    @property
+    def path_style(self) -> bool | None:
+        """`tiering_path_style` as `S3Config` takes it."""
+        return {"true": True, "false": False}.get(self.tiering_path_style)
+
+    @property
+    def prices(self) -> Prices:
+        """What the bucket costs."""
+        return Prices.parse(self.tiering_prices)
+
+    def check_tiering(self) -> None:
+        """Raise ValueError for keys that do not go together."""
+        try:
+            Prices.parse(self.tiering_prices)
+        except ValueError as error:
+            raise ValueError(f"tiering_prices: {error}") from error
+        if self.tiering_disk_throttle_percent > self.tiering_disk_refuse_percent:
+            raise ValueError(
+                "tiering_disk_throttle_percent: must not be above tiering_disk_refuse_percent="
+                f"{self.tiering_disk_refuse_percent}"
+            )
+        bucket = self.tiering_bucket
+        if bucket is None:
+            return
+        path = bucket.removeprefix(DIRECTORY_PREFIX)
+        if bucket.startswith(DIRECTORY_PREFIX):
+            if not path.strip():
+                raise ValueError("tiering_bucket: dir: needs a path, as in dir:/var/lib/strandline/bucket")
+        elif not bucket.startswith(S3_PREFIX) or not bucket.removeprefix(S3_PREFIX).strip("/"):
+            raise ValueError(f"tiering_bucket: {bucket!r} is neither s3://NAME[/PREFIX] nor dir:PATH")
+        if bucket.startswith(S3_PREFIX):
+            return
+        if self.tiering_endpoint_url is not None:
+            raise ValueError("tiering_endpoint_url: only an s3:// bucket has an endpoint")
+        for name in ("tiering_ca_file", "tiering_credentials_directory"):
+            if getattr(self, name) is not None:
+                raise ValueError(f"{name}: only an s3:// bucket needs it")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BrokerConfig(TieringConfig):
+    """Configuration of one broker; `key()` carries the documentation of each field.
+
+    Constructing one checks the keys against each other and raises ConfigError.
+    """
+
+    # Identity
+    broker_id: int = key(
+        -1, "Number of this broker in its cluster.", kafka="node.id", minimum=0, maximum=INT_MAX
+    )
+    cluster_name: str = key("dev", "Name of the Cluster object that this broker belongs to.")
+    cluster_id: str | None = key(
+        None,
+        "Id of the cluster. The broker refuses a volume with another id. Unset: that of the volume or the cluster store.",
+    )
+    data_dir: str = key("", "Directory for everything that this broker keeps.", kafka="log.dirs")
+    store: str = key("", "Where cluster state lives: `sqlite:PATH`, or `kubernetes`.")
+    namespace: str = key("default", "Kubernetes namespace of the Cluster, with store=kubernetes.")
+    rack: str | None = key(
+        None, "Failure domain of this broker; replicas are spread over racks.", kafka="broker.rack"
+    )
+    node: str | None = key(
+        None,
+        "Machine that this broker runs on. Copies of a partition are kept on different machines where there are enough.",
+    )
+    placement_file: str | None = key(
+        None,
+        "JSON file with rack and advertised addresses, which win over the other settings. Reloaded when it changes.",
+    )
+    placement_wait_ms: int = key(
+        0, "Time that a starting broker waits until placement_file has content.", minimum=0, maximum=INT_MAX
+    )
+    termination_message_file: str | None = key(
+        None, "File into which the broker writes its incarnation, for the program that sees it end."
+    )
+
+    # Listeners
+    listeners: str = key("PLAINTEXT://:9092", "Where to listen: NAME://host:port,...", kafka="listeners")
+    advertised_listeners: str | None = key(
+        None,
+        "Addresses that clients are told to connect to, if they differ from `listeners`.",
+        kafka="advertised.listeners",
+    )
+    listener_security_protocol_map: str = key(
+        "",
+        "NAME:PLAINTEXT, NAME:SSL, NAME:SASL_PLAINTEXT or NAME:SASL_SSL for each listener.",
+        kafka="listener.security.protocol.map",
+    )
+    inter_broker_listener_name: str | None = key(
+        None,
+        "Listener that only brokers may use; needed to replicate. Leave it out of listener_security_protocol_map.",
+        kafka="inter.broker.listener.name",
+    )
+    inter_broker_token_file: str | None = key(
+        None,
+        "File with the secret by which brokers know each other: at least 32 random characters, the same for all brokers. "
+        "Reloaded when it changes.",
+    )
+    inter_broker_encryption: bool = key(
+        default=True,
+        doc="Whether brokers encrypt what they send each other (TLS), by certificates that they make themselves. Switch it "
+        "off only where something else encrypts, such as a service mesh.",
+    )
+    ssl_certificate_file: str | None = key(
+        None, "PEM certificate chain of SSL listeners: one path, or NAME=path,... Reloaded when it changes."
+    )
+    ssl_key_file: str | None = key(None, "PEM private key of SSL listeners: one path, or NAME=path,...")
+    ssl_client_ca_file: str | None = key(
+        None, "PEM file of the authorities that sign client certificates: one path, or NAME=path,..."
+    )
+    ssl_client_auth: str = key(
+        "none",
+        "Whether clients must show a certificate: none, requested or required for SSL listeners, or NAME=required,... "
+        "(SASL_SSL listeners only by name). The certificate's subject is the client's principal on SSL listeners.",
+        kafka="ssl.client.auth",
+    )
+    sasl_enabled_mechanisms: str = key(
+        "SCRAM-SHA-256,SCRAM-SHA-512",
+        "How clients of SASL listeners may log in: PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER; or "
+        "NAME=PLAIN+SCRAM-SHA-256,...",
+        kafka="sasl.enabled.mechanisms",
+    )
+    sasl_users_file: str | None = key(
+        None,
+        "YAML or JSON file of users of SASL listeners, made by `strandline users add`, beside those that the cluster has. "
+        "Reloaded when it changes.",
+    )
+    sasl_users_directory: str | None = key(
+        None,
+        "Folder with a copy of the cluster's users, for a start while the cluster store is away. Set by the operator.",
+    )
+    sasl_oauthbearer_expected_audience: str | None = key(
+        None,
+        "Whom tokens must be meant for, for logins by OAUTHBEARER: a name of this cluster's own, or tokens for others let "
+        "their bearers in.",
+        kafka="sasl.oauthbearer.expected.audience",
+    )
+    sasl_oauthbearer_expected_issuer: str | None = key(
+        None,
+        "Who signs tokens, as its discovery document says. Unset: the Kubernetes cluster that the broker runs in, so that "
+        "clients log in with the token of their service account.",
+        kafka="sasl.oauthbearer.expected.issuer",
+    )
+    sasl_oauthbearer_jwks_endpoint_url: str | None = key(
+        None,
+        "Where the issuer's keys are, also a file:// URL. Unset: where its discovery document says.",
+        kafka="sasl.oauthbearer.jwks.endpoint.url",
+    )
+    sasl_oauthbearer_ca_file: str | None = key(
+        None,
+        "PEM file with the CAs that sign the HTTPS certificate of an external token issuer. It is read again for each "
+        "request to the issuer. Unset: the CAs of the system.",
+    )
+    sasl_oauthbearer_sub_claim_name: str = key(
+        "sub", "The claim with the user's name.", kafka="sasl.oauthbearer.sub.claim.name"
+    )
+    sasl_server_max_receive_size: int = key(
+        16 << 10,
+        "Largest request of a client that is not authenticated yet, in bytes.",
+        kafka="sasl.server.max.receive.size",
+        minimum=1024,
+        maximum=INT_MAX,
+    )
+    sasl_authentication_timeout_ms: int = key(
+        30_000, "Time that a client of a SASL listener has to authenticate.", minimum=1, maximum=INT_MAX
+    )
+    connection_failed_authentication_delay_ms: int = key(
+        100,
+        "Time after which a failed authentication is answered and its connection closed.",
+        kafka="connection.failed.authentication.delay.ms",
+        minimum=0,
+        maximum=INT_MAX,
+    )
+    connections_max_reauth_ms: int = key(
+        0,
+        "Time after which a client has to authenticate again on the same connection (KIP-368); 0 means never.",
+        kafka="connections.max.reauth.ms",
+        minimum=0,
+    )
+    authorizer_class_name: str | None = key(
+        None,
+        f"`{STANDARD_AUTHORIZER}`: clients need rights for what they do. Unset: everybody may do everything. "
+        "`Cluster.spec.authorization` replaces this setting and the next two.",
+        kafka="authorizer.class.name",
+    )
+    super_users: str | None = key(
+        None,
+        "Principals that may do everything, such as `User:alice;User:CN=ops,O=Example`.",
+        kafka="super.users",
+    )
+    allow_everyone_if_no_acl_found: bool = key(
+        default=False,
+        doc="Whether everybody may use what no rule names, instead of super users alone.",
+        kafka="allow.everyone.if.no.acl.found",
+    )
+    http_host: str = key("127.0.0.1", "Address of the HTTP port (health, metrics, /v1/partitions).")
+    http_port: int = key(
+        -1, "HTTP port; 0 takes any free one, -1 switches it off.", minimum=-1, maximum=65535
+    )
+
+    # Topics
+    auto_create_topics_enable: bool = key(
+        default=True,
+        doc="Whether a client that asks for an unknown topic creates it.",
+        kafka="auto.create.topics.enable",
+    )
+    num_partitions: int = key(
+        1,
+        "Partitions of a topic created without a number.",
+        kafka="num.partitions",
+        minimum=1,
+        maximum=10_000,
+    )
+    default_replication_factor: int = key(
+        1,
+        "Replicas of a topic created without a number; no more than the cluster has brokers.",
+        kafka="default.replication.factor",
+        minimum=1,
+        maximum=32767,
+    )
+
+    # Durability and the log
+    flush: str = key(
+        "Fsync",
+        "When a record counts as written: `Fsync` when the disk has it, `Replicated` when the in-sync replicas have it in "
+        "memory, as in Kafka.",
+        choices=("Fsync", "Replicated"),
+    )
+    log_retention_check_interval_ms: int = key(
+        300_000,
+        "Time between two searches for segments to delete.",
+        kafka="log.retention.check.interval.ms",
+        minimum=1,
+    )
+    log_flush_offset_checkpoint_interval_ms: int = key(
+        60_000,
+        "Time between two writes of the recovery points.",
+        kafka="log.flush.offset.checkpoint.interval.ms",
+        minimum=1,
+    )
+    replica_high_watermark_checkpoint_interval_ms: int = key(
+        5_000,
+        "Time between two writes of the high watermarks.",
+        kafka="replica.high.watermark.checkpoint.interval.ms",
+        minimum=1,
+    )
+    producer_id_expiration_ms: int = key(
+        86_400_000,
+        "Idle time after which an idempotent producer's sequence is forgotten.",
+        kafka="producer.id.expiration.ms",
+        minimum=1,
+    )
+    log_open_files_max: int = key(
+        16_000,
+        "Files that logs keep open at once, including those being written. Fewer if the process may open only few.",
+        minimum=64,
+    )
+    log_cleaner_enable: bool = key(
+        default=True,
+        doc="Whether logs with cleanup.policy=compact are compacted.",
+        kafka="log.cleaner.enable",
+    )
+    log_cleaner_dedupe_buffer_size: int = key(
+        128 << 20,
+        "Memory for the keys of one compaction, about 200 bytes each; a log with more keys is compacted in several rounds.",
+        kafka="log.cleaner.dedupe.buffer.size",
+        minimum=1 << 20,
+    )
+    log_cleaner_io_buffer_size: int = key(
+        512 << 10,
+        "Bytes that the log cleaner reads at once; a larger batch is read whole.",
+        kafka="log.cleaner.io.buffer.size",
+        minimum=4096,
+        maximum=INT_MAX,
+    )
+    log_cleaner_io_max_bytes_per_second: int = key(
+        0,
+        "Bytes per second that the log cleaner reads and writes at most, on average; 0 for no limit.",
+        kafka="log.cleaner.io.max.bytes.per.second",
+        minimum=0,
+    )
+    log_cleaner_backoff_ms: int = key(
+        15_000,
+        "Time until the log cleaner looks again after it found nothing to do.",
+        kafka="log.cleaner.backoff.ms",
+        minimum=1,
+    )
+
+    # Replication
+    replica_lag_time_max_ms: int = key(
+        30_000,
+        "Time after which a follower that has not caught up leaves the ISR.",
+        kafka="replica.lag.time.max.ms",
+        minimum=1,
+    )
+    replica_fetch_max_bytes: int = key(
+        1 << 20,
+        "Bytes of one partition in one answer to a follower; a larger batch is sent whole.",
+        kafka="replica.fetch.max.bytes",
+        minimum=0,
+        maximum=INT_MAX,
+    )
+    replica_fetch_response_max_bytes: int = key(
+        10 << 20,
+        "Bytes in one answer to a follower; a larger batch is sent whole.",
+        kafka="replica.fetch.response.max.bytes",
+        minimum=0,
+        maximum=INT_MAX,
+    )
+    replica_fetch_wait_max_ms: int = key(
+        500,
+        "Time that a leader may hold a follower's fetch until there are enough bytes.",
+        kafka="replica.fetch.wait.max.ms",
+        minimum=0,
+        maximum=INT_MAX,
+    )
+    replica_fetch_min_bytes: int = key(
+        1,
+        "Accepted, and without effect: a follower's fetch never waits for more bytes, because producers wait for it.",
+        kafka="replica.fetch.min.bytes",
+        minimum=0,
+        maximum=INT_MAX,
+    )
+    replica_fetch_backoff_ms: int = key(
+        1_000,
+        "Time until a follower tries again after it failed to fetch a partition.",
+        kafka="replica.fetch.backoff.ms",
+        minimum=0,
+        maximum=INT_MAX,
+    )
+    replica_selector_class: str | None = key(
+        None,
+        "Replica that consumers read from (KIP-392): the leader if unset, or one in their own rack with "
+        "`org.apache.kafka.common.replica.RackAwareReplicaSelector`.",
+        kafka="replica.selector.class",
+    )
+
+    # Limits: what happens at each is back-pressure or a clear error, never growth
+    socket_request_max_bytes: int = key(
+        100 << 20,
+        "Largest request; a larger one closes its connection.",
+        kafka="socket.request.max.bytes",
+        minimum=1024,
+        maximum=MAX_FRAME_BYTES_CEILING,
+    )
+    queued_max_request_bytes: int = key(
+        256 << 20,
+        "Memory for requests that have begun to arrive; when it is used up, connections are not read.",
+        kafka="queued.max.request.bytes",
+        minimum=1 << 20,
+    )
+    socket_backlog_max_bytes: int = key(
+        8 << 20, "Bytes of unsent answers of one connection; above, it is not read.", minimum=1 << 16
+    )
+    max_connections: int = key(
+        10_000,
+        "Connections of clients at once. Fewer if the process may open only few files.",
+        kafka="max.connections",
+        minimum=1,
+        maximum=INT_MAX,
+    )
+    max_connections_per_ip: int = key(
+        5_000,
+        "Connections of clients at once from one address.",
+        kafka="max.connections.per.ip",
+        minimum=1,
+        maximum=INT_MAX,
+    )
+    max_connections_before_login: int = key(
+        1_000,
+        "Connections of clients that have not logged in or finished their TLS handshake; as many again between brokers. "
+        "The oldest makes room for a new one.",
+        minimum=4,
+        maximum=INT_MAX,
+    )
+    max_connection_creation_rate: int = key(
+        1_000,
+        "New connections of clients per second; above, they wait for their turn.",
+        kafka="max.connection.creation.rate",
+        minimum=1,
+        maximum=INT_MAX,
+    )
+    max_requests_in_flight_per_connection: int = key(
+        1_000, "Unanswered requests of one connection; above, it is not read.", minimum=1
+    )
+    connections_max_idle_ms: int = key(
+        600_000, "Idle time after which a connection is closed.", kafka="connections.max.idle.ms", minimum=1
+    )
+    partial_request_timeout_ms: int = key(
+        30_000, "Time that a request may take to arrive once its first byte is here.", minimum=1
+    )
+    tls_handshake_timeout_ms: int = key(10_000, "Time that a TLS handshake may take.", minimum=1)
+    fetch_max_bytes: int = key(
+        55 << 20,
+        "Largest answer to a fetch, in bytes.",
+        kafka="fetch.max.bytes",
+        minimum=1024,
+        maximum=INT_MAX,
+    )
+    fetch_parked_max: int = key(
+        20_000, "Fetches that may wait for data at once; above, they are answered empty."
+    )
+    max_incremental_fetch_session_cache_slots: int = key(
+        1_000,
+        "Fetch sessions kept (KIP-227); above, clients get answers without a session.",
+        kafka="max.incremental.fetch.session.cache.slots",
+        minimum=0,
+    )
+    request_timeout_max_ms: int = key(
+        600_000, "Longest time that a request may wait, whatever it asks for.", minimum=1
+    )
+
+    # Groups
+    group_min_session_timeout_ms: int = key(
+        6_000,
+        "Shortest session timeout of a group's member.",
+        kafka="group.min.session.timeout.ms",
+        minimum=1,
+        maximum=INT_MAX,
+    )
+    group_max_session_timeout_ms: int = key(
+        1_800_000,
+        "Longest session timeout of a group's member.",
+        kafka="group.max.session.timeout.ms",
+        minimum=1,
+        maximum=INT_MAX,
+    )
+    group_initial_rebalance_delay_ms: int = key(
+        3_000,
+        "Time that an empty group waits for more members before its first rebalance.",
+        kafka="group.initial.rebalance.delay.ms",
+        minimum=0,
+        maximum=INT_MAX,
+    )
+    group_max_size: int = key(
+        INT_MAX, "Members of one group.", kafka="group.max.size", minimum=1, maximum=INT_MAX
+    )
+    offset_metadata_max_bytes: int = key(
+        4_096,
+        "Longest metadata of a committed offset, in characters.",
+        kafka="offset.metadata.max.bytes",
+        minimum=0,
+        maximum=INT_MAX,
+    )
+    offsets_retention_minutes: int = key(
+        10_080,
+        "Time that offsets are kept after their group became empty.",
+        kafka="offsets.retention.minutes",
+        minimum=1,
+        maximum=INT_MAX,
+    )
+    offsets_retention_check_interval_ms: int = key(
+        600_000,
+        "Time between two searches for offsets to delete.",
+        kafka="offsets.retention.check.interval.ms",
+        minimum=1,
+        maximum=INT_MAX,
+    )
+    offsets_commit_timeout_ms: int = key(
+        5_000,
+        "Time that the commit of an offset or of a group's state may take.",
+        kafka="offsets.commit.timeout.ms",
+        minimum=1,
+        maximum=INT_MAX,
+    )
+
+    # Transactions
+    transaction_max_timeout_ms: int = key(
+        900_000,
+        "Longest time that a producer may ask for its transactions to stay open; then they are aborted.",
+        kafka="transaction.max.timeout.ms",
+        minimum=1,
+        maximum=INT_MAX,
+    )
+    transactional_id_expiration_ms: int = key(
+        604_800_000,
+        "Time after which a transactional id that nobody uses is forgotten.",
+        kafka="transactional.id.expiration.ms",
+        minimum=1,
+        maximum=INT_MAX,
+    )
+
+    # Cluster membership
+    lease_duration_ms: int = key(
+        10_000, "Time without renewal after which the broker counts as dead.", minimum=100
+    )
+    lease_renew_ms: int = key(3_000, "Time between two renewals of the Lease.", minimum=10)
+    shutdown_timeout_ms: int = key(
+        30_000,
+        "Time that a stopping broker waits for its leaderships to move before it stops anyway.",
+        minimum=0,
+    )
+    core_dumps: bool = key(
+        default=False,
+        doc="Whether a crash may leave a core dump, which holds records, tokens and keys.",
+    )
+    log_level: str = key("INFO", "What is logged.", choices=("DEBUG", "INFO", "WARNING", "ERROR"))
+
+    def __post_init__(self) -> None:
+        """Check what one key alone does not show."""
+        problems = [f"{name}: needed, and not set" for name in _REQUIRED if getattr(self, name) in ("", -1)]
+        if self.store and self.store != "kubernetes" and not self.store.removeprefix("sqlite:").strip():
+            problems.append("store: sqlite: needs a path, as in sqlite:/var/lib/strandline/cluster.db")
+        elif self.store and self.store != "kubernetes" and not self.store.startswith("sqlite:"):
+            problems.append(f"store: {self.store!r} is neither sqlite:PATH nor kubernetes")
+        if self.lease_renew_ms * 2 > self.lease_duration_ms:
+            problems.append(
+                f"lease_renew_ms: {self.lease_renew_ms} leaves no time for a retry within lease_duration_ms="
+                f"{self.lease_duration_ms}; at most half of it works"
+            )
+        if self.connection_failed_authentication_delay_ms >= self.connections_max_idle_ms:
+            problems.append(
+                "connection_failed_authentication_delay_ms: must be below connections_max_idle_ms="
+                f"{self.connections_max_idle_ms}"
+            )
+        if self.replica_fetch_wait_max_ms > self.replica_lag_time_max_ms:
+            problems.append(
+                f"replica_fetch_wait_max_ms: must not be above replica_lag_time_max_ms={self.replica_lag_time_max_ms}, "
+                "or followers would leave the ISR while they wait"
+            )
+        if self.replica_selector_class not in (None, LEADER_SELECTOR, RACK_AWARE_REPLICA_SELECTOR):
+            problems.append(
+                f"replica_selector_class: {self.replica_selector_class!r} is neither {LEADER_SELECTOR} nor "
+                f"{RACK_AWARE_REPLICA_SELECTOR}"
+            )
+        if self.authorizer_class_name not in (None, STANDARD_AUTHORIZER):
+            problems.append(
+                f"authorizer_class_name: {self.authorizer_class_name!r} is not {STANDARD_AUTHORIZER}, the only one there is"
+            )
+        problems += [
+            f"super_users: {user!r} is no principal; write User:{user}"
+            for user in self._super_users
+            if not user.startswith("User:")
+        ]
+        for check in (self.net_limits, self._check_listeners, self.check_tiering):
+            try:
+                check()
+            except ValueError as error:
+                problems.append(str(error))
+        if problems:
+            raise ConfigError("\n".join(problems))
+
+    @property
+    def _super_users(self) -> list[str]:
+        users = (user.strip() for user in _BETWEEN_USERS.split(self.super_users or ""))
+        return [user for user in users if user]
+
+    @property
+    def authorization(self) -> Authorization | None:
+        """What this configuration says about rights of clients."""
+        if self.authorizer_class_name is None:
+            return None
+        return Authorization(frozenset(self._super_users), self.allow_everyone_if_no_acl_found)
+
+    def _check_listeners(self) -> None:
+        for name in ("sasl_oauthbearer_jwks_endpoint_url", "sasl_oauthbearer_ca_file"):
+            if getattr(self, name) and not self.sasl_oauthbearer_expected_issuer:
+                raise ValueError(f"sasl_oauthbearer_expected_issuer: needed with {name}")
+        for listener in self.resolve_listeners():
+            if OAUTHBEARER in listener.sasl_mechanisms and not self.sasl_oauthbearer_expected_audience:
+                raise ValueError(
+                    f"sasl_oauthbearer_expected_audience: needed for OAUTHBEARER on listener {listener.name}; without it, "
+                    "tokens for others would let their bearers in"
+                )
+            if listener.internal and not self.inter_broker_token_file:
+                raise ValueError(
+                    f"inter_broker_token_file: needed for listener {listener.name} between brokers; "
+                    "`openssl rand -hex 32` makes a token, the same for all brokers"
+                )
+
+    def resolve_listeners(self) -> tuple[ResolvedListener, ...]:
+        """Return the listeners with protocols, certificates and advertised addresses."""
+        settings = ListenerSettings(
+            listeners=self.listeners,
+            advertised_listeners=self.advertised_listeners,
+            protocol_map=self.listener_security_protocol_map,
+            inter_broker_listener_name=self.inter_broker_listener_name,
+            certificate_files=self.ssl_certificate_file,
+            key_files=self.ssl_key_file,
+            client_ca_files=self.ssl_client_ca_file,
+            client_auth=self.ssl_client_auth,
+            sasl_mechanisms=self.sasl_enabled_mechanisms,
+        )
+        return resolve(settings, socket.gethostname())
+
+    def kafka_configs(self) -> dict[str, tuple[str | None, str, str, str | None]]:
+        """Return {name: (value, Kafka type, documentation, default)} for DescribeConfigs.
+
+        Keys that Kafka does not have are shown as `strandline.<key>`.
+        """
+        shown = {}
+        for entry in fields(self):
+            spec = spec_of(entry.metadata)
+            kind = _TYPES[str(entry.type)]
+            large = kind is int and (spec.maximum is None or spec.maximum > INT_MAX)
+            type_name = "BOOLEAN" if kind is bool else "STRING" if kind is str else "LONG" if large else "INT"
+            name = spec.kafka or f"strandline.{entry.name.replace('_', '.')}"
+            shown[name] = (_text(getattr(self, entry.name)), type_name, spec.doc, _text(entry.default))
+        return shown
+
+    def group_config(self) -> GroupConfig:
+        """Return the settings of the group coordinator."""
+        return GroupConfig(
+            min_session_timeout_ms=self.group_min_session_timeout_ms,
+            max_session_timeout_ms=self.group_max_session_timeout_ms,
+            initial_rebalance_delay_ms=self.group_initial_rebalance_delay_ms,
+            max_size=self.group_max_size,
+            offset_metadata_max_bytes=self.offset_metadata_max_bytes,
+            offsets_retention_minutes=self.offsets_retention_minutes,
+            offsets_retention_check_interval_ms=self.offsets_retention_check_interval_ms,
+        )
+
+    def transaction_config(self) -> TransactionConfig:
+        """Return the settings of the transaction coordinator."""
+        return TransactionConfig(
+            max_timeout_ms=self.transaction_max_timeout_ms,
+            id_expiration_ms=self.transactional_id_expiration_ms,
+        )
+
+    def net_limits(self) -> Limits:
+        """Return the bounds of the network part."""
+        return Limits(
+            max_frame_bytes=self.socket_request_max_bytes,
+            max_connections=self.max_connections,
+            max_connections_per_address=self.max_connections_per_ip,
+            max_connections_before_login=self.max_connections_before_login,
+            max_connection_creation_rate=self.max_connection_creation_rate,
+            max_in_flight_requests=self.max_requests_in_flight_per_connection,
+            request_memory_bytes=self.queued_max_request_bytes,
+            output_backlog_bytes=self.socket_backlog_max_bytes,
+            idle_timeout_ms=self.connections_max_idle_ms,
+            frame_timeout_ms=self.partial_request_timeout_ms,
+            tls_handshake_timeout_ms=self.tls_handshake_timeout_ms,
+        )
+
+
+def _text(value: object) -> str | None:
+    return None if value is None else str(value).lower() if isinstance(value, bool) else str(value)
+
+
+def convert(name: str, kind: type, spec: KeySpec, raw: object) -> int | bool | str | None:
+    """Return the value of `raw` (text, or a scalar or list from YAML); raises ValueError for the user."""
+    if isinstance(raw, Sequence) and not isinstance(raw, str):
+        raw = ",".join(str(item) for item in raw)
+    if isinstance(raw, dict):
+        raise ValueError(f"{name}: expected one value, not a mapping")
+    text = ("true" if raw else "false") if isinstance(raw, bool) else "" if raw is None else str(raw).strip()
+    if not text and (kind is not str or spec.choices):
+        raise ValueError(f"{name}: is empty; give it a value, or leave it out")
+    if kind is bool:
+        if text.lower() not in ("true", "false"):
+            raise ValueError(f"{name}: {text!r} is neither true nor false")
+        return text.lower() == "true"
+    if kind is int:
+        return _integer(name, spec, text)
+    if spec.choices:
+        for choice in spec.choices:
+            if text.lower() == choice.lower():
+                return choice
+        raise ValueError(f"{name}: {text!r} is not one of {', '.join(spec.choices)}")
+    return text
+
+
+def _integer(name: str, spec: KeySpec, text: str) -> int:
+    try:
+        value = parse_whole_number(text, Unit.of(name))
+    except ValueError as advice:
+        raise ValueError(f"{name}: {text!r} is not a whole number; {advice}") from None
+    if spec.minimum is not None and value < spec.minimum:
+        raise ValueError(f"{name}: {value} is below {spec.minimum}")
+    maximum = LONG_MAX if spec.maximum is None else spec.maximum
+    if value > maximum:
+        raise ValueError(f"{name}: {value} is above {maximum}")
+    return value
+
+
+def _known() -> dict[str, str]:
+    """Return the field behind every accepted spelling."""
+    known = {entry.name: entry.name for entry in fields(BrokerConfig)}
+    for entry in fields(BrokerConfig):
+        kafka = spec_of(entry.metadata).kafka
+        if kafka is not None:
+            known[kafka.replace(".", "_")] = entry.name
+    known["log_dir"] = "data_dir"
+    return known
+
+
+KNOWN_KEYS: Mapping[str, str] = _known()
+"""Every accepted spelling, with underscores, of every key."""
+_FIELDS = {entry.name: entry for entry in fields(BrokerConfig)}
+
+
+class ConfigError(ValueError):
+    """The configuration cannot be used; the text names every problem that was found."""
+
+
+def load(
+    file: str | Path | None = None,
+    assignments: Sequence[str] = (),
+    environment: Mapping[str, str] | None = None,
+) -> BrokerConfig:
+    """Read a configuration: `assignments` (`key=value`) win over the environment, and that over the file.
+
+    Raises ConfigError with one line per problem; OSError when the file cannot be read.
+    """
+    problems: list[str] = []
+    values: dict[str, object] = {}
+    for source, given in (
+        (str(file), from_file(file) if file is not None else {}),
+        ("environment", from_environment(os.environ if environment is None else environment)),
+        ("--set", from_assignments(assignments)),
+    ):
+        for spelling, raw in given.items():
+            try:
+                values |= parse_setting(spelling, raw)
+            except ValueError as error:
+                problems.append(f"{source}: {error}")
+    if problems:
+        raise ConfigError("\n".join(problems))
+    return BrokerConfig(**values)  # type: ignore[arg-type]  # converted to each field's type above
+
+
+def parse_setting(spelling: str, raw: object) -> dict[str, object]:
+    """Return the field that a key means, with its value. Raises ValueError, whose text is for the user."""
+    name = _field_name(spelling)
+    entry = _FIELDS[name]
+    value = convert(name, _TYPES[str(entry.type)], spec_of(entry.metadata), raw)
+    return {name: None if value == "" and entry.default is None else value}
+
+
+def from_file(path: str | Path) -> dict[str, object]:
+    """Return the keys of a YAML file. Raises ConfigError, OSError."""
+    # Here, because a broker without a file does not pay for the parser.
+    from strandline_broker.yaml_text import TextError, decode, load_documents
+
+    try:
+        documents = [
+            document for document in load_documents(decode(Path(path).read_bytes())) if document is not None
+        ]
+    except TextError as error:
+        raise ConfigError(f"{path}: {error}") from None
+    if len(documents) > 1:
+        raise ConfigError(f"{path}: holds more than one document; put all keys into one")
+    if documents and not isinstance(documents[0], dict):
+        raise ConfigError(f"{path}: expected `key: value` lines")
+    return {str(name): value for name, value in documents[0].items()} if documents else {}
+
+
+def from_environment(environment: Mapping[str, str]) -> dict[str, object]:
+    """Return the variables that are meant as keys: those that Kubernetes sets for Services are not, nor a client's."""
+    values: dict[str, object] = {}
+    for variable, text in sorted(environment.items()):
+        name = variable.removeprefix(ENVIRONMENT_PREFIX)
+        if (
+            name == variable
+            or name in _OF_CLIENTS
+            or _SERVICE_VARIABLE.fullmatch(variable)
+            or _SERVICE_ADDRESS.fullmatch(text)
+        ):
+            continue
+        values[variable] = text
+    return values
+
+
+def from_assignments(assignments: Sequence[str]) -> dict[str, object]:
+    """Return what `key=value` texts say. Raises ConfigError."""
+    values: dict[str, object] = {}
+    for assignment in assignments:
+        name, equals, text = assignment.partition("=")
+        if not equals or not name.strip():
+            raise ConfigError(f"--set: {assignment!r} is not key=value")
+        values[name] = text
+    return values
+
+
+def _field_name(spelling: str) -> str:
+    normal = spelling.strip().removeprefix(ENVIRONMENT_PREFIX).lower().replace(".", "_").replace("-", "_")
+    name = KNOWN_KEYS.get(normal)
+    if name is not None:
+        return name
+    topic_key = _TOPIC_KEYS.get(normal)
+    if topic_key is not None:
+        or_topic = ", or on a Topic" if topic_key in TOPIC_CONFIGS else ""
+        raise ValueError(
+            f"{spelling} is not a broker's setting here: set {topic_key} in the Cluster's spec.config{or_topic}"
+        )
+    raise ValueError(f"unknown key {spelling}{suggest(normal, (*KNOWN_KEYS, *_TOPIC_KEYS.values()))}")

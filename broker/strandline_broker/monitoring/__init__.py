@@ -1,0 +1,1 @@
+"""What a broker reports about itself and the cluster: the HTTP port, metrics, consumer lag and the status page."""

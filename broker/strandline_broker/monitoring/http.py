@@ -1,0 +1,345 @@
+"""The broker's HTTP port: `/healthz`, `/readyz`, `/metrics` (Prometheus), and as JSON `/v1/{partitions,storage,tiers}`.
+
+At `/` is a page for people, `page.html`, which shows `/v1/overview` and `/v1/topics/NAME` (see `monitoring.overview`).
+
+It starts once the Kafka listeners are up, so that importing aiohttp delays no record. It only reads. Not
+authenticated: bind it where only the cluster's own tools reach it.
+
+Whoever asks often costs no more than who asks once a second: answers are kept for that long, and made in slices, between
+which records go on. Connections are few, and the oldest makes room for a new one, so that nobody keeps out the probes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import logging
+from base64 import b64encode
+from hashlib import sha256
+from importlib import resources
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+
+import orjson
+from aiohttp import web
+
+from strandline_broker.monitoring import group_lag
+from strandline_broker.monitoring.metrics import (
+    MetricsRegistry,
+    begin_snapshot,
+    count_partitions,
+)
+from strandline_broker.monitoring.overview import Overview
+from strandline_broker.server.reports import RateSampler, TierReport, report, storage_report
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+
+    from strandline_broker.replica.partition import Partition
+    from strandline_broker.server.broker import Broker
+
+    _Handle = Callable[[web.Request], Awaitable[web.StreamResponse]]
+
+logger = logging.getLogger(__name__)
+
+_T = TypeVar("_T")
+
+MAX_HTTP_CONNECTIONS: Final = 64
+HTTP_IDLE_S: Final = 60.0
+"""Time that a connection has for its first request, and for the next one."""
+KEPT_S: Final = 1.0
+"""How old an answer may be."""
+_SAMPLE_INTERVAL_S = 5.0
+# Partitions looked at before others have their turn: less than a millisecond.
+_SLICE = 100
+_SHUTDOWN_S = 1.0
+_MAX_REASONS = 20
+_ANSWER_HEADERS: Final = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
+_PROMETHEUS_TEXT = "text/plain; version=0.0.4; charset=utf-8"
+
+
+class _Kept(Generic[_T]):
+    """The last answer of one kind. One is made at a time; who asks meanwhile gets the same."""
+
+    def __init__(
+        self,
+        make: Callable[[], Awaitable[_T]],
+        now: Callable[[], float],
+        kept_s: float,
+        rest_s: Callable[[], float] = lambda: 0.0,
+    ) -> None:
+        """Keep an answer for `kept_s` seconds, or for what `rest_s` returns after it was made, if that is longer."""
+        self._make = make
+        self._now = now
+        self._kept_s = kept_s
+        self._rest_s = rest_s
+        self._until = float("-inf")
+        self._answer: _T | None = None
+        self._making = asyncio.Lock()
+
+    async def get(self) -> _T:
+        """Return an answer that is not too old."""
+        async with self._making:
+            if self._answer is None or self._now() >= self._until:
+                self._answer = await self._make()
+                self._until = self._now() + max(self._kept_s, self._rest_s())
+            return self._answer
+
+
+class HttpServer:
+    """Serves one broker; `start`, and in the end `stop`."""
+
+    def __init__(self, broker: Broker, *, kept_s: float = KEPT_S) -> None:
+        self._broker = broker
+        self._metrics = MetricsRegistry()
+        self._sampler = RateSampler()
+        self._runner: web.AppRunner | None = None
+        self._listening: asyncio.Server | None = None
+        self._sampling: asyncio.Task[None] | None = None
+        # Connections without a request so far, and since when.
+        self._silent: dict[web.RequestHandler, float] = {}
+        now = broker.clock.monotonic
+        self._reasons = _Kept(self._find_reasons, now, kept_s)
+        self._lags = _Kept(group_lag.GroupLags(broker).look, now, group_lag.KEPT_S if kept_s else 0.0)
+        self._rendered = _Kept(self._render, now, kept_s)
+        self._rows = _Kept(self._report, now, kept_s)
+        self._overview = Overview(broker, self._sampler, self._lags.get, _slices)
+        self._shares = _Kept(self._overview.share, now, kept_s)
+        self._overviews = _Kept(self._overview.whole, now, kept_s, lambda: self._overview.rest_s)
+        self._topics = _Kept(self._report_topics, now, kept_s)
+
+    async def start(self, host: str, port: int) -> tuple[str, int]:
+        """Listen (port 0: any free one) and return the address. Raises OSError."""
+        app = web.Application(client_max_size=64 * 1024, middlewares=[self._heard])
+        app.router.add_get("/", self._page)
+        app.router.add_get("/v1/overview", self._show_overview)
+        app.router.add_get("/v1/topics/{name}", self._show_topic)
+        app.router.add_get("/v1/share", self._show_share)
+        app.router.add_get("/healthz", self._healthz)
+        app.router.add_get("/readyz", self._readyz)
+        app.router.add_get("/metrics", self._show_metrics)
+        app.router.add_get("/v1/partitions", self._partitions)
+        app.router.add_get("/v1/storage", self._storage)
+        app.router.add_get("/v1/tiers", self._tiers)
+        runner = web.AppRunner(
+            app,
+            access_log=None,
+            handle_signals=False,
+            shutdown_timeout=_SHUTDOWN_S,
+            keepalive_timeout=HTTP_IDLE_S,
+        )
+        await runner.setup()
+        loop = asyncio.get_running_loop()
+        try:
+            self._listening = await loop.create_server(
+                lambda: self._connected(runner), host, port, backlog=16
+            )
+        except OSError:
+            await runner.cleanup()
+            raise
+        self._runner = runner
+        self._sampling = loop.create_task(self._sample())
+        address = self._listening.sockets[0].getsockname()
+        return str(address[0]), int(address[1])
+
+    def _connected(self, runner: web.AppRunner) -> asyncio.BaseProtocol:
+        """Return what serves a new connection."""
+        server = runner.server
+        assert server is not None, "the runner is set up"
+        connections = server.connections
+        too_many = len(connections) + 1 - MAX_HTTP_CONNECTIONS
+        for oldest in connections[: max(0, too_many)]:
+            oldest.force_close()
+        handler = server()
+        self._silent[handler] = asyncio.get_running_loop().time()
+        return handler
+
+    @web.middleware
+    async def _heard(self, request: web.Request, handler: _Handle) -> web.StreamResponse:
+        self._silent.pop(request.protocol, None)
+        return await handler(request)
+
+    async def stop(self) -> None:
+        """Stop listening; requests under way get a moment to end."""
+        if self._sampling is not None:
+            self._sampling.cancel()
+            await asyncio.gather(self._sampling, return_exceptions=True)
+        if self._listening is not None:
+            self._listening.close()
+        if self._runner is not None:
+            await self._runner.cleanup()
+        await self._overview.close()
+
+    async def _sample(self) -> None:
+        while True:
+            try:
+                self._sampler.sample(self._broker.replicas, self._broker.clock.monotonic())
+            except Exception:
+                # Rates are of no use to anybody but people: the next sample may do.
+                logger.exception("rates of partitions could not be sampled")
+            self._close_silent()
+            await asyncio.sleep(_SAMPLE_INTERVAL_S)
+
+    def _close_silent(self) -> None:
+        """Close the connections that had time enough for a first request, and forget those that are gone."""
+        server = self._runner.server if self._runner is not None else None
+        open_now = frozenset(server.connections) if server is not None else frozenset()
+        begun_by = asyncio.get_running_loop().time() - HTTP_IDLE_S
+        for handler, since in tuple(self._silent.items()):
+            if since < begun_by and handler in open_now:
+                handler.force_close()
+            if since < begun_by or handler not in open_now:
+                del self._silent[handler]
+
+    async def _page(self, _: web.Request) -> web.Response:
+        body, policy = await asyncio.to_thread(_load_page)
+        headers = {
+            "Content-Security-Policy": policy,
+            "Cache-Control": "no-cache",
+            "Referrer-Policy": "no-referrer",
+            "X-Content-Type-Options": "nosniff",
+        }
+        return web.Response(body=body, content_type="text/html", charset="utf-8", headers=headers)
+
+    async def _show_overview(self, request: web.Request) -> web.Response:
+        found = await self._overviews.get()
+        headers = {**_ANSWER_HEADERS, "Vary": "Accept-Encoding", "ETag": f'"{found.tag}"'}
+        if any(one.value == found.tag for one in request.if_none_match or ()):
+            return web.Response(status=304, headers=headers)
+        if "gzip" not in request.headers.get("Accept-Encoding", ""):
+            return web.Response(body=found.plain, content_type="application/json", headers=headers)
+        headers["Content-Encoding"] = "gzip"
+        return web.Response(body=found.compressed, content_type="application/json", headers=headers)
+
+    async def _show_topic(self, request: web.Request) -> web.Response:
+        body = self._overview.topic(request.match_info["name"])
+        if body is None:
+            return web.Response(status=404, text="no such topic\n", headers=_ANSWER_HEADERS)
+        return web.Response(body=body, content_type="application/json", headers=_ANSWER_HEADERS)
+
+    async def _show_share(self, _: web.Request) -> web.Response:
+        share = await self._shares.get()
+        return web.Response(body=await asyncio.to_thread(share.to_json), content_type="application/json")
+
+    async def _healthz(self, _: web.Request) -> web.Response:
+        """Answer: that says that the process and its event loop live."""
+        return web.Response(text="ok\n")
+
+    async def _readyz(self, _: web.Request) -> web.Response:
+        reasons = await self._reasons.get()
+        if reasons:
+            return web.Response(status=503, text="\n".join(reasons) + "\n")
+        return web.Response(text="ready\n")
+
+    async def _find_reasons(self) -> list[str]:
+        reasons: list[str] = []
+        async for reason in self._not_ready():
+            if len(reasons) == _MAX_REASONS:
+                reasons.append("...")
+                break
+            reasons.append(reason)
+        return reasons
+
+    async def _not_ready(self) -> AsyncIterator[str]:
+        """Yield why this broker should not count as ready: not serving, or not in sync (design section 4)."""
+        if not self._broker.ready:
+            yield "starting or stopping"
+            return
+        if not self._broker.storage.health.writable:
+            yield "its disk cannot be written to"
+        for name, index, reason in self._broker.replicas.unopened():
+            yield f"{name}-{index}: its log could not be opened, it is tried again: {reason}"
+        if self._broker.replicas.has_retired:
+            return
+        own = self._broker.own_ref
+        looked_at = 0
+        for topic in tuple(self._broker.view.topics.values()):
+            for index, state in topic.partitions():
+                wanted = own.broker_id in state.replicas and own.broker_id not in (
+                    *state.adding,
+                    *state.removing,
+                )
+                # Named with an earlier log generation it counts for nothing.
+                if wanted and own not in state.isr:
+                    yield f"{topic.topic_name}-{index}: not in the in-sync replicas"
+                looked_at += 1
+                if not looked_at % _SLICE:
+                    await asyncio.sleep(0)
+
+    async def _show_metrics(self, _: web.Request) -> web.Response:
+        return web.Response(body=await self._rendered.get(), headers={"Content-Type": _PROMETHEUS_TEXT})
+
+    async def _render(self) -> bytes:
+        lags = None
+        try:
+            lags = await self._lags.get()
+        except Exception:
+            # The other metrics are needed most when something is wrong.
+            logger.exception("the lags of groups cannot be told")
+        snapshot = begin_snapshot(self._broker)
+        async for some in _slices(self._broker.replicas):
+            count_partitions(snapshot, some)
+        if lags is not None:
+            snapshot.add_lags(lags)
+        return await asyncio.to_thread(self._metrics.render, snapshot)
+
+    async def _partitions(self, request: web.Request) -> web.Response:
+        topic = request.query.get("topic")
+        rows = await self._rows.get()
+        if topic is not None:
+            rows = [row for row in rows if row["topic"] == topic]
+        body = await asyncio.to_thread(
+            orjson.dumps, {"broker": self._broker.config.broker_id, "partitions": rows}
+        )
+        return web.Response(body=body, content_type="application/json")
+
+    async def _report(self) -> list[dict[str, Any]]:
+        rows: list[dict[str, Any]] = []
+        broker = self._broker
+        partitions = sorted(broker.replicas, key=lambda partition: (partition.topic, partition.index))
+        async for some in _slices(partitions):
+            now = broker.clock.monotonic()
+            rows += report(some, self._sampler, now, broker.tiering, broker.replication.copying)
+        return rows
+
+    async def _storage(self, _: web.Request) -> web.Response:
+        broker = self._broker
+        shown = storage_report(broker.config.broker_id, broker.storage.health, broker.disk_watch)
+        return web.Response(body=orjson.dumps(shown), content_type="application/json")
+
+    async def _tiers(self, _: web.Request) -> web.Response:
+        return web.Response(body=await self._topics.get(), content_type="application/json")
+
+    async def _report_topics(self) -> bytes:
+        found = TierReport(
+            self._broker.config.broker_id,
+            self._broker.tiering,
+            self._broker.disk_watch.pressure.room_bytes,
+            self._broker.transaction_watch.hanging,
+        )
+        async for some in _slices(self._broker.replicas):
+            found.add(some)
+        return orjson.dumps(found.body())
+
+
+async def _slices(partitions: Iterable[Partition]) -> AsyncIterator[list[Partition]]:
+    """Yield some partitions at a time, and let others have their turn in between."""
+    whole = list(partitions)
+    for start in range(0, len(whole), _SLICE):
+        yield whole[start : start + _SLICE]
+        await asyncio.sleep(0)
+
+
+@functools.cache
+def _load_page() -> tuple[bytes, str]:
+    """Return the page and its Content-Security-Policy, which lets nothing run or load but what is in the page itself."""
+    text = resources.files(__package__).joinpath("page.html").read_text("utf-8")
+
+    def hashed(tag: str) -> str:
+        found = text.partition(f"<{tag}>")[2].partition(f"</{tag}>")[0]
+        return f"'sha256-{b64encode(sha256(found.encode()).digest()).decode()}'"
+
+    policy = (
+        f"default-src 'none'; script-src {hashed('script')}; style-src {hashed('style')}; connect-src 'self'; "
+        "img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
+    )
+    return text.encode(), policy

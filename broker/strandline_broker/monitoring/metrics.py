@@ -1,0 +1,1079 @@
+"""Prometheus metrics of a broker: one table, read when somebody scrapes.
+
+A row of the table says all of a metric: its name, type and help, and how its value is read from the part of the broker
+that counts it. Parts count in integers of their own, so nothing here runs on the hot path. A scrape has two steps:
+
+- on the event loop `begin_snapshot` and `count_partitions` copy the values, which takes microseconds for each partition;
+- `MetricsRegistry.render` makes text of the copy, for which a thread is fine.
+
+Metrics are by topic, not by partition: a broker with ten thousand partitions stays scrapable, and `/v1/partitions` has the
+details. What is counted at leaders only can be summed up over brokers, which gives the figure of the topic.
+
+prometheus_client takes its time to load, so a broker imports this module only once its Kafka listeners are up.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from itertools import accumulate
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+
+from prometheus_client import CollectorRegistry, GCCollector, PlatformCollector, ProcessCollector
+from prometheus_client.core import (
+    CounterMetricFamily,
+    GaugeMetricFamily,
+    HistogramMetricFamily,
+    InfoMetricFamily,
+    Metric,
+)
+from prometheus_client.exposition import generate_latest
+from prometheus_client.registry import Collector
+
+from strandline_broker import limits
+from strandline_broker.log.cleaner import CleanerMetrics
+from strandline_broker.net.metrics import DURATION_BOUNDS_S
+from strandline_broker.replica.disk_pressure import Pressure
+from strandline_broker.server.reports import TopicTier
+from strandline_broker.wire.apis import ApiKey
+from strandline_tiered.counting_store import MonthlyCost, monthly_cost
+
+if TYPE_CHECKING:
+    from strandline_broker.monitoring.group_lag import Lags
+    from strandline_broker.net.metrics import NetMetrics
+    from strandline_broker.replica.partition import Partition
+    from strandline_broker.server.broker import Broker
+    from strandline_broker.server.disk_space import DiskSpace
+    from strandline_broker.tiering.bucket import BucketKeeper, Tiering
+
+_Source = TypeVar("_Source")
+_COUNTER, _GAUGE, _INFO = CounterMetricFamily, GaugeMetricFamily, InfoMetricFamily
+_HISTOGRAM = HistogramMetricFamily
+_PRESSURE: Final = {Pressure.FREE: 0, Pressure.THROTTLED: 1, Pressure.REFUSED: 2}
+
+
+@dataclass(frozen=True, slots=True)
+class _Row(Generic[_Source]):
+    """One metric. `read` returns its value, or one for each value of `label`; None for a metric that is not shown now.
+
+    Where `label` names several labels, their values are tuples.
+
+    The value of a histogram is what `add_metric` takes: buckets that each include the one before, and the sum.
+    """
+
+    name: str
+    kind: Callable[..., Any]
+    help: str
+    read: Callable[[_Source], float | Mapping[Any, Any] | None]
+    label: str | tuple[str, ...] = ""
+
+
+# A metric with its value, or its values by label, at one moment.
+_Reading = tuple[_Row[Any], Any]
+
+_Histogram = tuple[list[tuple[str, float]], float]
+
+
+def _durations(metrics: NetMetrics) -> dict[str, _Histogram]:
+    """Return a histogram for each API that was asked for; of two classes that are counted apart it shows one."""
+    shown = {}
+    for key, durations in metrics.durations.items():
+        below = list(accumulate(durations.counts))
+        buckets = [
+            (str(bound), float(below[at])) for at, bound in enumerate(DURATION_BOUNDS_S) if at % 2 == 0
+        ]
+        shown[ApiKey(key).display_name] = ([*buckets, ("+Inf", float(below[-1]))], durations.total_s)
+    return shown
+
+
+_BROKER: Final[tuple[_Row[Broker], ...]] = (
+    _Row(
+        "strandline_broker",
+        _INFO,
+        "Which broker this is.",
+        lambda broker: {"broker_id": str(broker.config.broker_id), "cluster_id": broker.cluster_id},
+    ),
+    _Row(
+        "strandline_broker_ready", _GAUGE, "1 while the broker serves clients.", lambda broker: broker.ready
+    ),
+    _Row(
+        "strandline_hanging_transaction_seconds",
+        _GAUGE,
+        "How long a transaction has been open that should have ended; it holds back its partition.",
+        lambda broker: {
+            (one.topic, str(one.partition), str(one.producer_id)): one.open_s
+            for one in broker.transaction_watch.hanging
+        },
+        ("topic", "partition", "producer_id"),
+    ),
+    _Row(
+        "strandline_broker_control_plane_away",
+        _GAUGE,
+        "1 while the cluster store cannot be reached and the broker goes on with what it knew last.",
+        lambda broker: broker.view.fresh_since is None,
+    ),
+    _Row(
+        "strandline_broker_storage_writable",
+        _GAUGE,
+        "0 while the disk takes no writes and the others do without this broker as far as they can.",
+        lambda broker: broker.storage.health.writable,
+    ),
+    _Row(
+        "strandline_broker_storage_failures",
+        _COUNTER,
+        "Times that the disk stopped taking writes.",
+        lambda broker: broker.storage.health.failures,
+    ),
+    _Row(
+        "strandline_background_failures",
+        _COUNTER,
+        "Times that background work failed in an unexpected way and began again; the log says why.",
+        lambda broker: broker.tasks.failures,
+        "work",
+    ),
+)
+
+# Shown once the disk was measured.
+_DISK: Final[tuple[_Row[DiskSpace], ...]] = (
+    _Row(
+        "strandline_disk_size_bytes",
+        _GAUGE,
+        "Size of the broker's volume.",
+        lambda disk: disk.pressure.total_bytes,
+    ),
+    _Row("strandline_disk_free_bytes", _GAUGE, "What is free of it.", lambda disk: disk.pressure.free_bytes),
+    _Row(
+        "strandline_disk_pressure",
+        _GAUGE,
+        "0 while producers may write as they like, 1 while they are slowed down, 2 while they are refused.",
+        lambda disk: _PRESSURE[disk.pressure.level],
+    ),
+    _Row(
+        "strandline_disk_produce_limit_bytes_per_second",
+        _GAUGE,
+        "What producers may write while they are slowed down.",
+        lambda disk: disk.pressure.rate,
+    ),
+    _Row(
+        "strandline_disk_throttled_requests",
+        _COUNTER,
+        "Bursts of produce requests that were followed by a pause.",
+        lambda disk: disk.pressure.throttled,
+    ),
+    _Row(
+        "strandline_disk_refused_batches",
+        _COUNTER,
+        "Batches that were refused because the disk is too full.",
+        lambda disk: disk.pressure.refused,
+    ),
+    _Row(
+        "strandline_disk_released_bytes",
+        _COUNTER,
+        "Bytes deleted here soon after they were in the bucket.",
+        lambda disk: disk.retention.freed_bytes,
+    ),
+)
+
+_SERVICE: Final[tuple[_Row[Broker], ...]] = (
+    _Row(
+        "strandline_net_connections",
+        _GAUGE,
+        "Open connections.",
+        lambda broker: broker.server.metrics.open_by_listener,
+        "listener",
+    ),
+    _Row(
+        "strandline_net_connections_closed",
+        _COUNTER,
+        "Connections that ended or were refused.",
+        lambda broker: {reason.value: count for reason, count in broker.server.metrics.closed.items()},
+        "reason",
+    ),
+    _Row(
+        "strandline_net_connections_accepted",
+        _COUNTER,
+        "Connections accepted.",
+        lambda broker: broker.server.metrics.connections_accepted,
+    ),
+    _Row(
+        "strandline_net_accept_errors",
+        _COUNTER,
+        "Failures to accept a connection.",
+        lambda broker: broker.server.metrics.accept_errors,
+    ),
+    _Row(
+        "strandline_net_received_bytes",
+        _COUNTER,
+        "Bytes received from clients.",
+        lambda broker: broker.server.metrics.bytes_in,
+    ),
+    _Row(
+        "strandline_net_sent_bytes",
+        _COUNTER,
+        "Bytes sent to clients.",
+        lambda broker: broker.server.metrics.bytes_out,
+    ),
+    _Row(
+        "strandline_net_requests",
+        _COUNTER,
+        "Requests received.",
+        lambda broker: broker.server.metrics.requests,
+    ),
+    _Row(
+        "strandline_request_duration_seconds",
+        _HISTOGRAM,
+        "Time from a client's complete request to its complete answer. A Fetch does not count while it waits for records.",
+        lambda broker: _durations(broker.server.metrics),
+        "api",
+    ),
+    _Row(
+        "strandline_net_request_bursts",
+        _COUNTER,
+        "Runs of requests handled together.",
+        lambda broker: broker.server.metrics.bursts,
+    ),
+    _Row(
+        "strandline_net_tls_handshakes",
+        _COUNTER,
+        "TLS handshakes that succeeded.",
+        lambda broker: broker.server.metrics.tls_handshakes,
+    ),
+    _Row(
+        "strandline_net_certificate_reloads",
+        _COUNTER,
+        "Times that a changed certificate was taken into use.",
+        lambda broker: broker.server.metrics.certificate_reloads,
+    ),
+    _Row(
+        "strandline_net_certificate_reload_failures",
+        _COUNTER,
+        "Times that a changed certificate was unusable.",
+        lambda broker: broker.server.metrics.certificate_reload_failures,
+    ),
+    _Row(
+        "strandline_net_pauses",
+        _COUNTER,
+        "Times that a connection was not read because a limit was reached.",
+        lambda broker: {
+            "request_memory": broker.server.metrics.memory_waits,
+            "unsent_answers": broker.server.metrics.backlog_pauses,
+            "requests_in_flight": broker.server.metrics.in_flight_pauses,
+            "disk_pressure": broker.server.metrics.throttles,
+        },
+        "limit",
+    ),
+    _Row(
+        "strandline_net_request_memory_bytes",
+        _GAUGE,
+        "Memory held by requests that have not arrived in full or wait.",
+        lambda broker: broker.server.metrics.request_memory_in_use_bytes,
+    ),
+    _Row(
+        "strandline_net_unsent_bytes",
+        _GAUGE,
+        "Memory held by answers that clients do not take.",
+        lambda broker: broker.server.metrics.unsent_bytes,
+    ),
+    _Row(
+        "strandline_limits_reached",
+        _COUNTER,
+        "Requests, or parts of them, refused because of a limit; docs/operations.md lists them.",
+        lambda _: limits.reached,
+        "limit",
+    ),
+    _Row(
+        "strandline_authorization_refusals",
+        _COUNTER,
+        "Times that a client lacked the right to do something, by operation and type of resource.",
+        lambda broker: broker.access.refusals,
+        ("operation", "resource_type"),
+    ),
+    _Row(
+        "strandline_quota_delays",
+        _COUNTER,
+        "Times that a quota slowed a client down, by the quota.",
+        lambda broker: {
+            (limit.value, *entity.labels()): count for (limit, entity), count in broker.quotas.delays.items()
+        },
+        ("limit", "user", "client_id"),
+    ),
+    _Row(
+        "strandline_fetch_parked",
+        _GAUGE,
+        "Fetches that wait for data.",
+        lambda broker: broker.handlers.fetch.parked_count,
+    ),
+    _Row(
+        "strandline_fetch_sessions",
+        _GAUGE,
+        "Fetch sessions kept.",
+        lambda broker: len(broker.handlers.sessions),
+    ),
+    _Row(
+        "strandline_transactional_ids",
+        _GAUGE,
+        "Transactional ids that this broker coordinates.",
+        lambda broker: sum(map(len, broker.transactions.shards())),
+    ),
+    _Row(
+        "strandline_transactions_open",
+        _GAUGE,
+        "Transactions among them that are neither committed nor aborted yet.",
+        lambda broker: sum(shard.open_count for shard in broker.transactions.shards()),
+    ),
+    _Row(
+        "strandline_transactions_stuck",
+        _GAUGE,
+        "Transactions that have been in PrepareCommit or PrepareAbort for more than a minute.",
+        lambda broker: len(broker.transactions.stuck()),
+    ),
+    _Row(
+        "strandline_hidden_partitions",
+        _GAUGE,
+        "Replicas of deleted topics that this broker keeps open until they are purged.",
+        lambda broker: broker.replicas.hidden_count,
+    ),
+    _Row(
+        "strandline_transactions_ended",
+        _COUNTER,
+        "Transactions that this broker, as their coordinator, committed or aborted.",
+        lambda broker: broker.transactions.outcomes,
+        "outcome",
+    ),
+    _Row(
+        "strandline_transaction_markers_waiting",
+        _GAUGE,
+        "Partitions that have to learn how a transaction ended, and whose leaders cannot be asked now.",
+        lambda broker: broker.transactions.markers.waiting,
+    ),
+    _Row(
+        "strandline_transaction_marker_retries",
+        _COUNTER,
+        "Times that a partition had to be told again.",
+        lambda broker: broker.transactions.markers.retries,
+    ),
+    _Row(
+        "strandline_log_sync_groups",
+        _COUNTER,
+        "Groups of logs synced to disk together.",
+        lambda broker: broker.flusher.groups,
+    ),
+    _Row(
+        "strandline_replication_followed_partitions",
+        _GAUGE,
+        "Partitions copied from other brokers.",
+        lambda broker: broker.replication.fetchers.followed_count,
+    ),
+    _Row(
+        "strandline_replication_leaders_followed",
+        _GAUGE,
+        "Brokers that they are copied from.",
+        lambda broker: broker.replication.fetchers.leader_count,
+    ),
+    _Row(
+        "strandline_replication_connections",
+        _COUNTER,
+        "Connections made to leaders.",
+        lambda broker: broker.replication.fetchers.counters.connections,
+    ),
+    _Row(
+        "strandline_replication_connection_failures",
+        _COUNTER,
+        "Connections to leaders that failed or could not be made.",
+        lambda broker: broker.replication.fetchers.counters.failures,
+    ),
+    _Row(
+        "strandline_replication_fetch_errors",
+        _COUNTER,
+        "Times that a partition could not be copied, because of its leader's answer or of this disk.",
+        lambda broker: broker.replication.fetchers.counters.refusals,
+    ),
+    _Row(
+        "strandline_replication_compaction_restarts",
+        _COUNTER,
+        "Times that a follower discarded its log and copied it again, because compaction removed records that it needed.",
+        lambda broker: broker.replication.fetchers.counters.compaction_restarts,
+    ),
+    _Row(
+        "strandline_replication_isr_shrinks",
+        _COUNTER,
+        "Replicas that leaders here took out of ISRs.",
+        lambda broker: broker.replication.keeper.shrinks,
+    ),
+    _Row(
+        "strandline_replication_isr_expansions",
+        _COUNTER,
+        "Replicas that leaders here took into ISRs.",
+        lambda broker: broker.replication.keeper.expansions,
+    ),
+    _Row(
+        "strandline_replication_copy_limit_bytes_per_second",
+        _GAUGE,
+        "Limit for replicas that are not in sync, in each direction, where no throttle is set; it follows produce latency.",
+        lambda broker: broker.replication.copying.pace.rate,
+    ),
+    _Row(
+        "strandline_replication_copied_bytes",
+        _COUNTER,
+        "Bytes copied by replicas that were not in sync.",
+        lambda broker: {
+            direction: one.copied_bytes for direction, one in broker.replication.copying.directions.items()
+        },
+        "direction",
+    ),
+    _Row(
+        "strandline_replication_copy_waits",
+        _COUNTER,
+        "Times that the automatic limit held such a replica back.",
+        lambda broker: {
+            direction: one.held_back for direction, one in broker.replication.copying.directions.items()
+        },
+        "direction",
+    ),
+    _Row(
+        "strandline_replication_throttle_bytes_per_second",
+        _GAUGE,
+        "Limit for throttled replicas, if set.",
+        lambda broker: {
+            direction: one.rate
+            for direction, one in broker.replication.throttles._asdict().items()
+            if one.rate is not None
+        },
+        "direction",
+    ),
+    _Row(
+        "strandline_replication_throttle_bytes",
+        _COUNTER,
+        "Bytes of throttled replicas.",
+        lambda broker: {
+            direction: one.passed_bytes for direction, one in broker.replication.throttles._asdict().items()
+        },
+        "direction",
+    ),
+    _Row(
+        "strandline_replication_throttle_waits",
+        _COUNTER,
+        "Times that a throttled replica had to wait.",
+        lambda broker: {
+            direction: one.held_back for direction, one in broker.replication.throttles._asdict().items()
+        },
+        "direction",
+    ),
+    _Row(
+        "strandline_log_cleaner_uncleanable_logs",
+        _GAUGE,
+        "Compacted logs that are not cleaned any more, because cleaning them failed.",
+        lambda broker: len(broker.cleaning.cleaner.uncleanable) if broker.cleaning is not None else 0,
+    ),
+)
+
+_CLEANER: Final[tuple[_Row[CleanerMetrics], ...]] = (
+    _Row(
+        "strandline_log_cleaner_max_dirty_ratio",
+        _GAUGE,
+        "Dirty ratio of the dirtiest log.",
+        lambda cleaner: cleaner.max_dirty_ratio,
+    ),
+    _Row(
+        "strandline_log_cleaner_last_duration_seconds",
+        _GAUGE,
+        "Time of the last cleaning.",
+        lambda cleaner: cleaner.last_duration_s,
+    ),
+    _Row(
+        "strandline_log_cleaner_cleanings",
+        _COUNTER,
+        "Cleanings that were completed.",
+        lambda cleaner: cleaner.cleanings,
+    ),
+    _Row(
+        "strandline_log_cleaner_failures", _COUNTER, "Cleanings that failed.", lambda cleaner: cleaner.failed
+    ),
+    _Row(
+        "strandline_log_cleaner_aborts",
+        _COUNTER,
+        "Cleanings ended by a change of the log.",
+        lambda cleaner: cleaner.aborted,
+    ),
+    _Row(
+        "strandline_log_cleaner_deferred_removals",
+        _COUNTER,
+        "Cleanings that kept expired tombstones or transaction markers for a follower that is behind.",
+        lambda cleaner: cleaner.removals_deferred,
+    ),
+    _Row(
+        "strandline_log_cleaner_read_bytes",
+        _COUNTER,
+        "Bytes read to clean.",
+        lambda cleaner: cleaner.bytes_read,
+    ),
+    _Row(
+        "strandline_log_cleaner_written_bytes",
+        _COUNTER,
+        "Bytes of cleaned segments.",
+        lambda cleaner: cleaner.bytes_written,
+    ),
+    _Row(
+        "strandline_log_cleaner_freed_bytes",
+        _COUNTER,
+        "Bytes that cleaning freed.",
+        lambda cleaner: cleaner.bytes_freed,
+    ),
+    _Row(
+        "strandline_log_cleaner_removed_records",
+        _COUNTER,
+        "Records that cleaning removed.",
+        lambda cleaner: cleaner.records_removed,
+    ),
+    _Row(
+        "strandline_log_cleaner_keyless_records",
+        _COUNTER,
+        "Records without a key that cleaning removed.",
+        lambda cleaner: cleaner.records_without_key,
+    ),
+    _Row(
+        "strandline_log_cleaner_cpu_seconds",
+        _COUNTER,
+        "Processor time of the cleaner's processes.",
+        lambda cleaner: cleaner.cpu_s,
+    ),
+)
+
+_TOPIC: Final[tuple[_Row[TopicTotals], ...]] = (
+    _Row(
+        "strandline_topic_partitions",
+        _GAUGE,
+        "Partitions of the topic on this broker.",
+        lambda topic: topic.partitions,
+        "topic",
+    ),
+    _Row(
+        "strandline_topic_leaders",
+        _GAUGE,
+        "Partitions of the topic that this broker leads.",
+        lambda topic: topic.leaders,
+        "topic",
+    ),
+    _Row(
+        "strandline_topic_under_replicated_partitions",
+        _GAUGE,
+        "Led partitions with replicas that are not in sync.",
+        lambda topic: topic.under_replicated,
+        "topic",
+    ),
+    _Row(
+        "strandline_topic_under_min_isr_partitions",
+        _GAUGE,
+        "Led partitions that refuse acks=all because too few replicas are in sync.",
+        lambda topic: topic.under_min_isr,
+        "topic",
+    ),
+    _Row(
+        "strandline_topic_at_min_isr_partitions",
+        _GAUGE,
+        "Led partitions that would refuse acks=all if one more replica were lost.",
+        lambda topic: topic.at_min_isr,
+        "topic",
+    ),
+    _Row(
+        "strandline_topic_recovering_partitions",
+        _GAUGE,
+        "Led partitions that lost records, or were restored, and are brought in line with the bucket.",
+        lambda topic: topic.recovering,
+        "topic",
+    ),
+    _Row(
+        "strandline_topic_offline_partitions",
+        _GAUGE,
+        "Partitions here that nobody leads.",
+        lambda topic: topic.offline,
+        "topic",
+    ),
+    _Row(
+        "strandline_topic_max_lag_records",
+        _GAUGE,
+        "Most that a replica here lacks of what its leader has committed.",
+        lambda topic: topic.max_lag,
+        "topic",
+    ),
+    _Row(
+        "strandline_topic_max_follower_lag_records",
+        _GAUGE,
+        "Most that a follower lacks of a partition that is led here.",
+        lambda topic: topic.max_follower_lag,
+        "topic",
+    ),
+    _Row(
+        "strandline_topic_failed_partitions",
+        _GAUGE,
+        "Replicas whose log cannot be used, or opened.",
+        lambda topic: topic.failed,
+        "topic",
+    ),
+    _Row(
+        "strandline_topic_size_bytes",
+        _GAUGE,
+        "Bytes of the topic on this broker's disk.",
+        lambda topic: topic.size_bytes,
+        "topic",
+    ),
+    _Row(
+        "strandline_topic_unsynced_records",
+        _GAUGE,
+        "Records written and not yet synced to disk.",
+        lambda topic: topic.unsynced_records,
+        "topic",
+    ),
+    _Row(
+        "strandline_topic_received_bytes",
+        _COUNTER,
+        "Bytes of batches accepted from producers.",
+        lambda topic: topic.bytes_in,
+        "topic",
+    ),
+    _Row(
+        "strandline_topic_sent_bytes",
+        _COUNTER,
+        "Bytes of batches sent to consumers.",
+        lambda topic: topic.bytes_out,
+        "topic",
+    ),
+    _Row(
+        "strandline_topic_replication_received_bytes",
+        _COUNTER,
+        "Bytes of batches copied from leaders.",
+        lambda topic: topic.replicated_in,
+        "topic",
+    ),
+    _Row(
+        "strandline_topic_replication_sent_bytes",
+        _COUNTER,
+        "Bytes of batches sent to followers.",
+        lambda topic: topic.replicated_out,
+        "topic",
+    ),
+)
+
+_BUCKET: Final[tuple[_Row[Tiering], ...]] = (
+    _Row("strandline_tier_uploads", _COUNTER, "Segments uploaded.", lambda tiering: tiering.uploader.uploads),
+    _Row(
+        "strandline_tier_uploaded_bytes",
+        _COUNTER,
+        "Bytes of uploaded segments.",
+        lambda tiering: tiering.uploader.uploaded_bytes,
+    ),
+    _Row(
+        "strandline_tier_uploads_under_way",
+        _GAUGE,
+        "Segments being uploaded.",
+        lambda tiering: tiering.uploader.under_way,
+    ),
+    _Row(
+        "strandline_tier_failures",
+        _COUNTER,
+        "Steps of archiving that failed and are tried again.",
+        lambda tiering: tiering.failures + sum(archiver.failures for archiver in tiering),
+    ),
+    _Row(
+        "strandline_tier_reads",
+        _COUNTER,
+        "Ranges read from the bucket.",
+        lambda tiering: tiering.reader.segments.counters.requests,
+    ),
+    _Row(
+        "strandline_tier_read_bytes",
+        _COUNTER,
+        "Bytes read from the bucket.",
+        lambda tiering: tiering.reader.segments.counters.bytes_fetched,
+    ),
+    _Row(
+        "strandline_tier_read_failures",
+        _COUNTER,
+        "Reads that failed for good.",
+        lambda tiering: tiering.reader.segments.counters.failures,
+    ),
+    _Row(
+        "strandline_tier_damaged",
+        _COUNTER,
+        "Answers that did not fit their checksum.",
+        lambda tiering: tiering.reader.segments.counters.damaged,
+    ),
+    _Row(
+        "strandline_tier_read_ahead",
+        _COUNTER,
+        "Chunks read before anybody asked for them.",
+        lambda tiering: tiering.reader.segments.counters.read_ahead,
+    ),
+    _Row(
+        "strandline_tier_read_ahead_unused",
+        _COUNTER,
+        "Those that nobody asked for.",
+        lambda tiering: tiering.reader.segments.counters.unused,
+    ),
+    _Row(
+        "strandline_tier_cache_hits",
+        _COUNTER,
+        "Chunks that were in memory when asked for.",
+        lambda tiering: tiering.reader.segments.counters.hits,
+    ),
+    _Row(
+        "strandline_tier_cache_disk_hits",
+        _COUNTER,
+        "Chunks that were on the disk.",
+        lambda tiering: tiering.reader.segments.counters.disk_hits,
+    ),
+    _Row(
+        "strandline_tier_cache_bytes",
+        _GAUGE,
+        "Memory of what was read and is kept.",
+        lambda tiering: tiering.reader.kept_bytes,
+    ),
+    _Row(
+        "strandline_tier_bucket_usable",
+        _GAUGE,
+        "1 if the bucket can do all that is needed.",
+        lambda tiering: tiering.capabilities.usable if tiering.capabilities is not None else None,
+    ),
+    _Row(
+        "strandline_tier_requests",
+        _COUNTER,
+        "Requests that reached the bucket.",
+        lambda tiering: {
+            "put": tiering.counts.puts,
+            "get": tiering.counts.gets,
+            "list": tiering.counts.lists,
+            "delete": tiering.counts.deletes,
+        },
+        "kind",
+    ),
+    _Row(
+        "strandline_tier_request_bytes",
+        _COUNTER,
+        "Bytes sent and received.",
+        lambda tiering: {"put": tiering.counts.bytes_put, "get": tiering.counts.bytes_got},
+        "kind",
+    ),
+    _Row(
+        "strandline_tier_request_failures",
+        _COUNTER,
+        "Requests that failed.",
+        lambda tiering: tiering.counts.failures,
+    ),
+)
+
+_COST: Final[tuple[_Row[MonthlyCost], ...]] = (
+    _Row(
+        "strandline_tier_monthly_cost",
+        _GAUGE,
+        "Estimate of 30 days, for what is led here, in the currency of tiering_prices.",
+        lambda cost: {"storage": cost.storage, "requests": cost.requests, "traffic": cost.traffic},
+        "part",
+    ),
+)
+
+_TOPIC_TIER: Final[tuple[_Row[TopicTier], ...]] = (
+    _Row(
+        "strandline_tier_remote_bytes",
+        _GAUGE,
+        "Bytes of log in the bucket.",
+        lambda tier: tier.remote_bytes,
+        "topic",
+    ),
+    _Row(
+        "strandline_tier_object_bytes",
+        _GAUGE,
+        "Bytes of the objects that hold them.",
+        lambda tier: tier.object_bytes,
+        "topic",
+    ),
+    _Row(
+        "strandline_tier_unprotected_bytes",
+        _GAUGE,
+        "Bytes of log that are not in the bucket yet.",
+        lambda tier: tier.unprotected_bytes,
+        "topic",
+    ),
+    _Row(
+        "strandline_tier_unprotected_age_seconds",
+        _GAUGE,
+        "Age of the oldest segment that is not in the bucket.",
+        lambda tier: tier.unprotected_age_s,
+        "topic",
+    ),
+    _Row(
+        "strandline_tier_not_loaded_partitions",
+        _GAUGE,
+        "Led partitions whose part in the bucket is not known yet.",
+        lambda tier: tier.not_loaded,
+        "topic",
+    ),
+    _Row(
+        "strandline_tier_stuck_partitions",
+        _GAUGE,
+        "Led partitions that are not tiered until somebody looks after them.",
+        lambda tier: tier.stuck,
+        "topic",
+    ),
+    _Row(
+        "strandline_tier_lost_partitions",
+        _GAUGE,
+        "Led partitions of which objects are gone from the bucket.",
+        lambda tier: tier.lost,
+        "topic",
+    ),
+)
+
+_GROUPS: Final[tuple[_Row[Lags], ...]] = (
+    _Row(
+        "strandline_group_lag_records",
+        _GAUGE,
+        "Records of a topic after a group's committed offsets, without transaction markers and aborted records.",
+        lambda lags: {(one.group, one.topic): one.lag for one in lags.shown},
+        ("group", "topic"),
+    ),
+    _Row(
+        "strandline_group_lags_left_out",
+        _GAUGE,
+        "Groups' topics that strandline_group_lag_records leaves out: it shows the 10,000 that are most behind.",
+        lambda lags: lags.left_out,
+    ),
+)
+
+# What this broker keeps in the bucket besides segments, and what it removes from there.
+_KEEPER: Final[tuple[_Row[BucketKeeper], ...]] = (
+    _Row(
+        "strandline_tier_offsets_snapshots",
+        _COUNTER,
+        "Snapshots of group offsets written.",
+        lambda keeper: keeper.snapshots.written,
+    ),
+    _Row(
+        "strandline_tier_offsets_snapshot_bytes",
+        _COUNTER,
+        "Bytes of them.",
+        lambda keeper: keeper.snapshots.written_bytes,
+    ),
+    _Row(
+        "strandline_tier_offsets_snapshot_failures",
+        _COUNTER,
+        "Snapshots of group offsets, or collections of older ones, that failed and are tried again.",
+        lambda keeper: keeper.snapshots.failures,
+    ),
+    _Row(
+        "strandline_tier_offsets_unprotected_age_seconds",
+        _GAUGE,
+        "For how long committed offsets of a partition led here have waited for a snapshot, at most.",
+        lambda keeper: keeper.snapshots.stale_s,
+    ),
+    _Row(
+        "strandline_tier_topic_manifests",
+        _COUNTER,
+        "Topic manifests written.",
+        lambda keeper: keeper.topics.written,
+    ),
+    _Row(
+        "strandline_tier_topic_manifest_failures",
+        _COUNTER,
+        "Topic manifests, or collections of older ones, that failed.",
+        lambda keeper: keeper.topics.failures,
+    ),
+    _Row(
+        "strandline_tier_topic_manifests_pending",
+        _GAUGE,
+        "Topics that the bucket does not know as they are now, of those that this broker tells of.",
+        lambda keeper: keeper.topics.pending,
+    ),
+    _Row(
+        "strandline_tier_sweeps",
+        _COUNTER,
+        "Looks for what is left of deleted topics.",
+        lambda keeper: keeper.sweeper.sweeps,
+    ),
+    _Row(
+        "strandline_tier_swept_objects",
+        _COUNTER,
+        "Objects of deleted topics that were removed.",
+        lambda keeper: keeper.sweeper.deleted,
+    ),
+    _Row(
+        "strandline_tier_sweep_failures",
+        _COUNTER,
+        "Such looks that failed and are tried again.",
+        lambda keeper: keeper.sweeper.failures,
+    ),
+)
+
+
+@dataclass(slots=True)
+class TopicTotals:
+    """Sums over the partitions of one topic on this broker."""
+
+    partitions: int = 0
+    leaders: int = 0
+    under_replicated: int = 0
+    under_min_isr: int = 0
+    at_min_isr: int = 0
+    recovering: int = 0
+    offline: int = 0
+    failed: int = 0
+    max_lag: int = 0
+    max_follower_lag: int = 0
+    size_bytes: int = 0
+    bytes_in: int = 0
+    bytes_out: int = 0
+    replicated_in: int = 0
+    replicated_out: int = 0
+    unsynced_records: int = 0
+
+    def add(self, partition: Partition) -> None:
+        """Count one more partition."""
+        log, leadership = partition.log, partition.leadership
+        self.partitions += 1
+        if leadership is not None:
+            self.leaders += 1
+            state = leadership.state
+            # As Kafka counts: who is only being added is not missed yet.
+            self.under_replicated += len(state.isr) < len(state.replicas) - len(state.adding)
+            self.under_min_isr += partition.isr_size < partition.min_isr
+            self.at_min_isr += partition.isr_size == partition.min_isr
+            self.recovering += state.recovering
+            for broker_id, follower in leadership.followers.items():
+                lag = log.end_offset - follower.log_end
+                if lag > self.max_follower_lag and broker_id in state.replicas:
+                    self.max_follower_lag = lag
+        elif partition.leader_id < 0:
+            self.offline += 1
+        elif partition.lag > self.max_lag:
+            self.max_lag = partition.lag
+        self.failed += bool(log.failed)
+        self.size_bytes += log.size_bytes
+        self.bytes_in += partition.bytes_in
+        self.bytes_out += partition.bytes_out
+        self.replicated_in += partition.replicated_in
+        self.replicated_out += partition.replicated_out
+        self.unsynced_records += log.end_offset - log.synced_end
+
+
+@dataclass(slots=True)
+class Snapshot:
+    """Everything that one scrape shows, as plain values in the order of the text."""
+
+    broker: list[_Reading]
+    topics: dict[str, TopicTotals] = field(default_factory=dict)
+    bucket: list[_Reading] = field(default_factory=list)
+    tiers: dict[str, TopicTier] | None = None
+    """By topic; None for a broker without a bucket."""
+    keeper: list[_Reading] = field(default_factory=list)
+    groups: list[_Reading] = field(default_factory=list)
+
+    def add_lags(self, lags: Lags) -> None:
+        """Show how far groups are behind."""
+        self.groups = _read(_GROUPS, lags)
+
+
+def take_snapshot(broker: Broker) -> Snapshot:
+    """Copy every value; runs on the event loop, for some microseconds a partition."""
+    snapshot = begin_snapshot(broker)
+    count_partitions(snapshot, broker.replicas)
+    return snapshot
+
+
+def begin_snapshot(broker: Broker) -> Snapshot:
+    """Copy every value but those of open partitions, which `count_partitions` adds."""
+    disk, cleaning = broker.disk_watch, broker.cleaning
+    snapshot = Snapshot(
+        [
+            *_read(_BROKER, broker),
+            *(_read(_DISK, disk) if disk.pressure.total_bytes >= 0 else ()),
+            *_read(_SERVICE, broker),
+            *_read(_CLEANER, cleaning.cleaner.metrics if cleaning is not None else CleanerMetrics()),
+        ]
+    )
+    if broker.tiering is not None:
+        snapshot.tiers = _tiers(broker.tiering)
+        stored = sum(tier.object_bytes for tier in snapshot.tiers.values())
+        cost = monthly_cost(stored, broker.tiering.counts, broker.tiering.running_s, broker.tiering.prices)
+        snapshot.bucket = [*_read(_BUCKET, broker.tiering), *_read(_COST, cost)]
+    if broker.keeper is not None:
+        snapshot.keeper = _read(_KEEPER, broker.keeper)
+    for topic, _, _ in broker.replicas.unopened():
+        snapshot.topics.setdefault(topic, TopicTotals()).failed += 1
+    return snapshot
+
+
+def _read(rows: Iterable[_Row[_Source]], source: _Source) -> list[_Reading]:
+    readings = []
+    for row in rows:
+        value = row.read(source)
+        if value is not None:
+            readings.append((row, dict(value) if isinstance(value, Mapping) else value))
+    return readings
+
+
+def _tiers(tiering: Tiering) -> dict[str, TopicTier]:
+    topics: dict[str, TopicTier] = {}
+    for archiver in tiering:
+        figures = tiering.figures(archiver.partition)
+        if figures is not None:
+            topics.setdefault(archiver.partition.topic, TopicTier()).add(figures)
+    return topics
+
+
+def count_partitions(snapshot: Snapshot, partitions: Iterable[Partition]) -> None:
+    """Add partitions to the totals of their topics."""
+    topics = snapshot.topics
+    for partition in partitions:
+        totals = topics.get(partition.topic)
+        if totals is None:
+            totals = topics[partition.topic] = TopicTotals()
+        totals.add(partition)
+
+
+class MetricsRegistry:
+    """The registry of one broker; several brokers in one process do not share anything."""
+
+    def __init__(self) -> None:
+        self._process = CollectorRegistry()
+        ProcessCollector(registry=self._process)
+        PlatformCollector(registry=self._process)
+        GCCollector(registry=self._process)
+
+    def render(self, snapshot: Snapshot) -> bytes:
+        """Return a snapshot in Prometheus' text format; safe in any thread."""
+        registry = CollectorRegistry()
+        registry.register(_SnapshotCollector(snapshot))
+        return generate_latest(registry) + generate_latest(self._process)
+
+
+class _SnapshotCollector(Collector):
+    """Shows one snapshot."""
+
+    def __init__(self, snapshot: Snapshot) -> None:
+        self._snapshot = snapshot
+
+    def describe(self) -> Iterable[Metric]:
+        """Return nothing: the registry need not collect to learn the names."""
+        return ()
+
+    def collect(self) -> Iterator[Metric]:
+        """Yield every metric."""
+        snapshot = self._snapshot
+        readings = [*snapshot.broker, *_by_topic(_TOPIC, snapshot.topics), *snapshot.bucket]
+        if snapshot.tiers is not None:
+            readings += _by_topic(_TOPIC_TIER, snapshot.tiers)
+        for row, value in [*readings, *snapshot.keeper, *snapshot.groups]:
+            if not row.label:
+                yield row.kind(row.name, row.help, value)
+                continue
+            several = isinstance(row.label, tuple)
+            family = row.kind(row.name, row.help, labels=row.label if several else (row.label,))
+            for label, number in value.items():
+                family.add_metric(
+                    label if several else (label,), *(number if row.kind is _HISTOGRAM else (number,))
+                )
+            yield family
+
+
+def _by_topic(rows: Iterable[_Row[_Source]], topics: Mapping[str, _Source]) -> Iterator[_Reading]:
+    for row in rows:
+        yield row, {topic: row.read(totals) for topic, totals in topics.items()}

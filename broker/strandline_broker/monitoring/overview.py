@@ -1,0 +1,511 @@
+"""What the page at `/` shows: the whole cluster in one JSON answer.
+
+The broker that is asked knows the cluster's objects, and asks the others over HTTP for what only they know:
+
+    page ──/v1/overview──▶ broker ──/v1/share──▶ every other broker
+
+A share has the bytes and rates of the replicas on that broker, its disk, and the lags of the groups that it coordinates. A
+broker that does not answer in time is named in the overview, and missing in its sums. All this happens only while somebody
+looks: an answer is kept for a second, and longer where making it took long, however many pages are open.
+
+Topics' conditions are in their objects, and plans of moves in Rebalances. Brokers follow neither: they are listed every
+`CONDITIONS_S`, and less often where that takes long. The details of a topic are an answer of their own, `/v1/topics/NAME`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gzip
+import heapq
+import logging
+from collections import Counter, defaultdict
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+import aiohttp
+import orjson
+
+from strandline_broker.cluster import transitions
+from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
+from strandline_broker.cluster.model import (
+    MALFORMED,
+    NO_LEADER,
+    REBALANCE,
+    TOPIC,
+    BrokerLease,
+    Rebalance,
+    RebalanceMode,
+    http_endpoint,
+)
+from strandline_broker.cluster.store import StoreError
+from strandline_broker.errors import KafkaError
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+
+    from strandline_broker.cluster.model import Object
+    from strandline_broker.monitoring.group_lag import Lags
+    from strandline_broker.replica.partition import Partition
+    from strandline_broker.server.broker import Broker
+    from strandline_broker.server.reports import RateSampler
+
+logger = logging.getLogger(__name__)
+
+CONDITIONS_S: Final = 5.0
+_CONDITIONS_REST: Final = 100
+ANSWER_S: Final = 2.0
+"""Time that another broker has to tell its share."""
+SILENT_S: Final = 0.5
+"""The same for one that was silent the last time: a broker that hangs must not hold up the page on a failover."""
+REST: Final = 10
+"""An overview that takes this broker 100 ms to make is made every second, one that takes longer less often."""
+MAX_SHARE_BYTES: Final = 16 << 20
+MAX_LAGS: Final = 500
+"""Groups' topics that each broker tells, and that the page shows; those that are most behind come first."""
+MAX_MOVES: Final = 100
+MAX_CONDITIONS: Final = 100
+MAX_REBALANCES: Final = 10
+"""Plans that the page shows; the newest come first."""
+MAX_PARTITIONS: Final = 1_000
+"""Partitions of a topic whose details the page shows."""
+_SLICE = 1_000
+_PIECE_BYTES = 1 << 16
+
+POSITIVE: Final = ("TieringReachable", "TieringProtected")
+"""Conditions that are False while something is wrong; all others are True then."""
+_SUMMARIES = ("Ready", "Reconciling", "Stalled")
+
+NEXT_STEPS: Final[Mapping[str, str]] = {
+    "Applying": "Wait: the operator is at work.",
+    "ClusterNotFound": "Create the Cluster that the Topic names, or correct clusterRef.",
+    "NamespaceNotAllowed": "Add the User's namespace to allowedNamespaces of its Cluster.",
+    "Creating": "Wait: it is being made.",
+    "Deleting": "Wait: it is being deleted.",
+    "DiskPressure": "Delete a topic, lower a retention, or add space.",
+    "InternalError": "Look at the operator's log.",
+    "InvalidConfig": "Correct the setting that the message names.",
+    "AccessRulesIgnored": "Set spec.image to a newer version: until then everybody may do everything on these brokers.",
+    "MachinesShared": "Add machines, or accept that one failure may take two copies.",
+    "NoListener": "Add a listener with a login to the Cluster, or remove the password from the User.",
+    "NotEnoughBrokers": "Add brokers, or lower the topic's number of replicas.",
+    "NotSupported": "Change the field that the message names.",
+    "NotUndeleted": "Choose one of the topics that the message lists.",
+    "PartitionsLost": "Restore the PartitionSet objects from a backup.",
+    "PartitionsOffline": "Start the broker that has an in-sync replica.",
+    "PartitionsUnderMinIsr": "Start the missing broker, or lower min.insync.replicas.",
+    "PartitionsUnderReplicated": "If it lasts, look for a broker that is dead, slow or throttled.",
+    "Paused": "Take the pause out of the Cluster's spec when you are done.",
+    "PodFieldsIgnored": "Remove the fields that the message names from spec.pod.",
+    "PodTemplateRejected": "Correct the fields of spec.pod that the message names.",
+    "PodsNotRunning": "Look at the pods that the message names: kubectl describe pod.",
+    "ProducersRefused": "Delete a topic, lower a retention, or add space.",
+    "Reassigning": "Nothing has to be done.",
+    "Rebalancing": "Nothing has to be done.",
+    "RecordsLost": "Find out who deleted objects from the bucket; DeleteRecords gives the records up.",
+    "RequestRefused": "Do what the message says about the API server's refusal.",
+    "ResourceConflict": "Rename or delete the object that shows this condition; the other one may be in use.",
+    "ReplicasOverridden": "Reassign the partitions again, or change spec.replicas.",
+    "RollingUpdate": "Wait: brokers restart one after the other.",
+    "ScaleDownRefused": "Lower the number of replicas of the topics that the message names, or keep the brokers.",
+    "SecretNotFound": "Create the Secret that the message names.",
+    "TieringProtected": "See whether the bucket answers, and whether uploads are limited too much.",
+    "TieringReachable": "Check the bucket, its address, the credentials and the network.",
+    "TieringStuck": "Compare the bucket with the log of the partition that the message names.",
+    "TooManyPartitions": "Ask for fewer partitions, or delete topics.",
+    "TopologyKeyRefused": "Allow the node label in the operator's values, or choose another.",
+    "TransactionHangs": "Abort the transaction with the command in the message, if its application has ended.",
+    "TransactionsStuck": "Bring back the brokers of the partition that the message names.",
+    "VolumesCannotGrow": "Use a storage class that can expand volumes.",
+    "VolumesGrowing": "Wait: the volumes are being expanded.",
+    "WaitingForBrokers": "Wait for the brokers to start; if it lasts, look at their logs.",
+}
+"""What to do about a condition, by its type or else its reason."""
+
+
+class Encoded(NamedTuple):
+    """An overview as JSON. `tag` is another one for each that is made."""
+
+    plain: bytes
+    compressed: bytes
+    tag: str
+
+
+class TopicShare(NamedTuple):
+    """What one broker has of a topic: bytes, and bytes per second. Those of the bucket are of what it leads."""
+
+    volume_bytes: float = 0
+    bucket_bytes: float = 0
+    unprotected_bytes: float = 0
+    received: float = 0
+    sent: float = 0
+
+
+@dataclass(slots=True)
+class Share:
+    """What one broker tells of itself."""
+
+    disk: tuple[int, int] = (-1, -1)
+    """Size and free bytes of its volume, -1 for unknown."""
+    topics: dict[str, TopicShare] = field(default_factory=dict)
+    lags: list[tuple[str, str, int]] = field(default_factory=list)
+    lags_left_out: int = 0
+
+    def to_json(self) -> bytes:
+        """Return what `/v1/share` answers."""
+        return orjson.dumps(
+            {
+                "disk": self.disk,
+                "topics": self.topics,
+                "lags": self.lags,
+                "lagsLeftOut": self.lags_left_out,
+            },
+            default=tuple,  # orjson knows no named ones
+        )
+
+    @classmethod
+    def from_json(cls, body: bytes | bytearray) -> Share:
+        """Read another broker's answer, which may say more than this version knows. Raises ValueError."""
+        try:
+            found = orjson.loads(body)
+            size, free = found["disk"]
+            return cls(
+                (int(size), int(free)),
+                {name: TopicShare(*map(float, row[:5])) for name, row in found["topics"].items()},
+                [(str(group), str(topic), int(lag)) for group, topic, lag, *_ in found["lags"][:MAX_LAGS]],
+                int(found["lagsLeftOut"]),
+            )
+        except (TypeError, KeyError, AttributeError) as error:
+            raise ValueError(f"no share of a broker: {error!r}") from error
+
+
+@dataclass(slots=True)
+class _Layout:
+    """What the partitions' states say, as of one version of the view."""
+
+    version: int = -1
+    topics: list[dict[str, Any]] = field(default_factory=list)
+    leads: Counter[int] = field(default_factory=Counter)
+    replicas: Counter[int] = field(default_factory=Counter)
+    moves: list[dict[str, Any]] = field(default_factory=list)
+    moving: int = 0
+
+
+class Overview:
+    """Makes both answers for one broker; `close` in the end."""
+
+    def __init__(
+        self,
+        broker: Broker,
+        sampler: RateSampler,
+        lags: Callable[[], Awaitable[Lags]],
+        slices: Callable[[Iterable[Partition]], Any],
+    ) -> None:
+        self._broker = broker
+        self._sampler = sampler
+        self._lags = lags
+        self._slices = slices
+        self._session: aiohttp.ClientSession | None = None
+        self._silent: set[int] = set()
+        self.rest_s = 0.0
+        """How long the last overview is to be kept, by the time that it took without the wait for other brokers."""
+        self._layout = _Layout()
+        self._conditions: list[dict[str, str]] = []
+        self._rebalances: list[Rebalance] = []
+        self._conditions_until = float("-inf")
+
+    async def close(self) -> None:
+        """End the connections to other brokers."""
+        if self._session is not None:
+            await self._session.close()
+
+    async def share(self) -> Share:
+        """Return what this broker alone knows."""
+        broker = self._broker
+        lags = await self._lags()
+        sums: dict[str, list[float]] = defaultdict(lambda: [0.0] * 5)
+        async for some in self._slices(broker.replicas):
+            now = broker.clock.monotonic()
+            for partition in some:
+                row = sums[partition.topic]
+                rates = self._sampler.rates(partition, now)
+                row[0] += partition.log.size_bytes
+                row[3] += rates.bytes_in
+                row[4] += rates.bytes_out
+                figures = broker.tiering.figures(partition) if broker.tiering is not None else None
+                if figures is not None and figures.remote_end >= 0:
+                    row[1] += figures.remote_bytes
+                    row[2] += figures.unprotected_bytes
+        pressure = broker.disk_watch.pressure
+        return Share(
+            (pressure.total_bytes, pressure.free_bytes),
+            {topic: TopicShare(*map(round, row)) for topic, row in sums.items()},
+            [(one.group, one.topic, one.lag) for one in lags.shown[:MAX_LAGS]],
+            lags.left_out + max(0, len(lags.shown) - MAX_LAGS),
+        )
+
+    async def whole(self) -> Encoded:
+        """Return a new overview."""
+        broker = self._broker
+        leases = [lease for lease in broker.view.leases.values() if lease.held]
+        own = broker.config.broker_id
+        others = [lease for lease in leases if lease.broker_id != own]
+        began = broker.clock.monotonic()
+        own_share = await self.share()
+        asked = broker.clock.monotonic()
+        answers = await asyncio.gather(*map(self._ask, others))
+        answered = broker.clock.monotonic()
+        told = {lease.broker_id: share for lease, share in zip(others, answers, strict=True) if share}
+        shares: dict[int, Share] = {own: own_share, **told}
+        await self._look_at_objects()
+        if self._layout.version != broker.view.version:
+            self._layout = await self._lay_out()
+        # In a thread: thousands of topics would hold up records.
+        encoded = await asyncio.to_thread(_encode, self._body(shares), self._layout.topics, shares)
+        self.rest_s = REST * (broker.clock.monotonic() - answered + asked - began)
+        return encoded
+
+    async def _ask(self, lease: BrokerLease) -> Share | None:
+        """Return another broker's share, None if it does not tell it now.
+
+        Its address is from its Lease, as that of its listener is, which brokers connect to anyway.
+        """
+        internal = next((one.name for one in self._broker.config.resolve_listeners() if one.internal), "")
+        endpoint = http_endpoint(lease, internal)
+        if endpoint is None:
+            return None
+        if self._session is None:
+            self._session = aiohttp.ClientSession()
+        host = f"[{endpoint.host}]" if ":" in endpoint.host else endpoint.host
+        url = f"http://{host}:{endpoint.port}/v1/share"
+        try:
+            timeout = aiohttp.ClientTimeout(total=SILENT_S if lease.broker_id in self._silent else ANSWER_S)
+            async with self._session.get(url, allow_redirects=False, timeout=timeout) as answer:
+                if answer.status != 200:
+                    raise ValueError(f"status {answer.status}")
+                body = bytearray()
+                async for piece in answer.content.iter_chunked(_PIECE_BYTES):
+                    body += piece
+                    if len(body) > MAX_SHARE_BYTES:
+                        raise ValueError("the answer is too long")
+            share = await asyncio.to_thread(Share.from_json, body)
+        except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:
+            logger.debug("broker %d does not tell its share: %r", lease.broker_id, error)
+            self._silent.add(lease.broker_id)
+            return None
+        self._silent.discard(lease.broker_id)
+        return share
+
+    def topic(self, name: str) -> bytes | None:
+        """Return the details of a topic as JSON, None if there is none of that name."""
+        found = self._broker.view.topic_by_name(name)
+        if found is None:
+            return None
+        rows = [
+            {
+                "partition": index,
+                "leader": state.leader,
+                "replicas": state.replicas,
+                "inSync": sorted(state.isr_ids),
+                "adding": state.adding,
+            }
+            for index, state in islice(found.partitions(), MAX_PARTITIONS)
+        ]
+        left_out = found.partition_count - len(rows)
+        return orjson.dumps(
+            {"name": name, "config": found.config, "partitions": rows, "partitionsLeftOut": left_out}
+        )
+
+    async def _look_at_objects(self) -> None:
+        """Now and then, find what is wrong with the Topics, and what Rebalances do."""
+        clock = self._broker.clock
+        began = clock.monotonic()
+        if began < self._conditions_until:
+            return
+        self._conditions_until = began + CONDITIONS_S
+        topics, rebalances = await self._list(TOPIC), await self._list(REBALANCE)
+        if topics is not None:
+            found: list[dict[str, str]] = []
+            for obj in topics:
+                name = obj["spec"].get("topicName") or obj["metadata"]["name"]
+                found += problems(f"Topic {name}", obj.get("status") or {})
+            self._conditions = found
+        if rebalances is not None:
+            self._rebalances = list(_at_work(rebalances))
+        ended = clock.monotonic()
+        self._conditions_until = ended + max(CONDITIONS_S, _CONDITIONS_REST * (ended - began))
+
+    async def _list(self, kind: str) -> list[Object] | None:
+        """Return the objects of this cluster, None if the store does not tell them now."""
+        try:
+            objects, _ = await self._broker.store.list(kind)
+        except StoreError as error:
+            logger.debug("objects of kind %s cannot be listed: %s", kind, error)
+            return None
+        cluster = self._broker.config.cluster_name
+        return [
+            obj for obj in objects if ((obj.get("spec") or {}).get("clusterRef") or {}).get("name") == cluster
+        ]
+
+    async def _lay_out(self) -> _Layout:
+        view = self._broker.view
+        made = _Layout(view.version)
+        looked_at = 0
+        for name, topic in sorted(view.topics.items()):
+            leaders, short = [], []
+            for index, state in topic.partitions():
+                leaders.append(state.leader)
+                made.leads[state.leader] += 1
+                made.replicas.update(state.replicas)
+                if len(state.isr) < len(state.replicas) - len(state.adding):
+                    short.append(index)
+                if transitions.is_reassigning(state):
+                    made.moving += 1
+                    if len(made.moves) < MAX_MOVES:
+                        target = transitions.target_of(state)
+                        missing = [one for one in target if one not in state.isr_ids]
+                        before = [one for one in state.replicas if one not in state.adding]
+                        made.moves.append(
+                            {
+                                "topic": name,
+                                "partition": index,
+                                "from": before,
+                                "to": target,
+                                "waitingFor": missing,
+                                "begun": transitions.is_moving(state),
+                            }
+                        )
+            made.topics.append({"name": name, "leaders": leaders, "short": short})
+            looked_at += len(leaders)
+            if looked_at >= _SLICE:
+                looked_at = 0
+                await asyncio.sleep(0)
+        return made
+
+    def _body(self, shares: Mapping[int, Share]) -> dict[str, Any]:
+        broker, layout = self._broker, self._layout
+        status = broker.view.cluster.status if broker.view.cluster is not None else {}
+        conditions = [*problems(f"Cluster {broker.config.cluster_name}", status), *self._conditions]
+        lags = self._current_lags(shares)
+        shown = heapq.nlargest(MAX_LAGS, lags, key=lambda one: one[2])
+        left_out = sum(share.lags_left_out for share in shares.values()) + len(lags) - len(shown)
+        return {
+            "cluster": broker.config.cluster_name,
+            "broker": broker.config.broker_id,
+            "timeMs": broker.clock.now_ms(),
+            "storeAway": broker.view.fresh_since is None,
+            "tiered": broker.tiering is not None,
+            "brokers": [
+                self._broker_row(lease, shares.get(broker_id))
+                for broker_id, lease in sorted(broker.view.leases.items())
+            ],
+            "offline": layout.leads[NO_LEADER],
+            "groups": [{"group": group, "topic": topic, "lag": lag} for group, topic, lag in shown],
+            "groupsLeftOut": left_out,
+            "rebalances": [self._rebalance_row(one) for one in self._rebalances[:MAX_REBALANCES]],
+            "moves": layout.moves,
+            "movesLeftOut": layout.moving - len(layout.moves),
+            "conditions": conditions[:MAX_CONDITIONS],
+            "conditionsLeftOut": max(0, len(conditions) - MAX_CONDITIONS),
+        }
+
+    def _rebalance_row(self, one: Rebalance) -> dict[str, Any]:
+        """Return how far a Rebalance is; its own status tells that later than the partitions do."""
+        states = [(move, self._broker.view.partition(move.topic, move.partition)) for move in one.plan or ()]
+        there = sum(
+            state is None or (state.replicas == move.after and not transitions.is_reassigning(state))
+            for move, state in states
+        )
+        told = ("phase", "message", "toCopy", "inBucket", "estimatedSeconds", "startTime", "later")
+        return {
+            "name": one.name,
+            "leaving": sorted(one.leaving),
+            "planned": one.plan is not None,
+            "moves": len(states),
+            "moved": max(there, one.status.get("moved", 0)),
+            **{name: one.status[name] for name in told if name in one.status},
+        }
+
+    def _current_lags(self, shares: Mapping[int, Share]) -> list[tuple[str, str, int]]:
+        """Return every lag once: for some seconds after a failover the former coordinator tells it, too."""
+        found: dict[tuple[str, str], tuple[int, int]] = {}
+        for broker_id, share in shares.items():
+            for group, topic, lag in share.lags:
+                if (group, topic) not in found or self._coordinates(broker_id, group):
+                    found[group, topic] = broker_id, lag
+        return [(group, topic, lag) for (group, topic), (_, lag) in found.items()]
+
+    def _coordinates(self, broker_id: int, group: str) -> bool:
+        try:
+            index = self._broker.groups.partition_of(group)
+        except KafkaError:
+            return False
+        state = self._broker.view.partition(CONSUMER_OFFSETS, index)
+        return state is not None and state.leader == broker_id
+
+    def _broker_row(self, lease: BrokerLease, share: Share | None) -> dict[str, Any]:
+        state = lease.state.value if lease.held else "stopped"
+        size, free = share.disk if share is not None else (-1, -1)
+        return {
+            "id": lease.broker_id,
+            "state": state if lease.writable else f"{state}, cannot write",
+            "rack": lease.rack or "",
+            "leads": self._layout.leads[lease.broker_id],
+            "replicas": self._layout.replicas[lease.broker_id],
+            "answers": share is not None,
+            "diskBytes": size,
+            "freeBytes": free,
+        }
+
+
+def _at_work(objects: Iterable[Object]) -> Iterator[Rebalance]:
+    """Yield the Rebalances that move partitions, or are about to, the newest first."""
+    for obj in sorted(objects, key=lambda obj: str(obj["metadata"].get("creationTimestamp")), reverse=True):
+        try:
+            found = Rebalance.from_object(obj)
+        except MALFORMED as error:
+            logger.debug("Rebalance %s cannot be read: %r", obj["metadata"]["name"], error)
+            continue
+        if found.mode is not RebalanceMode.DRY_RUN and not found.ended and found.plan != ():
+            yield found
+
+
+def problems(name: str, status: Mapping[str, Any]) -> Iterator[dict[str, str]]:
+    """Yield what the conditions of an object say is wrong, each problem once, with what to do."""
+    conditions: list[Object] = list(status.get("conditions") or ())
+    wrong = [one for one in conditions if one.get("type") == "Ready" and one.get("status") == "False"]
+    said = {one.get("reason") for one in wrong}
+    wrong += [
+        one
+        for one in conditions
+        if one.get("type") not in _SUMMARIES
+        and one.get("status") == ("False" if one.get("type") in POSITIVE else "True")
+        and one.get("reason") not in said
+    ]
+    for one in wrong:
+        kind, reason = str(one.get("type", "")), str(one.get("reason", ""))
+        yield {
+            "object": name,
+            "reason": reason if kind == "Ready" else kind,
+            "message": str(one.get("message", "")),
+            "step": NEXT_STEPS.get(kind) or NEXT_STEPS.get(reason, ""),
+        }
+
+
+def _sum(shares: Iterable[TopicShare | None]) -> dict[str, float]:
+    found = [share for share in shares if share is not None]
+    return {
+        "volumeBytes": sum(one.volume_bytes for one in found),
+        "bucketBytes": sum(one.bucket_bytes for one in found),
+        "unprotectedBytes": sum(one.unprotected_bytes for one in found),
+        "received": sum(one.received for one in found),
+        "sent": sum(one.sent for one in found),
+    }
+
+
+def _encode(shown: dict[str, Any], topics: Iterable[dict[str, Any]], shares: Mapping[int, Share]) -> Encoded:
+    shown["topics"] = [
+        {**topic, **_sum(share.topics.get(topic["name"]) for share in shares.values())} for topic in topics
+    ]
+    body = orjson.dumps(shown)
+    return Encoded(body, gzip.compress(body, compresslevel=1), f"{shown['broker']}-{shown['timeMs']}")

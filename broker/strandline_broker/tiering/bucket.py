@@ -1,0 +1,547 @@
+"""A broker's part in tiered storage: its bucket, and everything that it writes there, reads and removes.
+
+*Segments.* `Tiering` has one archiver for each tiered partition that is led here. `roles_changed` begins an archiver for
+each epoch and ends the others; `run` looks after all of them twice a second: new segments, segments to be sealed by age,
+retention, scrubs.
+
+An epoch is begun once. Who leads again in the same epoch, after a restart or because its log failed, serves what is in
+the bucket and writes nothing: what it sent before may still land there (design sections 3.3 and 7.3). After a restart the
+controller gives it another epoch; where only the log failed it asks for one.
+
+*The rest.* `BucketKeeper` keeps what topics are and where consumer groups are, and removes what deleted topics left. With
+segments and manifests it is all that `strandline tier restore` has (invariant 6). Nothing that clients wait for waits for
+it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import TYPE_CHECKING, Any, NamedTuple
+from uuid import UUID
+
+from strandline_broker.config.broker import DIRECTORY_PREFIX
+from strandline_broker.errors import ErrorCode, IdentityError, KafkaError
+from strandline_broker.log.scan import CorruptBatch
+from strandline_broker.replica.remote import RemoteCorrupt, RemoteUnavailable
+from strandline_broker.seams.local_disk import LocalDisk
+from strandline_broker.tiering.archiver import Archiver, SegmentUploader
+from strandline_broker.tiering.bucket_log import BucketReader
+from strandline_broker.tiering.offset_snapshots import OffsetSnapshots
+from strandline_broker.tiering.topic_records import TopicRecorder, TopicSweeper
+from strandline_tiered.chunk_cache import DiskCache
+from strandline_tiered.counting_store import CountingStore
+from strandline_tiered.effects import BucketEffects
+from strandline_tiered.envelope import FormatError
+from strandline_tiered.keys import PartitionKeys
+from strandline_tiered.manifest import Policy, remote_retention
+from strandline_tiered.newest_objects import load_newest_offsets
+from strandline_tiered.object_store import ObjectStoreError
+from strandline_tiered.open_store import open_bucket
+from strandline_tiered.probe import Capabilities, probe
+from strandline_tiered.protocol import ArchiverPhase
+from strandline_tiered.protocol_messages import PageNeeded
+
+if TYPE_CHECKING:
+    import random
+    from collections.abc import Collection, Iterator
+
+    from strandline_broker.cluster.view import ClusterView
+    from strandline_broker.config.broker import BrokerConfig
+    from strandline_broker.coordinator.groups import GroupCoordinator
+    from strandline_broker.log.log import Log
+    from strandline_broker.replica.isr_keeper import TopicIdPartition
+    from strandline_broker.replica.manager import ReplicaManager
+    from strandline_broker.replica.partition import Partition
+    from strandline_broker.seams.clock import Clock
+    from strandline_broker.seams.disk import Disk
+    from strandline_broker.seams.threads import Threads
+    from strandline_broker.tasks import Tasks
+    from strandline_tiered.counting_store import RequestCounts
+    from strandline_tiered.object_store import ObjectStore
+    from strandline_tiered.offsets_snapshot import OffsetsSnapshot
+
+logger = logging.getLogger(__name__)
+KEEPER_INTERVAL_S = 1.0
+LAST_SNAPSHOTS_S = 3.0
+"""How long a stop waits for the last snapshots of offsets."""
+
+LOOK_INTERVAL_S = 0.5
+PROBE_INTERVAL_S = 30.0
+RESTART_AFTER_S = 30.0
+"""Least time between two beginnings of the same partition's archiver after unexpected errors."""
+RETENTION_EVERY = 10
+"""Looks between two of retention."""
+UPLOADS_PER_PARTITION = 2
+MAX_TROUBLES = 5
+"""Troubles that are told of one partition."""
+CACHE_DIRECTORY = "tier-cache"
+"""Beside the logs; emptied at every start."""
+
+
+class TierTrouble(NamedTuple):
+    """What only a person mends: records of a led partition from `start_offset` to below `end_offset` are out of reach.
+
+    `kind` is `Lost` (objects are gone from the bucket) or `Stuck` (the partition is not tiered, and the bucket not read).
+    To delete the records below `end_offset` is a way out of both. `message` says what was found.
+    """
+
+    partition: int
+    kind: str
+    start_offset: int
+    end_offset: int
+    message: str
+
+    def row(self) -> dict[str, Any]:
+        """Return it as JSON has it."""
+        return {
+            "partition": self.partition,
+            "kind": self.kind,
+            "startOffset": self.start_offset,
+            "endOffset": self.end_offset,
+            "message": self.message,
+        }
+
+
+class TierFigures(NamedTuple):
+    """What is known of one partition's tiers at its leader; bytes, milliseconds, -1 for unknown."""
+
+    phase: str
+    remote_bytes: int
+    object_bytes: int
+    remote_log_start: int
+    remote_end: int
+    unprotected_bytes: int
+    unprotected_age_ms: int
+    problem: str
+    troubles: tuple[TierTrouble, ...] = ()
+
+
+def unprotected_bytes(log: Log, end_offset: int) -> int:
+    """Return the bytes of the segments that are not wholly in the bucket, whose part ends at `end_offset`."""
+    first = log.segment_of(end_offset) if end_offset > log.start_offset else 0
+    return sum(segment.size for segment in log.segments[first:])
+
+
+def _first_unprotected(archiver: Archiver) -> int:
+    """Return the first offset that is not in the bucket. Until the manifest is loaded, the last known offset applies."""
+    log, manifest = archiver.partition.log, archiver.state.published
+    uploaded_end = manifest.end_offset if manifest is not None else log.append_times.uploaded_end
+    return max(uploaded_end, log.start_offset)
+
+
+def local_only_bytes(log: Log, end_offset: int) -> int:
+    """Return the bytes of log from `end_offset` on, where the bucket's part ends.
+
+    Not those of a segment before it, which are counted there: the segments of two leaders do not begin at the same offsets.
+    Raises KafkaError(KAFKA_STORAGE_ERROR).
+    """
+    if end_offset <= log.start_offset:
+        return log.size_bytes
+    first = log.segment_of(end_offset)
+    try:
+        before = log.segments[first].position_of(end_offset)
+    except (OSError, CorruptBatch) as error:
+        raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, f"{log.directory}: {error}") from error
+    return sum(segment.size for segment in log.segments[first:]) - before
+
+
+def bucket_of(config: BrokerConfig) -> tuple[ObjectStore, RequestCounts] | None:
+    """Return the bucket that a broker is configured with and what it counts, None if there is none."""
+    if config.tiering_bucket is None:
+        return None
+    opened = open_bucket(
+        config.tiering_bucket.removeprefix(DIRECTORY_PREFIX),
+        endpoint_url=config.tiering_endpoint_url,
+        region=config.tiering_region,
+        path_style=config.path_style,
+        ca_file=config.tiering_ca_file,
+        credentials_directory=config.tiering_credentials_directory,
+    )
+    return opened.store, opened.counts
+
+
+class Tiering:
+    """The bucket, and an archiver for each tiered partition that is led here."""
+
+    def __init__(
+        self,
+        config: BrokerConfig,
+        store: ObjectStore,
+        *,
+        counts: RequestCounts,
+        cluster_id: str,
+        incarnation: str,
+        clock: Clock,
+        rng: random.Random,
+        threads: Threads,
+        cache_directory: str | None = None,
+    ) -> None:
+        """`incarnation` is that of this process; without `cache_directory` nothing is cached on a disk.
+
+        Raises IdentityError for a cluster id that keys cannot have.
+        """
+        try:
+            self.cluster_id = UUID(cluster_id)
+        except ValueError as error:
+            raise IdentityError(f"tiered storage needs a UUID as cluster id, not {cluster_id!r}") from error
+        self._config = config
+        self.store = store
+        self.counts = counts
+        """Requests to it so far."""
+        self.prices = config.prices
+        self._started_at = clock.monotonic()
+        self.capabilities: Capabilities | None = None
+        """What the bucket was found to be able to do; None before it was asked."""
+        self.usable = asyncio.Event()
+        """Set once the probe has succeeded."""
+        self.incarnation = incarnation
+        """This start of the broker: it writes nothing under epochs that were given to another one."""
+        self._clock = clock
+        self._rng = rng
+        self._loop = asyncio.get_running_loop()
+        self._executor = threads.pool("tiering")
+        self._archivers: dict[TopicIdPartition, Archiver] = {}
+        # The last epoch of each partition in which something may have been written to the bucket.
+        self._begun: dict[TopicIdPartition, int] = {}
+        self._scrub_at: dict[TopicIdPartition, float] = {}
+        self._restart_at: dict[TopicIdPartition, float] = {}
+        self._closing: dict[asyncio.Task[None], None] = {}
+        self._looks = 0
+        self._cache_executor = threads.pool("tier-cache")
+        self.reader = BucketReader(
+            store, config.tiering_cache_memory_bytes, self._disk_cache(cache_directory)
+        )
+        self.uploader = SegmentUploader(
+            store,
+            executor=self._executor,
+            clock=clock,
+            new_id=self._new_id,
+            max_uploads=config.tiering_uploads_max,
+            bytes_per_second=config.tiering_upload_max_bytes_per_second,
+        )
+        self.failures = 0
+        """Requests of archivers that have ended which failed."""
+
+    def _disk_cache(self, directory: str | None) -> DiskCache | None:
+        limit = self._config.tiering_cache_disk_bytes
+        if directory is None or limit == 0:
+            return None
+        executor = self._cache_executor
+        cache = DiskCache(
+            directory,
+            limit,
+            in_thread=lambda work, *arguments: self._loop.run_in_executor(executor, work, *arguments),
+        )
+        # Before all other work of that thread. If it fails, so does that, and is counted.
+        executor.submit(cache.open)
+        return cache
+
+    @classmethod
+    def open(
+        cls,
+        config: BrokerConfig,
+        bucket: ObjectStore | None,
+        cluster_id: str,
+        incarnation: str,
+        clock: Clock,
+        rng: random.Random,
+        threads: Threads,
+        disk: Disk,
+    ) -> Tiering | None:
+        """Return a broker's part in tiered storage, None where there is neither `bucket` nor one in the configuration."""
+        if bucket is not None:
+            counting = CountingStore(bucket)
+            store: ObjectStore = counting
+            counts = counting.counts
+        elif (opened := bucket_of(config)) is not None:
+            store, counts = opened
+        else:
+            return None
+        return cls(
+            config,
+            store,
+            counts=counts,
+            cluster_id=cluster_id,
+            incarnation=incarnation,
+            clock=clock,
+            rng=rng,
+            threads=threads,
+            cache_directory=f"{config.data_dir}/{CACHE_DIRECTORY}" if isinstance(disk, LocalDisk) else None,
+        )
+
+    def _new_id(self) -> UUID:
+        return UUID(int=self._rng.getrandbits(128), version=4)
+
+    def __iter__(self) -> Iterator[Archiver]:
+        """Yield the archivers of visible partitions, which metrics and conditions report on."""
+        return (archiver for archiver in self._archivers.values() if not archiver.partition.hidden)
+
+    # -- roles ---------------------------------------------------------------------------------------------------------
+
+    def roles_changed(
+        self, replicas: ReplicaManager, keys: Collection[TopicIdPartition] | None = None
+    ) -> None:
+        """Begin what is led here from now on, and end what is not: of these partitions, or of all."""
+        led: dict[TopicIdPartition, Partition] = {
+            key: partition
+            for key, partition in replicas.led(keys)
+            if partition.tier is not None and partition.is_leader
+        }
+        for key in list(self._archivers) if keys is None else keys:
+            archiver, partition = self._archivers.get(key), led.get(key)
+            if archiver is not None and (partition is None or not archiver.is_of(partition)):
+                del self._archivers[key]
+                self._scrub_at.pop(key, None)
+                self._restart_at.pop(key, None)
+                self.failures += archiver.failures
+                self._close(archiver)
+        for key, partition in led.items():
+            if key not in self._archivers:
+                self._begin(key, partition)
+
+    def _begin(self, key: TopicIdPartition, partition: Partition) -> None:
+        leadership = partition.leadership
+        assert leadership is not None, "led here"
+        epoch = partition.leader_epoch
+        is_own = leadership.state.leader_incarnation == self.incarnation
+        is_new = is_own and self._begun.get(key, -1) < epoch
+        self._begun[key] = max(epoch, self._begun.get(key, -1))
+        keys = PartitionKeys(self.cluster_id, partition.topic, key[0], key[1])
+        archiver = self._archivers[key] = Archiver(
+            partition,
+            keys,
+            bucket=BucketEffects(self.store, keys, epoch, self._new_id),
+            uploader=self.uploader,
+            reader=self.reader,
+            clock=self._clock,
+            loop=self._loop,
+            rng=self._rng,
+            may_write=is_new,
+            max_uploads=UPLOADS_PER_PARTITION,
+            # To an earlier start's epoch the controller gives a successor.
+            wants_epoch=is_own and not is_new,
+        )
+        interval_s = self._config.tiering_scrub_interval_ms / 1000
+        self._scrub_at[key] = self._clock.monotonic() + interval_s * self._rng.uniform(0.1, 1.0)
+        archiver.begin()
+
+    def _close(self, archiver: Archiver) -> None:
+        task = self._loop.create_task(archiver.close())
+        self._closing[task] = None
+        task.add_done_callback(self._closing.pop)
+
+    async def close(self) -> None:
+        """End everything; what was sent may still land."""
+        for archiver in self._archivers.values():
+            self._close(archiver)
+        self._archivers.clear()
+        await asyncio.gather(*self._closing, return_exceptions=True)
+        await self.reader.close()
+        await self.store.close()
+        self._executor.shutdown()
+        self._cache_executor.shutdown()
+
+    # -- upkeep --------------------------------------------------------------------------------------------------------
+
+    async def probe(self) -> None:
+        """Find out what the bucket can do, and say it: again and again as long as it is of no use."""
+        while self.capabilities is None or not self.capabilities.usable:
+            if self.capabilities is not None:
+                await asyncio.sleep(PROBE_INTERVAL_S)
+            former, self.capabilities = self.capabilities, await probe(self.store, rng=self._rng)
+            if self.capabilities != former:
+                level = logging.INFO if self.capabilities.usable else logging.ERROR
+                logger.log(
+                    level, "the bucket %s: %s", self._config.tiering_bucket, self.capabilities.describe()
+                )
+        self.usable.set()
+
+    async def run(self) -> None:
+        """Look after the partitions until cancelled."""
+        while True:
+            await asyncio.sleep(LOOK_INTERVAL_S)
+            self._looks += 1
+            for key, archiver in list(self._archivers.items()):
+                try:
+                    if not archiver.has_died:
+                        self._look(key, archiver)
+                    elif self._clock.monotonic() >= self._restart_at.get(key, 0.0):
+                        self._restart(key, archiver)
+                except KafkaError as error:
+                    logger.error("%r: %s", archiver.partition, error)
+                except Exception:
+                    archiver.has_died = True
+                    logger.exception("%r: tiering failed, it begins again", archiver.partition)
+
+    def _restart(self, key: TopicIdPartition, archiver: Archiver) -> None:
+        """Begin again, as after a restart of the broker: the next to write to the bucket does so in an epoch of its own."""
+        self._restart_at[key] = self._clock.monotonic() + RESTART_AFTER_S
+        del self._archivers[key]
+        self.failures += archiver.failures
+        self._close(archiver)
+        if archiver.partition.leadership is not None:
+            self._begin(key, archiver.partition)
+
+    def _look(self, key: TopicIdPartition, archiver: Archiver) -> None:
+        partition = archiver.partition
+        log = partition.log
+        if log.failed or not partition.is_leader:
+            return
+        if archiver.copies and self._is_seal_due(archiver) and log.roll(self._clock.now_ms()):
+            log.sync_soon()
+        archiver.look_at_log()
+        if self._looks % RETENTION_EVERY == 0:
+            self._apply_retention(archiver)
+        now = self._clock.monotonic()
+        if now >= self._scrub_at[key]:
+            self._scrub_at[key] = now + self._config.tiering_scrub_interval_ms / 1000
+            archiver.scrub()
+
+    def _is_seal_due(self, archiver: Archiver) -> bool:
+        """Return whether the oldest record of the active segment that is not in the bucket has reached the deadline."""
+        log = archiver.partition.log
+        offset = _first_unprotected(archiver)
+        # After a leader change, the bucket's part may end within the active segment.
+        if not log.active.base_offset < offset < log.end_offset:
+            offset = log.active.base_offset
+        return self._age_ms(log, offset) > self._deadline_ms(log)
+
+    def _deadline_ms(self, log: Log) -> int:
+        return min(self._config.tiering_max_unuploaded_age_ms, log.config.roll_ms)
+
+    def _age_ms(self, log: Log, offset: int) -> int:
+        """Return the age of a record. A record of unknown age has already reached the deadline."""
+        return log.age_ms(offset, self._clock.now_ms(), unknown_ms=self._deadline_ms(log))
+
+    def _apply_retention(self, archiver: Archiver) -> None:
+        manifest, partition = archiver.state.draft, archiver.partition
+        if (
+            archiver.state.phase is not ArchiverPhase.READY
+            or manifest is None
+            or not archiver.state.may_write
+        ):
+            return
+        config, tier = partition.log.config, partition.tier
+        if not config.delete or tier is None:
+            return
+        policy = Policy(retention_ms=config.retention_ms, retention_bytes=config.retention_bytes)
+        waiting = local_only_bytes(partition.log, manifest.end_offset)
+        plan = remote_retention(manifest, waiting, self._clock.now_ms(), policy)
+        if plan.log_start > manifest.log_start:
+            tier.ask_log_start(plan.log_start)
+        if plan.needs_page is not None:
+            archiver.hear(PageNeeded())
+
+    # -- group offsets -------------------------------------------------------------------------------------------------
+
+    async def newest_offsets(self, partition: Partition) -> OffsetsSnapshot | None:
+        """See `coordinator.groups.SnapshotSource`."""
+        topic_id = UUID(bytes=partition.topic_id)
+        keys = PartitionKeys(self.cluster_id, partition.topic, topic_id, partition.index)
+        try:
+            return await load_newest_offsets(self.store, keys)
+        except FormatError as error:
+            raise RemoteCorrupt(str(error)) from error
+        except ObjectStoreError as error:
+            raise RemoteUnavailable(f"{keys.prefix}: {error}") from error
+
+    # -- figures -------------------------------------------------------------------------------------------------------
+
+    @property
+    def running_s(self) -> float:
+        """Seconds since the first request to the bucket, about."""
+        return self._clock.monotonic() - self._started_at
+
+    def figures(self, partition: Partition) -> TierFigures | None:
+        """Return what is known of a partition's tiers; None where it is not led here, or not tiered."""
+        archiver = self._archivers.get((UUID(bytes=partition.topic_id), partition.index))
+        if archiver is None:
+            return None
+        state, log = archiver.state, partition.log
+        manifest = state.published
+        problem = state.problem or archiver.problem
+        if state.phase is ArchiverPhase.STUCK:
+            start = max(log.start_offset, partition.log_start_offset)
+            stuck = TierTrouble(partition.index, "Stuck", partition.log_start_offset, start, problem)
+            return TierFigures(state.phase.value, -1, -1, -1, -1, -1, -1, problem, (stuck,))
+        age_ms = self._age_ms(log, _first_unprotected(archiver))
+        if manifest is None:
+            return TierFigures(state.phase.value, -1, -1, -1, -1, -1, age_ms, problem)
+        waiting = unprotected_bytes(log, manifest.end_offset)
+        return TierFigures(
+            state.phase.value,
+            manifest.size,
+            manifest.object_bytes,
+            manifest.log_start,
+            manifest.end_offset,
+            waiting,
+            age_ms,
+            problem,
+            tuple(
+                TierTrouble(
+                    partition.index,
+                    "Lost",
+                    loss.start_offset,
+                    loss.end_offset,
+                    f"{loss.key}{f' and {loss.objects - 1} more' if loss.objects > 1 else ''} is gone",
+                )
+                for loss in archiver.losses[:MAX_TROUBLES]
+            ),
+        )
+
+
+class BucketKeeper:
+    """What is in the bucket besides segments and their manifests."""
+
+    def __init__(
+        self,
+        config: BrokerConfig,
+        tiering: Tiering,
+        *,
+        view: ClusterView,
+        groups: GroupCoordinator,
+        clock: Clock,
+        rng: random.Random,
+    ) -> None:
+        self.snapshots = OffsetSnapshots(
+            tiering.store,
+            tiering.cluster_id,
+            incarnation=tiering.incarnation,
+            slots=groups.active_slots,
+            interval_s=config.tiering_offsets_snapshot_interval_ms / 1000,
+            clock=clock,
+            rng=rng,
+        )
+        self.topics = TopicRecorder(
+            tiering.store,
+            tiering.cluster_id,
+            view=view,
+            broker_id=config.broker_id,
+            incarnation=tiering.incarnation,
+            clock=clock,
+            rng=rng,
+        )
+        self.sweeper = TopicSweeper(
+            tiering.store,
+            tiering.cluster_id,
+            view=view,
+            broker_id=config.broker_id,
+            interval_s=config.tiering_scrub_interval_ms / 1000,
+            clock=clock,
+            rng=rng,
+        )
+
+    def start(self, tasks: Tasks) -> None:
+        """Begin, until `tasks` are cancelled."""
+        tasks.keep(self.topics.run)
+        tasks.every(KEEPER_INTERVAL_S, self.snapshots.look)
+        tasks.every(KEEPER_INTERVAL_S, self.sweeper.look)
+
+    async def before_stop(self) -> None:
+        """Save the offsets of the groups that this broker coordinates. Call it before and after the hand-over."""
+        try:
+            async with asyncio.timeout(LAST_SNAPSHOTS_S):
+                await self.snapshots.write_all()
+        except (ObjectStoreError, TimeoutError) as error:
+            logger.warning("the last committed offsets are on this broker's volume only: %r", error)

@@ -1,0 +1,321 @@
+"""`strandline dev`: a whole cluster on one machine, the embedded default.
+
+This module starts the broker processes before it imports anything heavy, and only then hands over to `session`: the
+brokers recover their logs while the supervisor imports what it needs.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+
+import click
+
+from strandline_operator.cli.dev.bucket import choose_bucket
+from strandline_operator.cli.dev.processes import (
+    RESERVED_SETTINGS,
+    BrokerProcess,
+    DevOptions,
+    Stored,
+    broker_settings,
+    bucket_access,
+    make_processes,
+    normal_key,
+    racks_of,
+    read_stored,
+    stop_orphans,
+    topic_defaults,
+)
+from strandline_operator.cli.dev.settings import omitted_settings
+from strandline_operator.cli.layout import (
+    DEFAULT_DATA_DIR,
+    INTERNAL_LISTENER,
+    DataDir,
+    LayoutError,
+    choose_ports,
+)
+from strandline_tiered.bucket_location import S3_SCHEME, BucketLocation
+
+_WILDCARDS = ("", "0.0.0.0", "::")  # noqa: S104 - recognised, not bound to
+_PLAINTEXT = "PLAINTEXT://"
+_LISTENER = re.compile(r"([A-Za-z0-9_-]+)://[^/\s,]+:([0-9]{1,5})")
+
+
+@click.command()
+@click.option(
+    "--brokers",
+    type=click.IntRange(1, 100),
+    help="Number of brokers; default: as many as the cluster has, and 3 for a new one. With fewer than before, those with "
+    "the highest numbers hand over what they have, and then end.",
+)
+@click.option(
+    "--host",
+    default="127.0.0.1",
+    show_default=True,
+    envvar="STRANDLINE_DEV_HOST",
+    show_envvar=True,
+    help="Address to listen on. In the container image, the default is 0.0.0.0.",
+)
+@click.option(
+    "--port",
+    type=click.IntRange(0, 65535),
+    default=9092,
+    show_default=True,
+    help="Kafka port of broker 0; broker i has PORT+i, and its HTTP port is 1000 higher. 0 picks free ports.",
+)
+@click.option(
+    "--data-dir",
+    type=click.Path(file_okay=False, path_type=Path),
+    default=DEFAULT_DATA_DIR,
+    show_default=True,
+    help="Where everything is kept; starting again with the same folder resumes.",
+)
+@click.option(
+    "--manifests",
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    help="Folder of Cluster and Topic manifests to apply and to follow.",
+)
+@click.option(
+    "--bucket",
+    metavar="DIR|s3://NAME[/PREFIX]",
+    help="Where sealed segments go; default: the same as before, and bucket/ in a new --data-dir. Another one is "
+    "accepted if the bucket was moved there.",
+)
+@click.option(
+    "--force-bucket",
+    is_flag=True,
+    help="Start with a bucket that lacks the cluster's objects. Records that are only in the former one are unavailable.",
+)
+@click.option(
+    "--endpoint-url",
+    metavar="URL",
+    help="Address of an S3-compatible server, with --bucket s3://...; more by --config tiering_ca_file=FILE and the like.",
+)
+@click.option(
+    "--advertise", metavar="HOST", help="Host that clients are told to connect to; default: --host."
+)
+@click.option(
+    "--listener",
+    "listeners",
+    multiple=True,
+    metavar="NAME://HOST:PORT",
+    help="One more listener, advertised as it is written; broker i has PORT+i. PLAINTEXT://HOST:PORT moves the one "
+    "of --host and --port.",
+)
+@click.option(
+    "--flush",
+    type=click.Choice(["Fsync", "Replicated"]),
+    default="Fsync",
+    show_default=True,
+    help="Acknowledge records when the disk has them, or from memory.",
+)
+@click.option(
+    "--racks",
+    metavar="RACK,...",
+    default="",
+    help="Racks that the brokers are in, in turn: replicas are spread over them.",
+)
+@click.option(
+    "--config",
+    "config",
+    multiple=True,
+    metavar="KEY=VALUE",
+    help="Broker setting, or default for topics, such as retention.ms=7d.",
+)
+@click.option("--plain", is_flag=True, help="No live table.")
+def dev(
+    brokers: int | None,
+    host: str,
+    port: int,
+    data_dir: Path,
+    manifests: Path | None,
+    bucket: str | None,
+    force_bucket: bool,
+    endpoint_url: str | None,
+    advertise: str | None,
+    listeners: tuple[str, ...],
+    flush: str,
+    racks: str,
+    config: tuple[str, ...],
+    plain: bool,
+) -> None:
+    """Run a cluster on this machine, without Kubernetes.
+
+    Prints `ready bootstrap=HOST:PORT,...` when every broker serves. Removing a manifest while this runs deletes its
+    object, as GitOps with pruning would; whether its records go too is what its deletionPolicy says. `strandline scale 5`
+    changes the number of brokers while this runs.
+    """
+    given = _given_bucket(bucket, endpoint_url)
+    _check_assignments(config)
+    _check_listeners(listeners)
+    plain_address, others = _take_plaintext(listeners)
+    layout = DataDir(data_dir)
+    processes: list[BrokerProcess] = []
+    reserved_ports: dict[int, ExitStack] = {}
+    try:
+        _take_over(layout)
+        stored = read_stored(layout, brokers)
+        ports = choose_ports(host, port, stored.brokers, plain_address, reserved=reserved_ports)
+        location = choose_bucket(layout, given, stored, force=force_bucket, access=bucket_access(config))
+        options = DevOptions(
+            brokers=_accepted_brokers(brokers, stored),
+            host=host,
+            advertise=advertise or (plain_address[0] if plain_address else _reachable(host)),
+            data_dir=layout,
+            manifests=manifests,
+            flush=flush,
+            listeners=others,
+            racks=racks_of(racks),
+            assignments=config,
+            plain=plain or not sys.stdout.isatty(),
+            ports=ports,
+            reserved_ports=reserved_ports,
+            bucket=location.bucket,
+            endpoint_url=location.endpoint_url,
+            cluster=stored.cluster,
+            kafka_host=plain_address[0] if plain_address else None,
+            port=port,
+            kafka_port=plain_address[1] if plain_address else None,
+        )
+        _print_warnings(options)
+        for process in (processes := make_processes(options)):
+            process.start()
+        from strandline_operator.cli.dev.session import run_session
+
+        code = run_session(options, processes, stored.incarnations)
+    except LayoutError as error:
+        raise click.ClickException(str(error)) from error
+    finally:
+        for process in processes:
+            process.signal(9)  # none runs any more after an orderly end
+        for sockets in reserved_ports.values():
+            sockets.close()
+        layout.release()
+    sys.exit(code)
+
+
+def _take_over(layout: DataDir) -> None:
+    """Lock the data directory and prepare it for new brokers. Raises LayoutError."""
+    layout.acquire()
+    stop_orphans(layout, _note)
+    layout.ensure_token()
+
+
+def _accepted_brokers(brokers: int | None, stored: Stored) -> int | None:
+    """Return the number of brokers to store; None keeps the cluster's number."""
+    if not stored.scale_down_problem:
+        if stored.scale_down_warning:
+            _note(f"warning: {stored.scale_down_warning}")
+        return brokers
+    _note(f"warning: --brokers {brokers} is ignored, because {stored.scale_down_problem}")
+    return None
+
+
+def _given_bucket(bucket: str | None, endpoint_url: str | None) -> BucketLocation | None:
+    if endpoint_url is not None and not (bucket or "").startswith("s3://"):
+        raise click.UsageError("--endpoint-url needs --bucket s3://NAME[/PREFIX]")
+    if bucket is not None and bucket.startswith(S3_SCHEME) and not bucket.removeprefix(S3_SCHEME).strip("/"):
+        raise click.UsageError(f"--bucket {bucket}: names no bucket")
+    return BucketLocation.of(bucket, endpoint_url) if bucket is not None else None
+
+
+def _check_assignments(assignments: tuple[str, ...]) -> None:
+    for assignment in assignments:
+        key, equals, _ = assignment.partition("=")
+        if not equals or not key.strip():
+            raise click.UsageError(f"--config {assignment}: is not KEY=VALUE")
+        if normal_key(key) in RESERVED_SETTINGS:
+            raise click.UsageError(f"--config {key}: is decided here by {RESERVED_SETTINGS[normal_key(key)]}")
+    if assignments:
+        _check_values(assignments)
+
+
+def _check_values(assignments: tuple[str, ...]) -> None:
+    """Refuse what brokers or the Cluster could not use, before anything is started or stored."""
+    from strandline_broker.cluster.cluster_settings import validate
+
+    try:
+        validate(topic_defaults(assignments), tiering=True)
+        for assignment in broker_settings(assignments):
+            from strandline_broker.config.broker import parse_setting
+
+            key, _, value = assignment.partition("=")
+            parse_setting(key, value)
+    except ValueError as error:
+        raise click.UsageError(f"--config: {error}") from None
+
+
+def _check_listeners(listeners: tuple[str, ...]) -> None:
+    for listener in listeners:
+        found = _LISTENER.fullmatch(listener)
+        if found is None:
+            raise click.UsageError(f"--listener {listener}: is not NAME://HOST:PORT")
+        if not 1 <= int(found[2]) <= 65535:
+            raise click.UsageError(f"--listener {listener}: {found[2]} is no port")
+        if found[1].upper() == INTERNAL_LISTENER:
+            raise click.UsageError(
+                f"--listener {listener}: {INTERNAL_LISTENER} is the listener between brokers"
+            )
+
+
+def _take_plaintext(listeners: tuple[str, ...]) -> tuple[tuple[str, int] | None, tuple[str, ...]]:
+    """Return the address that `--listener PLAINTEXT://...` gives, if there is one, and the other listeners."""
+    moved = [listener for listener in listeners if listener.upper().startswith(_PLAINTEXT)]
+    if len(moved) > 1:
+        raise click.UsageError(
+            f"--listener {moved[1]}: there is one PLAINTEXT listener, and {moved[0]} says where"
+        )
+    if not moved:
+        return None, listeners
+    host, _, port = moved[0][len(_PLAINTEXT) :].rpartition(":")
+    return (host.strip("[]"), int(port)), tuple(listener for listener in listeners if listener != moved[0])
+
+
+def _print_warnings(options: DevOptions) -> None:
+    for warning in omitted_settings(options.data_dir, options.assignments):
+        _note(f"warning: {warning}")
+    warn_of_strangers(options)
+
+
+def warn_of_strangers(options: DevOptions) -> None:
+    """Say what others can reach without a login."""
+    kafka_host = options.host if options.kafka_host is None else options.kafka_host
+    open_ = [
+        f"{what} on {host or 'every address'}"
+        for what, host in (
+            (f"records (PLAINTEXT, port {options.ports[0][0]})", kafka_host),
+            ("status (HTTP)", options.host),
+        )
+        if not is_loopback(host)
+    ]
+    if open_:
+        _note(
+            f"warning: whoever reaches this machine needs no login for {' and '.join(open_)}. To let in only who logs in: "
+            "--host 127.0.0.1 --listener SASL_SSL://HOST:PORT"
+        )
+
+
+def is_loopback(host: str) -> bool:
+    """Say whether only this machine can connect to what listens there."""
+    if host in ("127.0.0.1", "localhost"):
+        return True
+    if host in _WILDCARDS:
+        return False
+    import ipaddress
+    import socket
+
+    try:
+        found = {str(entry[4][0]) for entry in socket.getaddrinfo(host, None)}
+    except OSError:
+        return False  # `choose_ports` said so already
+    return all(ipaddress.ip_address(address).is_loopback for address in found)
+
+
+def _reachable(host: str) -> str:
+    return "127.0.0.1" if host in _WILDCARDS else host
+
+
+def _note(text: str) -> None:
+    click.echo(text, err=True)

@@ -1,0 +1,515 @@
+"""The supervisor of `strandline dev` while it runs: controller, manifests folder, broker processes, signals, live table.
+
+`dev` starts the broker processes first and imports this module while they recover their logs.
+
+The number of processes follows `Cluster.spec.replicas`, as that of a StatefulSet's pods does: a new broker is started at
+once, and one that is to go runs until `may_remove` allows its end. Its folder stays: no partition is in it, a person may
+delete it, and the broker finds what it needs there if it comes back.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import random
+import signal
+import sys
+import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING
+
+import click
+
+from strandline_broker.cluster.model import (
+    ACCESS_RULES,
+    CLUSTER,
+    CLUSTER_STATE,
+    BrokerPhase,
+    http_endpoint,
+    new_object,
+)
+from strandline_broker.cluster.sqlite_store import SqliteStore
+from strandline_broker.cluster.store import AlreadyExists, Conflict, NotFound, StoreError
+from strandline_broker.cluster.view import Change, ClusterView
+from strandline_broker.config.listeners import parse_protocol_map
+from strandline_broker.seams.collector import collect_rarely
+from strandline_broker.tasks import Tasks
+from strandline_operator.cli import summary
+from strandline_operator.cli.dev.processes import (
+    STABLE_AFTER_S,
+    BrokerProcess,
+    DevOptions,
+    Supervisor,
+    make_next_process,
+    normal_key,
+    topic_defaults,
+)
+from strandline_operator.cli.layout import INTERNAL_LISTENER, LayoutError
+from strandline_operator.cli.output import printable
+from strandline_operator.cli.passwords import FolderPasswords, login_connection
+from strandline_operator.controller.actions import Notice
+from strandline_operator.controller.conditions import Reason, Trouble
+from strandline_operator.controller.loop import Controller
+from strandline_operator.controller.scaling import broker_count, may_remove
+from strandline_operator.controller.tier_poller import TierPoller
+from strandline_operator.controller.users import UserKeeper
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from rich.console import RenderableType
+    from rich.table import Table
+
+    from strandline_broker.cluster.model import PartitionSet
+
+# The live table.
+REFRESH_S = 1.0
+_MAX_TOPICS = 20
+_TOPIC_COLUMNS = ("TOPIC", "READY", "PARTITIONS", "UNDER-REPLICATED", "OFFLINE", "REASON")
+
+# The supervisor.
+STOP_DEADLINE_S = 20.0
+# A store on this machine takes more writes than an API server.
+TIERS_INTERVAL_S = 10.0
+# When a new broker could not be started, most likely because somebody else has its port.
+START_AGAIN_S = 5.0
+# Before everything was ready once: so many quick ends in a row mean that starting again will not help.
+HOPELESS_AFTER = 3
+RESERVE_INTERVAL_S = 60.0
+_USAGE_ERROR = 2
+
+
+class DevSession:
+    """One run of the supervisor."""
+
+    def __init__(
+        self, options: DevOptions, processes: Sequence[BrokerProcess], former: Mapping[int, str]
+    ) -> None:
+        self._options = options
+        self._former = dict(former)
+        self._loop = asyncio.get_running_loop()
+        self._end = asyncio.Event()
+        self._failure: str | None = None
+        self._ready = False
+        # The brokers that ran when that was said last.
+        self._said_ready: list[int] = []
+        # Why a new broker could not be started the last time.
+        self._hindered_by = ""
+        # Set when the number of brokers may have to change.
+        self._scale = asyncio.Event()
+        self._quick_ends: dict[int, int] = {}
+        self._background = Tasks(self._loop)
+        self.store = SqliteStore(options.data_dir.store_file)
+        self.controller = Controller(
+            self.store,
+            options.cluster,
+            monotonic=time.monotonic,
+            now_ms=lambda: time.time_ns() // 1_000_000,
+            notify=self._notify,
+        )
+        self._tiers = TierPoller(
+            self.controller,
+            lambda lease: http_endpoint(lease, INTERNAL_LISTENER),
+            interval_s=TIERS_INTERVAL_S,
+            rng=random.Random(),  # noqa: S311 - no secret
+        )
+        protocols = _protocols_of(options.assignments)
+        self._users = UserKeeper(
+            self.store,
+            options.cluster,
+            FolderPasswords(options.data_dir.users_dir),
+            lambda cluster: login_connection(options.listeners, protocols, cluster.replicas),
+            now_ms=lambda: time.time_ns() // 1_000_000,
+            rng=random.Random(),  # noqa: S311 - no secret
+        )
+        self.supervisor = Supervisor(processes, self._loop, self._broker_ended, self._broker_gone)
+        # Replaced while a live table is shown, which has its own way of printing lines above itself.
+        self.note: Callable[[str], None] = _to_standard_error
+
+    # -- life ----------------------------------------------------------------------------------------------------------
+
+    async def run(self) -> int:
+        """Run until a signal or a failure; return the exit code."""
+        for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+            self._loop.add_signal_handler(number, self._on_signal)
+        tasks: list[asyncio.Task[None]] = []
+        try:
+            await self._ensure_cluster()
+            self.controller.expect_anew(self._former)
+            self._background.keep(self.controller.run)
+            self._background.keep(self._tiers.run)
+            self._background.keep(self._users.run)
+            self._background.keep(self._follow_number)
+            tasks.append(asyncio.create_task(self._get_ready(), name="get-ready"))
+            tasks[0].add_done_callback(self._task_ended)
+            await self._end.wait()
+        except StoreError as error:
+            self._failure = f"the cluster store {self._options.data_dir.store_file} cannot be used: {error}"
+        finally:
+            # Nobody moves leaderships while everything stops: there is nowhere to move them to.
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+            await self._background.cancel()
+            await self._stop_brokers()
+            await self.store.close()
+        if self._failure is not None:
+            click.echo(f"Error: {self._failure}", err=True)
+            return 1
+        return 0
+
+    async def _stop_brokers(self) -> None:
+        killed = await self.supervisor.stop(STOP_DEADLINE_S)
+        for broker_id in killed:
+            self.note(f"broker {broker_id} did not stop within {STOP_DEADLINE_S:.0f} s and was killed")
+
+    def _on_signal(self) -> None:
+        if self._end.is_set():
+            self.note("stopping at once")
+            self.supervisor.kill()
+        self._end.set()
+
+    def _task_ended(self, task: asyncio.Task[None]) -> None:
+        if task.cancelled() or self._end.is_set():
+            return
+        error = task.exception()
+        if error is not None:
+            logging.getLogger(__name__).error("%s failed", task.get_name(), exc_info=error)
+            self._fail(f"{task.get_name()} failed: {error}")
+
+    def _fail(self, reason: str) -> None:
+        if self._failure is None:
+            self._failure = reason
+        self._end.set()
+
+    # -- start ---------------------------------------------------------------------------------------------------------
+
+    async def _ensure_cluster(self) -> None:
+        """Create or change the Cluster object: what the command line says wins."""
+        name = self._options.cluster
+        brokers = self._options.brokers
+        given = {"flush": self._options.flush, **({"replicas": brokers} if brokers is not None else {})}
+        defaults = topic_defaults(self._options.assignments)
+        while True:
+            try:
+                old = await self.store.get(CLUSTER, name)
+            except NotFound:
+                tiering = self._options.tiering
+                count = len(self.supervisor.processes)
+                spec = {
+                    "replicas": count,
+                    "kafkaAdmin": "All",
+                    "deletionPolicy": "Retain",
+                    "tiering": tiering,
+                    **given,
+                }
+                if defaults:
+                    spec["config"] = defaults
+                if (await self.store.list(ACCESS_RULES))[0]:
+                    spec["authorization"] = {"type": "simple"}
+                    self.note(
+                        f"Cluster {name} was deleted but has ACLs, so authorization is on: apply the Cluster again"
+                    )
+                with contextlib.suppress(AlreadyExists):
+                    await self.store.create(CLUSTER, new_object(CLUSTER, name, spec))
+                    return
+                continue
+            spec = {**old["spec"], "tiering": self._options.tiering, **given}
+            if defaults:
+                spec["config"] = {**(old["spec"].get("config") or {}), **defaults}
+            if spec == old["spec"]:
+                return
+            with contextlib.suppress(Conflict, NotFound):
+                await self.store.patch_if(
+                    CLUSTER,
+                    name,
+                    uid=old["metadata"]["uid"],
+                    tests=[("/spec", old["spec"])],
+                    operations=[{"op": "replace", "path": "/spec", "value": spec}],
+                )
+                return
+
+    async def _get_ready(self) -> None:
+        """Apply the manifests, wait for brokers and partitions, say so, then follow the manifests and show the table."""
+        view = self.controller.view
+        if self._options.manifests is not None:
+            # Here, because validation takes a while to import, and without manifests nobody needs it.
+            from strandline_operator.cli.apply import FolderSync
+
+            folder = FolderSync(
+                self._options.manifests,
+                self.store,
+                self._say,
+                keep_replicas=self._options.brokers is not None,
+                config=topic_defaults(self._options.assignments),
+            )
+            applied = await folder.sync()
+            await view.wait_until(lambda seen: _has_topics(seen, applied))
+            self._background.keep(folder.follow)
+        await view.wait_until(self._all_brokers_run)
+        await self.controller.quiet.wait()
+        self._ready = True
+        self._say_ready()
+        self._background.keep(self._keep_reserves)
+        if not self._options.plain:
+
+            async def live_table() -> None:
+                await show(self)
+
+            self._background.keep(live_table)
+        while True:
+            await view.wait_until(
+                lambda seen: self._all_brokers_run(seen) and self._numbers() != self._said_ready
+            )
+            self._say_ready()
+
+    def _say_ready(self) -> None:
+        leases = self.controller.view.leases
+        page = http_endpoint(leases[min(leases)], INTERNAL_LISTENER) if leases else None
+        if page is not None:
+            host = f"[{page.host}]" if ":" in page.host else page.host
+            # Programs read the first line of standard output.
+            click.echo(f"see the cluster at http://{host}:{page.port}/", err=True)
+        click.echo(f"ready bootstrap={self.bootstrap}")
+        sys.stdout.flush()
+        self._said_ready = self._numbers()
+
+    async def _keep_reserves(self) -> None:
+        """Keep space for the store: a full disk is emptied by what is written there."""
+        while True:
+            try:
+                await self.store.keep_reserve()
+                self._options.data_dir.keep_reserve()
+            except (StoreError, OSError) as error:
+                logging.getLogger(__name__).info("no space is kept in reserve: %s", error)
+            await asyncio.sleep(RESERVE_INTERVAL_S)
+
+    def _all_brokers_run(self, view: ClusterView) -> bool:
+        """Say whether every broker serves that is to stay, and, once everything was ready, whether the others are gone."""
+        if view.cluster is None or (self._ready and len(self.supervisor.processes) > view.cluster.replicas):
+            return False
+        leases = view.leases
+        return all(
+            (lease := leases.get(broker_id)) is not None
+            and lease.held
+            and lease.state is BrokerPhase.RUNNING
+            and lease.incarnation != self._former.get(broker_id)
+            and lease.http is not None  # it answers there, too
+            for broker_id in range(view.cluster.replicas)
+        )
+
+    # -- the number of brokers -----------------------------------------------------------------------------------------
+
+    @property
+    def bootstrap(self) -> str:
+        """What Kafka clients connect to: the brokers that are to stay."""
+        return ",".join(process.address for process in self.supervisor.processes if self._is_to_stay(process))
+
+    def _is_to_stay(self, process: BrokerProcess) -> bool:
+        cluster = self.controller.view.cluster
+        return cluster is None or process.broker_id < cluster.replicas
+
+    def _numbers(self) -> list[int]:
+        return [process.broker_id for process in self.supervisor.processes]
+
+    async def _follow_number(self) -> None:
+        """Start and end brokers as the Cluster and its state say, until cancelled."""
+        view = self.controller.view
+
+        def changed(change: Change) -> None:
+            if change.kind in (CLUSTER, CLUSTER_STATE):
+                self._scale.set()
+
+        stop_listening = view.on_change(changed)
+        try:
+            while True:
+                # Without the state nobody could tell that a broker is on its way out.
+                await view.wait_fresh()
+                self._scale.clear()
+                wait_s = self._bring_to_number(view)
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(wait_s):
+                        await self._scale.wait()
+        finally:
+            stop_listening()
+
+    def _bring_to_number(self, view: ClusterView) -> float | None:
+        """Start and end what has to be now; return the seconds until it is worth another try, None if nothing failed."""
+        if view.cluster is None or self._end.is_set():
+            return None
+        processes = self.supervisor.processes
+        for process in reversed(processes[:]):
+            if may_remove(view.state, process.broker_id):
+                self.supervisor.end(process, STOP_DEADLINE_S)
+        trouble = ""
+        for broker_id in range(
+            len(processes), broker_count(view.state, view.cluster.replicas, len(processes))
+        ):
+            try:
+                process = make_next_process(self._options, broker_id)
+            except LayoutError as error:
+                trouble = f"broker {broker_id} cannot be started, and is tried again: {error}"
+                break
+            self._say(f"starting broker {broker_id} on {process.address}")
+            self.supervisor.add(process)
+        self.controller.present(self._numbers())
+        troubles = (Trouble(Reason.WAITING_FOR_BROKERS, trouble, stalled=True),) if trouble else ()
+        self.controller.surroundings(self.bootstrap, troubles)
+        if trouble and trouble != self._hindered_by:
+            self._say(f"warning: {trouble}")
+        self._hindered_by = trouble
+        return START_AGAIN_S if trouble else None
+
+    def _broker_gone(self, process: BrokerProcess) -> None:
+        folder = self._options.data_dir.broker_dir(process.broker_id)
+        self.note(
+            f"broker {process.broker_id} has left the cluster; {folder} has no partitions and may be deleted"
+        )
+        self._scale.set()
+
+    # -- what happens --------------------------------------------------------------------------------------------------
+
+    def _broker_ended(self, process: BrokerProcess, code: int, ran_s: float) -> bool:
+        """Note the end of a broker; returns whether to start it again."""
+        how = f"exit code {code}" if code >= 0 else signal.Signals(-code).name
+        if self._end.is_set():
+            if code not in (0, -signal.SIGTERM, -signal.SIGKILL):
+                log = self._options.data_dir.log_file(process.broker_id)
+                self.note(f"broker {process.broker_id} did not stop cleanly ({how}); see {log}")
+            return False
+        self.controller.process_ended(process.broker_id)
+        if process.ending:
+            return False
+        if not self._ready:
+            quick = self._quick_ends.get(process.broker_id, 0) + 1 if ran_s < STABLE_AFTER_S else 0
+            self._quick_ends[process.broker_id] = quick
+            if self._is_to_stay(process) and (code == _USAGE_ERROR or quick >= HOPELESS_AFTER):
+                log = self._options.data_dir.log_file(process.broker_id)
+                tail = self._options.data_dir.log_tail(process.broker_id)
+                self._fail(f"broker {process.broker_id} does not start ({how}); the end of {log}:\n{tail}")
+                return False
+        self.note(f"broker {process.broker_id} ended ({how}); starting it again")
+        return True
+
+    def _notify(self, notice: Notice) -> None:
+        self._say(f"{'warning: ' if notice.warning else ''}{notice.reason}: {notice.message}")
+
+    def _say(self, text: str) -> None:
+        self.note(text)
+
+
+def _protocols_of(assignments: Iterable[str]) -> dict[str, str]:
+    """Return the security protocol of each listener that has one, by what `--config` says; brokers judge it."""
+    key = "listener_security_protocol_map"
+    texts = [text for name, _, text in (one.partition("=") for one in assignments) if normal_key(name) == key]
+    try:
+        return parse_protocol_map(texts[-1] if texts else "")
+    except ValueError:
+        return {}
+
+
+def _has_topics(view: ClusterView, names: Iterable[str]) -> bool:
+    return {topic.name for topic in view.topic_objects()}.issuperset(names)
+
+
+def _to_standard_error(text: str) -> None:
+    click.echo(text, err=True)
+
+
+def run_session(options: DevOptions, processes: Sequence[BrokerProcess], former: Mapping[int, str]) -> int:
+    """Run the supervisor over processes that were started; return the exit code. `former`: see `dev`."""
+    logging.basicConfig(
+        level=logging.WARNING, format="%(levelname)s %(name)s: %(message)s", stream=sys.stderr
+    )
+    collect_rarely()
+
+    async def session() -> int:
+        return await DevSession(options, processes, former).run()
+
+    return asyncio.run(session())
+
+
+# -- the live table ---------------------------------------------------------------------------------------------------
+
+
+async def show(session: DevSession) -> None:
+    """Show the table until cancelled; lines that the session prints meanwhile appear above it."""
+    # Here, because `strandline dev --plain` does without it.
+    from rich.console import Console
+    from rich.live import Live
+
+    console = Console()
+    before = session.note
+    with Live(render(session.controller), console=console, auto_refresh=False, transient=True) as live:
+        session.note = lambda text: console.print(text, markup=False, highlight=False)
+        try:
+            while True:
+                live.update(render(session.controller), refresh=True)
+                await asyncio.sleep(REFRESH_S)
+        finally:
+            session.note = before
+
+
+def render(controller: Controller) -> RenderableType:
+    """Return the tables for what the controller knows now."""
+    from rich.console import Group
+    from rich.text import Text
+
+    view = controller.view
+    slices = list(view.partition_sets())
+    leads = summary.leads(slices)
+    marks = summary.brokers_marks(view.cluster, view.state)
+    brokers = [
+        summary.broker_row(
+            view.leases[broker_id],
+            leads.get(broker_id, 0),
+            supervised=True,
+            process=controller.holds(broker_id),
+            mark=marks.get(broker_id, ""),
+        )
+        for broker_id in sorted(view.leases)
+    ]
+    rows = sorted(_topic_rows(view, slices), key=lambda row: (row[1] == "True", row[0]))
+    parts: list[RenderableType] = [
+        _table(summary.BROKER_COLUMNS, brokers),
+        _table(_TOPIC_COLUMNS, rows[:_MAX_TOPICS]),
+    ]
+    hidden = rows[_MAX_TOPICS:]
+    if hidden:
+        waiting = sum(row[1] != "True" for row in hidden)
+        state = f"{waiting} of them not ready" if waiting else "all ready"
+        parts.append(Text(f"and {len(hidden)} more topics, {state} (strandline topics shows them)"))
+    parts += [
+        Text(summary.rebalance_line(one, slices)) for one in view.rebalances() if summary.is_at_work(one)
+    ]
+    status = view.cluster.status if view.cluster is not None else {}
+    if bucket := summary.bucket_line(status):
+        parts.append(Text(bucket))
+        parts += [Text(line, style="red") for line in summary.bucket_problems(status)]
+    return Group(*parts)
+
+
+def _topic_rows(view: ClusterView, slices: Sequence[PartitionSet]) -> Iterator[summary.Row]:
+    found = {topic.topic_name: topic.status or summary.UNSEEN for topic in view.topic_objects()}
+    retained = {obj["metadata"]["name"]: obj["status"] for obj in summary.retained_topics(slices, found)}
+    for name, status in {**found, **retained}.items():
+        yield (
+            name,
+            summary.condition(status, "Ready").get("status", "Unknown"),
+            *(str(status.get(key, "")) for key in ("partitions", "underReplicated", "offline")),
+            summary.reason(status),
+        )
+
+
+def _table(columns: summary.Row, rows: Iterable[summary.Row]) -> Table:
+    from rich.table import Table
+    from rich.text import Text
+
+    table = Table(box=None, pad_edge=False, padding=(0, 3, 0, 0))
+    for column in columns:
+        table.add_column(column)
+    for row in rows:
+        # As text: the brackets of `spec.config[retention.ms]` are no markup.
+        table.add_row(*(Text(printable(cell)) for cell in row))
+    return table

@@ -1,0 +1,77 @@
+"""What the page at `/` shows, and the page itself."""
+
+from __future__ import annotations
+
+import re
+from importlib import resources
+from pathlib import Path
+
+import pytest
+
+from strandline_broker.monitoring.http import _load_page
+from strandline_broker.monitoring.overview import NEXT_STEPS, POSITIVE, Share, TopicShare, problems
+from strandline_operator.controller import status
+from strandline_operator.controller.conditions import Reason
+
+MANUAL = Path(__file__).resolve().parents[3] / "docs" / "operations.md"
+
+
+def condition(kind: str, holds: str, reason: str) -> dict[str, str]:
+    return {"type": kind, "status": holds, "reason": reason, "message": f"about {reason}"}
+
+
+def test_every_condition_has_a_next_step() -> None:
+    described = MANUAL.read_text(encoding="utf-8").partition("## Conditions\n")[2].partition("\n## ")[0]
+    headings = {line.split()[0] for line in re.findall(r"^### (.+)$", described, re.MULTILINE)}
+    assert len(headings) > 10
+    assert headings | {reason.value for reason in Reason} - {"Ready"} <= NEXT_STEPS.keys()
+    assert POSITIVE == status.POSITIVE
+
+
+def test_a_problem_is_told_once() -> None:
+    found = problems(
+        "Topic t",
+        {
+            "conditions": [
+                condition("Ready", "False", "PartitionsOffline"),
+                condition("Reconciling", "True", "PartitionsOffline"),
+                condition("PartitionsOffline", "True", "PartitionsOffline"),
+                condition("TieringReachable", "False", "AccessDenied"),
+                condition("TieringProtected", "True", "UploadsInTime"),
+            ]
+        },
+    )
+    assert [(one["reason"], one["message"], bool(one["step"])) for one in found] == [
+        ("PartitionsOffline", "about PartitionsOffline", True),
+        ("TieringReachable", "about AccessDenied", True),
+    ]
+    assert not list(problems("Topic t", {}))
+
+
+def test_another_broker_may_say_more_than_this_version_knows() -> None:
+    share = Share((100, 40), {'<b>"t': TopicShare(1, 2, 3, 4, 5)}, [("g", "t", 7)], 2)
+    told = share.to_json()
+    assert Share.from_json(told) == share
+    newer = told.replace(b"[1,2,3,4,5]", b"[1,2,3,4,5,6]").replace(b'"t",7]', b'"t",7,"new"]')
+    assert newer != told
+    assert Share.from_json(newer.replace(b'{"disk"', b'{"new":1,"disk"')) == share
+
+
+@pytest.mark.parametrize(
+    "body", [b"", b"[]", b"{}", b'{"disk":[1,"x"],"topics":{},"lags":[],"lagsLeftOut":0}']
+)
+def test_what_is_no_share_is_refused(body: bytes) -> None:
+    with pytest.raises(ValueError, match=r"."):
+        Share.from_json(body)
+
+
+def test_the_page_needs_nothing_from_elsewhere_and_takes_names_for_text() -> None:
+    text = resources.files("strandline_broker.monitoring").joinpath("page.html").read_text("utf-8")
+    assert set(re.findall(r"https?://[^\"' ]+", text)) == {"http://www.w3.org/2000/svg"}, (
+        "a name, not an address"
+    )
+    assert not re.search(r"innerHTML|outerHTML|insertAdjacent|document\.write|eval\(|style=|\bon\w+=", text)
+    assert text.count("<script>") == text.count("<style>") == 1
+    policy = _load_page()[1]
+    assert policy.startswith("default-src 'none'; ")
+    assert "unsafe" not in policy
