@@ -26,7 +26,7 @@ from tests.simulation.store_server import StoreServer
 
 from strandline_broker.api.authorization import READ_TOPIC, WRITE_TOPIC, Access
 from strandline_broker.authentication.sasl import KnownUsers
-from strandline_broker.cluster.kubernetes_api import ApiRefusal
+from strandline_broker.cluster.kubernetes_api import ApiRejection
 from strandline_broker.cluster.model import (
     ACCESS_RULES,
     CLUSTER,
@@ -191,7 +191,7 @@ class FaultyApi(FakeApi):
                 await super().request(method, path, **arguments)
                 raise Unavailable("the response was lost")
             if fault == UNREADABLE or (fault != LOST and method != "GET"):
-                raise ApiRefusal(400, "BadRequest", "rejected by a webhook")
+                raise ApiRejection(400, "BadRequest", "rejected by a webhook")
         return await super().request(method, path, **arguments)
 
 

@@ -11,7 +11,7 @@ import orjson
 import yaml
 
 from strandline_broker.cluster.kubernetes_access import from_kubeconfig
-from strandline_broker.cluster.kubernetes_api import ApiRefusal, KubernetesApi
+from strandline_broker.cluster.kubernetes_api import ApiRejection, KubernetesApi
 from strandline_broker.cluster.store import Unavailable
 
 CRDS = Path(__file__).resolve().parents[2] / "crds"
@@ -36,7 +36,7 @@ async def install_definitions(api: KubernetesApi) -> None:
         name, collection = wanted["metadata"]["name"], served_at(wanted)
         try:
             await post(api, DEFINITIONS, wanted)
-        except ApiRefusal as refusal:
+        except ApiRejection as refusal:
             if refusal.reason != "AlreadyExists":
                 raise
             body = orjson.dumps({key: wanted[key] for key in ("apiVersion", "kind", "metadata", "spec")})

@@ -21,7 +21,7 @@ from tests.kubernetes.api import (
     post,
 )
 
-from strandline_broker.cluster.kubernetes_api import ApiRefusal, KubernetesApi
+from strandline_broker.cluster.kubernetes_api import ApiRejection, KubernetesApi
 
 pytestmark = pytest.mark.kubernetes
 PLURALS = {"Topic": "topics", "Cluster": "clusters", "User": "users"}
@@ -42,7 +42,7 @@ async def refusal_of(api: KubernetesApi, namespace: str, case: Case) -> str | No
             await api.request("PUT", f"{path}/{name}", query=strict, body=body)
         finally:
             await api.request("DELETE", f"{path}/{name}")
-    except ApiRefusal as refusal:
+    except ApiRejection as refusal:
         return str(refusal)
     return None
 
@@ -123,7 +123,7 @@ def test_objects_from_before_the_rules_for_settings_stay_updatable(kubeconfig: s
                         try:
                             await post(api, path, topic)
                             break
-                        except ApiRefusal:
+                        except ApiRejection:
                             await asyncio.sleep(0.2)
                 await install_definitions(api)
                 async with asyncio.timeout(30):
@@ -131,7 +131,7 @@ def test_objects_from_before_the_rules_for_settings_stay_updatable(kubeconfig: s
                         try:
                             await patch({"spec": {"config": {"retention.sm": f"later {attempt}"}}})
                             await asyncio.sleep(0.2)
-                        except ApiRefusal:
+                        except ApiRejection:
                             break
                 changed = await patch(
                     {"spec": {"partitions": 2}, "metadata": {"finalizers": ["strandline.io/topic"]}}

@@ -9,7 +9,7 @@ from tests.harness.operator.kubernetes.builders import blueprint_of_spec
 from tests.harness.operator.kubernetes.full_pod import FULL_POD
 from tests.kubernetes.api import open_api
 
-from strandline_broker.cluster.kubernetes_api import ApiRefusal
+from strandline_broker.cluster.kubernetes_api import ApiRejection
 from strandline_broker.cluster.model import CLUSTER, Object, new_object
 from strandline_operator.kopf_app.resources import NO_VERSION
 from strandline_operator.kubernetes.client import KubernetesClient
@@ -105,7 +105,7 @@ def test_a_late_write_changes_no_stateful_set(kubeconfig: str, namespace: str) -
             made = await client.apply(wanted(3, NO_VERSION))
             scaled = await client.apply(wanted(5, made["metadata"]["resourceVersion"]))
             for version in (NO_VERSION, made["metadata"]["resourceVersion"]):
-                with pytest.raises(ApiRefusal) as refusal:
+                with pytest.raises(ApiRejection) as refusal:
                     await client.apply(wanted(3, version))
                 assert refusal.value.code == 409
             found = await client.get("StatefulSet", namespace, scaled["metadata"]["name"])

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from tests.harness.cluster.support import partition, partition_set
 
-from strandline_broker.cluster.leaving import retirement_round, takes_no_role
+from strandline_broker.cluster.leaving import is_retired, retirement_round
 from strandline_broker.cluster.model import ClusterState, Leaving
 
 BROKER = 4
@@ -158,7 +158,7 @@ class World:
             )
             return
         known = ClusterState("c", leaving={BROKER: now.seen_entry} if now.seen_entry is not None else {})
-        idles = takes_no_role(known, BROKER, now.retired) and rules.idles_when_retired
+        idles = is_retired(known, BROKER, now.retired) and rules.idles_when_retired
         yield "the broker learns who leaves", now._replace(seen_entry=now.entry)
         yield "the broker learns where the partition is", now._replace(seen_here=now.is_here)
         if now.seen_here and not idles and not now.leads:

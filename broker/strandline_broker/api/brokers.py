@@ -71,7 +71,7 @@ def offline_replicas(
 ) -> list[int]:
     """Return the replicas of a partition that clients should take for dead.
 
-    `silent` are the brokers whose Leases stand still (`ClusterView.silent_brokers`); whoever is in the ISR of a partition
+    `silent` are the brokers whose Leases stand still (`ClusterView.stale_brokers`); whoever is in the ISR of a partition
     that has a leader counts as alive all the same.
     """
     vouched_for = state.isr_ids if state.leader != NO_LEADER else ()

@@ -42,17 +42,17 @@ from strandline_broker.api.topics import (
     room_of,
 )
 from strandline_broker.cluster import transitions
-from strandline_broker.cluster.cluster_settings import PartitionRoom, config_defaults
+from strandline_broker.cluster.cluster_settings import PartitionCapacity, config_defaults
 from strandline_broker.cluster.json_patch import pointer
 from strandline_broker.cluster.model import (
     ACCESS_RULES,
+    CLIENT_QUOTAS_MANAGER,
     CLUSTER_STATE,
     CREATED_BY_KAFKA_ADMIN,
     MALFORMED,
     MAX_RULES,
     NO_LEADER,
     PARTITION_SET,
-    QUOTAS_OF_CLIENTS,
     TOPIC,
     AccessRules,
     ClusterState,
@@ -71,7 +71,7 @@ from strandline_broker.cluster.store import (
     Operation,
     StoreError,
     Unavailable,
-    decide_again,
+    retry_on_conflict,
 )
 from strandline_broker.cluster.view import ClusterCache, TopicView
 from strandline_broker.errors import ErrorCode, KafkaError
@@ -120,13 +120,13 @@ async def _change(
     attempt: Callable[[], Awaitable[_Result]],
     changed: tuple[type[StoreError], ...] = (Conflict,),
 ) -> _Result:
-    """Do what `decide_again` does for a client.
+    """Do what `retry_on_conflict` does for a client.
 
     Raises KafkaError: what the attempt raises, or REQUEST_TIMED_OUT when others are always quicker or the store is away.
     Other errors of the store go to the caller, because each kind of object has its own codes for them.
     """
     try:
-        return await decide_again(attempt, changed=changed)
+        return await retry_on_conflict(attempt, changed=changed)
     except changed as error:
         raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"{subject} is being changed by others.") from error
     except Unavailable as error:
@@ -287,7 +287,7 @@ def refusal_of(topic: Topic) -> KafkaError | None:
     return None
 
 
-async def find_room(broker: BrokerApi, wanted: int) -> PartitionRoom:
+async def find_room(broker: BrokerApi, wanted: int) -> PartitionCapacity:
     """Return how many partitions there may be beside those that there are, and those that Topics ask for.
 
     Topics that were written a moment ago have no partitions yet. They are read only where `wanted` partitions more use up
@@ -295,7 +295,7 @@ async def find_room(broker: BrokerApi, wanted: int) -> PartitionRoom:
     """
     view = broker.view
     room = room_of(view)
-    if room.is_ample(wanted):
+    if room.has_headroom(wanted):
         return room
     with contextlib.suppress(Unavailable):
         for obj in (await broker.store.list(TOPIC))[0]:
@@ -704,13 +704,13 @@ async def write_quotas(broker: BrokerApi, changes: Mapping[Entity, Mapping[Limit
 
     Raises KafkaError: POLICY_VIOLATION for too many quotas, REQUEST_TIMED_OUT when the store is away.
     """
-    name = access_rules_name(broker.view.cluster_name, QUOTAS_OF_CLIENTS)
+    name = access_rules_name(broker.view.cluster_name, CLIENT_QUOTAS_MANAGER)
 
     async def attempt() -> tuple[Quota, ...]:
         try:
             part = AccessRules.from_object(await broker.store.get(ACCESS_RULES, name))
         except NotFound:
-            part = AccessRules(broker.view.cluster_name, QUOTAS_OF_CLIENTS, ())
+            part = AccessRules(broker.view.cluster_name, CLIENT_QUOTAS_MANAGER, ())
         limits = {quota.entity: dict(quota.limits) for quota in part.quotas}
         for entity, change in changes.items():
             merged = {**limits.pop(entity, {}), **change}

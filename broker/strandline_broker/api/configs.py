@@ -403,7 +403,7 @@ def _broker_configs(
     try:
         new = broker_config.validate(new, one_broker=one_broker)
         touched = {name for name in old.keys() | new.keys() if old.get(name) != new.get(name)}
-        broker_config.check_least({name: new[name] for name in touched & new.keys()})
+        broker_config.check_minimums({name: new[name] for name in touched & new.keys()})
         if touched & broker_config.RUNNING.keys():
             topics.check_brokers(broker.view)
         if touched & broker_config.TOPIC_DEFAULTS.keys():

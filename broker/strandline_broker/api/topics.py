@@ -28,10 +28,10 @@ from typing import Any
 from strandline_broker.api.brokers import is_live
 from strandline_broker.api.context import BrokerSettings
 from strandline_broker.cluster import topic_config
-from strandline_broker.cluster.cluster_settings import PartitionRoom, config_defaults, has_tiering
+from strandline_broker.cluster.cluster_settings import PartitionCapacity, config_defaults, has_tiering
 from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS
 from strandline_broker.cluster.json_patch import pointer
-from strandline_broker.cluster.leaving import why_not_placed
+from strandline_broker.cluster.leaving import placement_obstacle
 from strandline_broker.cluster.model import (
     CREATED_BY_KAFKA_ADMIN,
     GROUP,
@@ -327,21 +327,21 @@ def plan_topic(
     return plan
 
 
-def room_of(view: ClusterCache) -> PartitionRoom:
+def room_of(view: ClusterCache) -> PartitionCapacity:
     """Return the room beside the partitions that there are; make one for each request, which it counts for."""
-    room = PartitionRoom(view.cluster, len(view.leases))
+    room = PartitionCapacity(view.cluster, len(view.leases))
     room.add(view.partition_count, view.replica_count)
     return room
 
 
-def check_room(room: PartitionRoom, partitions: int, factor: int) -> None:
+def check_room(room: PartitionCapacity, partitions: int, factor: int) -> None:
     """Refuse new partitions where there would be too many. Raises KafkaError(POLICY_VIOLATION)."""
     _refuse_for(room.take(partitions, factor))
 
 
-def check_room_for_replicas(room: PartitionRoom, replicas: int) -> None:
+def check_room_for_replicas(room: PartitionCapacity, replicas: int) -> None:
     """Refuse more replicas of partitions where there would be too many. Raises KafkaError(POLICY_VIOLATION)."""
-    _refuse_for(room.take_replicas(replicas))
+    _refuse_for(room.reserve_replicas(replicas))
 
 
 def _refuse_for(reason: str) -> None:
@@ -444,7 +444,7 @@ def assignment_problem(
             return f"the broker {broker} more than once."
         if broker not in known:
             return f"broker {broker}, but no such broker is registered."
-        why = why_not_placed(broker, cluster, state, known[broker], holds=broker in held)
+        why = placement_obstacle(broker, cluster, state, known[broker], holds=broker in held)
         if why:
             return f"broker {broker}, which {why}."
     if factor and len(brokers) != factor:

@@ -29,12 +29,12 @@ from strandline_broker.cluster.topic_config import (
 from strandline_broker.cluster.topic_config import TopicConfig as ConfigKey
 
 __all__ = [
+    "CLIENT_MINIMUMS",
     "DYNAMIC_CONFIGS",
-    "LEAST_FOR_CLIENTS",
     "RUNNING",
     "THROTTLES",
     "TOPIC_DEFAULTS",
-    "check_least",
+    "check_minimums",
     "for_broker",
     "topic_defaults",
     "validate",
@@ -72,7 +72,7 @@ RUNNING: Mapping[str, ConfigKey] = {
 }
 """Settings that a running broker takes over, with Kafka's names; their defaults are those of `BrokerConfig`."""
 
-LEAST_FOR_CLIENTS: Mapping[str, int] = {
+CLIENT_MINIMUMS: Mapping[str, int] = {
     "max.connections": 100,
     "max.connections.per.ip": 10,
     "producer.id.expiration.ms": 600_000,
@@ -124,9 +124,9 @@ def validate(configs: Mapping[str, str], *, one_broker: bool) -> dict[str, str]:
     `one_broker`: they are for one broker, not for all. Raises InvalidTopicConfig, whose text is for the user,
     for what is not dynamic at all or not at this level, and for values out of range.
     """
-    fixed = sorted(configs.keys() - DYNAMIC_CONFIGS.keys())
-    if fixed:
-        named = ", ".join(f"{name}{suggest(name, DYNAMIC_CONFIGS)}" for name in fixed)
+    static = sorted(configs.keys() - DYNAMIC_CONFIGS.keys())
+    if static:
+        named = ", ".join(f"{name}{suggest(name, DYNAMIC_CONFIGS)}" for name in static)
         raise InvalidTopicConfig(f"Cannot update these configs dynamically: {named}")
     shared = sorted(configs.keys() & TOPIC_DEFAULTS.keys()) if one_broker else []
     if shared:
@@ -137,13 +137,13 @@ def validate(configs: Mapping[str, str], *, one_broker: bool) -> dict[str, str]:
     return {name: _normalise(name, text) for name, text in configs.items()}
 
 
-def check_least(configs: Mapping[str, str]) -> None:
+def check_minimums(configs: Mapping[str, str]) -> None:
     """Refuse valid settings that would lock other clients out. Raises InvalidTopicConfig, whose text is for the user."""
-    for name, least in LEAST_FOR_CLIENTS.items():
-        if name in configs and int(configs[name]) < least:
+    for name, minimum in CLIENT_MINIMUMS.items():
+        if name in configs and int(configs[name]) < minimum:
             raise DYNAMIC_CONFIGS[name].refusal(
                 configs[name],
-                f"Value must be at least {least}; less can be set in the broker's own configuration",
+                f"Value must be at least {minimum}; less can be set in the broker's own configuration",
             )
 
 

@@ -34,7 +34,7 @@ MAX_BROKER_PARTITIONS = "broker.max.partitions"
 AUTO_CREATE_TOPICS = "auto.create.topics.enable"
 DEFAULT_MAX_PARTITIONS = 200_000
 DEFAULT_MAX_BROKER_PARTITIONS = 20_000
-_HARDLY = 100
+_NEGLIGIBLE_DIVISOR = 100
 """What takes no more than one in so many of the free places hardly changes them."""
 
 
@@ -219,13 +219,13 @@ def has_tiering(known: Known) -> bool:
     return known.cluster is not None and known.cluster.spec.get("tiering") is not None
 
 
-def replicas_in(part: PartitionSet) -> int:
+def count_replicas(part: PartitionSet) -> int:
     """Return how many replicas a slice has, or will have when what moves has moved."""
     # All partitions of a topic have the same number of replicas, but for the time in which that changes.
     return len(part.partitions) * len(target_of(part.partitions[0])) if part.partitions else 0
 
 
-class PartitionRoom:
+class PartitionCapacity:
     """Counts what there is and what was granted since, against `cluster.max.partitions` and `broker.max.partitions`.
 
     Every partition costs memory, files and a place in the cluster store, which on Kubernetes is everybody's etcd. Brokers
@@ -240,14 +240,14 @@ class PartitionRoom:
         self._broker_count = max(1, known_brokers, cluster.replicas if cluster is not None else 0)
         self._partitions = self._replicas = 0
 
-    def is_ample(self, partitions: int) -> bool:
+    def has_headroom(self, partitions: int) -> bool:
         """Say whether so many more leave half of it free, or hardly change what is, whatever their number of replicas."""
-        in_all = setting_or_default(self._config, MAX_PARTITIONS)
+        total = setting_or_default(self._config, MAX_PARTITIONS)
         each = setting_or_default(self._config, MAX_BROKER_PARTITIONS)
         return all(
-            2 * (used + more) <= most or _HARDLY * more <= most - used
-            for used, more, most in (
-                (self._partitions, partitions, in_all),
+            2 * (used + requested) <= limit or _NEGLIGIBLE_DIVISOR * requested <= limit - used
+            for used, requested, limit in (
+                (self._partitions, partitions, total),
                 (self._replicas, partitions * self._broker_count, each * self._broker_count),
             )
         )
@@ -264,26 +264,28 @@ class PartitionRoom:
     def take(self, partitions: int, factor: int) -> str:
         """Grant so many new partitions of `factor` replicas, and return nothing; or return why not, for the user."""
         # What there is stays out of the texts: they stand in the status of Topics, which would change with every other one.
-        in_all = setting_or_default(self._config, MAX_PARTITIONS)
-        if self._partitions + partitions > in_all:
+        total = setting_or_default(self._config, MAX_PARTITIONS)
+        if self._partitions + partitions > total:
             return (
-                f"{partitions} more partitions are too many, the cluster may have {in_all} in all: ask for fewer, delete "
+                f"{partitions} more partitions are too many, the cluster may have {total} in all: ask for fewer, delete "
                 f"topics, or raise {MAX_PARTITIONS} in spec.config of the Cluster"
             )
-        refusal = self._too_many(partitions * factor, f"{partitions} more partitions with {factor} replicas")
-        if refusal:
-            return refusal
+        rejection = self._replica_limit_error(
+            partitions * factor, f"{partitions} more partitions with {factor} replicas"
+        )
+        if rejection:
+            return rejection
         self.count(partitions, factor)
         return ""
 
-    def take_replicas(self, replicas: int) -> str:
+    def reserve_replicas(self, replicas: int) -> str:
         """Grant so many more replicas of partitions that there are, and return nothing; or return why not, for the user."""
-        refusal = self._too_many(replicas, f"{replicas} more replicas")
-        if not refusal:
+        rejection = self._replica_limit_error(replicas, f"{replicas} more replicas")
+        if not rejection:
             self._replicas += replicas
-        return refusal
+        return rejection
 
-    def _too_many(self, replicas: int, what: str) -> str:
+    def _replica_limit_error(self, replicas: int, what: str) -> str:
         each = setting_or_default(self._config, MAX_BROKER_PARTITIONS)
         if self._replicas + replicas <= each * self._broker_count:
             return ""

@@ -37,7 +37,7 @@ SHARE_GROUP_STATE = "__share_group_state"
 INTERNAL_TOPICS = frozenset((CONSUMER_OFFSETS, TRANSACTION_STATE, SHARE_GROUP_STATE))
 _MIN_ISR = "min.insync.replicas"
 # With so many replicas, a committed offset must be on two of them, unless the Cluster says otherwise.
-_GUARDED_FACTOR = 3
+_MIN_FACTOR_FOR_TWO_IN_SYNC = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,7 +83,7 @@ def _compacted(cluster_config: Mapping[str, str], factor: int, segment_bytes: st
     }
     if _MIN_ISR in cluster_config:
         config[_MIN_ISR] = TOPIC_CONFIGS[_MIN_ISR].normalise(cluster_config[_MIN_ISR])
-    elif factor >= _GUARDED_FACTOR:
+    elif factor >= _MIN_FACTOR_FOR_TWO_IN_SYNC:
         config[_MIN_ISR] = "2"
     return config
 

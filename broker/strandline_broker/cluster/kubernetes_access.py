@@ -26,7 +26,7 @@ logger = logging.getLogger(__name__)
 
 SERVICE_ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 # A token in a file is trusted for so long, in seconds. The kubelet replaces it when a fifth of its life is left.
-_TOKEN_TRUSTED_S: Final = 60.0
+_TOKEN_CACHE_S: Final = 60.0
 
 
 class AccessError(StoreError):
@@ -50,7 +50,7 @@ class BearerToken:
 
     def current(self) -> str:
         """Return the token. Raises AccessError when the file was never readable."""
-        if self._path is not None and self._clock() - self._read_at >= _TOKEN_TRUSTED_S:
+        if self._path is not None and self._clock() - self._read_at >= _TOKEN_CACHE_S:
             self._read(self._path)
         return self._text
 
@@ -91,7 +91,7 @@ class Access:
     server_name: str | None = None
 
 
-def from_pod(folder: Path = SERVICE_ACCOUNT) -> Access:
+def from_pod(directory: Path = SERVICE_ACCOUNT) -> Access:
     """Return what every pod knows: variables of the environment and the files of its service account.
 
     Raises AccessError.
@@ -103,15 +103,15 @@ def from_pod(folder: Path = SERVICE_ACCOUNT) -> Access:
     if not host:
         raise AccessError("KUBERNETES_SERVICE_HOST is not set: this process does not run in a pod")
     try:
-        tls = ssl.create_default_context(cafile=str(folder / "ca.crt"))
+        tls = ssl.create_default_context(cafile=str(directory / "ca.crt"))
         tls.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # ca.crt may be an intermediate CA
-        namespace = (folder / "namespace").read_text(encoding="utf-8").strip()
+        namespace = (directory / "namespace").read_text(encoding="utf-8").strip()
     except OSError as error:
         raise AccessError(
             f"the service account of this pod cannot be read: {error}; is automountServiceAccountToken off?"
         ) from error
     host = f"[{host}]" if ":" in host else host
-    token = BearerToken(path=folder / "token")
+    token = BearerToken(path=directory / "token")
     token.current()
     return Access(f"https://{host}:{port}", namespace or "default", tls, token)
 
@@ -147,7 +147,7 @@ def _named(config: dict[str, Any], group: str, key: str, name: str) -> dict[str,
     raise AccessError(f"there is no {key} named {name!r}")
 
 
-def _access(folder: Path, cluster: dict[str, Any], user: dict[str, Any], namespace: str) -> Access:
+def _access(directory: Path, cluster: dict[str, Any], user: dict[str, Any], namespace: str) -> Access:
     unknown = sorted(
         {"exec", "auth-provider", "username", "as"}.intersection(user) | {"proxy-url"}.intersection(cluster)
     )
@@ -158,23 +158,26 @@ def _access(folder: Path, cluster: dict[str, Any], user: dict[str, Any], namespa
     server = str(cluster["server"]).rstrip("/")
     token = None
     if user.get("tokenFile"):
-        token = BearerToken(path=folder / user["tokenFile"])
+        token = BearerToken(path=directory / user["tokenFile"])
         token.current()
     elif user.get("token"):
         token = BearerToken(text=user["token"])
-    tls = _tls(folder, cluster, user) if server.startswith("https://") else None
+    tls = _tls(directory, cluster, user) if server.startswith("https://") else None
     return Access(server, namespace, tls, token, cluster.get("tls-server-name"))
 
 
-def _tls(folder: Path, cluster: dict[str, Any], user: dict[str, Any]) -> ssl.SSLContext:
-    authorities = _content(folder, cluster, "certificate-authority")
+def _tls(directory: Path, cluster: dict[str, Any], user: dict[str, Any]) -> ssl.SSLContext:
+    authorities = _content(directory, cluster, "certificate-authority")
     # Without authorities of its own the system's are asked, as kubectl does.
     context = ssl.create_default_context(cadata=authorities.decode("ascii") if authorities else None)
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # kubectl accepts an intermediate CA, too
     if cluster.get("insecure-skip-tls-verify"):
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
-    certificate, key = _content(folder, user, "client-certificate"), _content(folder, user, "client-key")
+    certificate, key = (
+        _content(directory, user, "client-certificate"),
+        _content(directory, user, "client-key"),
+    )
     if certificate and key:
         # OpenSSL reads both from a file only. The folder is this user's alone, and gone at once.
         with tempfile.TemporaryDirectory(prefix="strandline-") as private:
@@ -185,7 +188,7 @@ def _tls(folder: Path, cluster: dict[str, Any], user: dict[str, Any]) -> ssl.SSL
     return context
 
 
-def _content(folder: Path, section: dict[str, Any], key: str) -> bytes:
+def _content(directory: Path, section: dict[str, Any], key: str) -> bytes:
     """Return what stands in `<key>-data`, or in the file that `<key>` names; paths count from the kubeconfig's folder."""
     if section.get(f"{key}-data"):
         try:
@@ -193,7 +196,7 @@ def _content(folder: Path, section: dict[str, Any], key: str) -> bytes:
         except binascii.Error as error:
             raise AccessError(f"{key}-data is not base64") from error
     if section.get(key):
-        return (folder / str(section[key])).read_bytes()
+        return (directory / str(section[key])).read_bytes()
     return b""
 
 

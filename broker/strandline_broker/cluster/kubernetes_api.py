@@ -4,7 +4,7 @@ It speaks through aiohttp and orjson: the generated client (`kubernetes.aio`) ta
 The class itself knows nothing of our objects: paths and bodies go in, JSON comes out. Pure functions beside it write
 paths and bodies, and read events and errors.
 
-An answer that is no success says something either about the request or about the server. `ApiRefusal`: the request
+An answer that is no success says something either about the request or about the server. `ApiRejection`: the request
 was not carried out, and asking again the same way cannot help. `Unavailable`: whether a write happened is open.
 Bodies may be anything: a proxy's page, or plain text as the API server's own 429 has.
 
@@ -44,7 +44,7 @@ _MAX_MESSAGE: Final = 500
 _MAX_RETRY_AFTER_S: Final = 30.0
 # Codes with which a server judges the request. 401 and 403 are not among them: credentials rotate, and roles and quotas
 # change while a broker runs. 404 and 410 have rules of their own.
-_REFUSALS: Final = frozenset({400, 404, 409, 410, 413, 415, 422})
+_REJECTION_CODES: Final = frozenset({400, 404, 409, 410, 413, 415, 422})
 # Cause by which a server says that a version lies in the future.
 _TOO_NEW: Final = "ResourceVersionTooLarge"
 
@@ -63,7 +63,7 @@ JSON_PATCH: Final = "application/json-patch+json"
 # Of an answer that is an error, so much is read.
 _MAX_ERROR_BYTES: Final = 64 << 10
 # Dead connections are found in this time, in seconds, well below the time after which a silent broker counts as dead.
-_SILENCE_S: Final = 3
+_KEEPALIVE_IDLE_S: Final = 3
 _PROBE_INTERVAL_S: Final = 1
 _PROBES: Final = 3
 
@@ -76,7 +76,7 @@ class Cause(NamedTuple):
     field: str
 
 
-class ApiRefusal(Exception):  # noqa: N818 - named like the API server's reasons
+class ApiRejection(Exception):  # noqa: N818 - named like the API server's reasons
     """The API server judged the request and did not carry it out.
 
     `reason` is the Status' reason (`NotFound`, `AlreadyExists`, `Invalid`, ...), empty where the server gave none.
@@ -98,7 +98,7 @@ class ApiRefusal(Exception):  # noqa: N818 - named like the API server's reasons
         return _shortened("; ".join([self.message, *more]))
 
     @property
-    def history_is_gone(self) -> bool:
+    def history_expired(self) -> bool:
         """Whether the server cannot continue from a version: too old (410), or of a future that never was."""
         return self.code == 410 or any(cause.reason == _TOO_NEW for cause in self.causes)
 
@@ -140,8 +140,8 @@ class ApiLimits:
     queue_s: float = 15.0
     connect_s: float = 2.0
     request_s: float = 5.0
-    watch_silence_s: float = 75.0
-    lease_silence_s: float = 3.5
+    watch_idle_timeout_s: float = 75.0
+    lease_idle_timeout_s: float = 3.5
     answer_bytes: int = 64 << 20
 
 
@@ -154,7 +154,7 @@ class KubernetesApi:
         self._requests = asyncio.Semaphore(self.limits.requests)
         self._watches = asyncio.Semaphore(self.limits.watches)
         self._session: aiohttp.ClientSession | None = None
-        self._answers: set[aiohttp.ClientResponse] = set()
+        self._responses: set[aiohttp.ClientResponse] = set()
         self._closed = False
 
     @property
@@ -175,7 +175,7 @@ class KubernetesApi:
     ) -> Any:
         """Carry out one request and return the JSON of its answer, in the form that `accept` names.
 
-        Raises ApiRefusal when the server judged the request, Unavailable in any other case that is no success: a write
+        Raises ApiRejection when the server judged the request, Unavailable in any other case that is no success: a write
         may or may not have happened then.
         """
         headers = {"Content-Type": content_type} if body is not None else {}
@@ -220,7 +220,7 @@ class KubernetesApi:
     async def close(self) -> None:
         """Close all connections; streams end, requests fail, now and later."""
         self._closed = True
-        for answer in self._answers:
+        for answer in self._responses:
             # The session closes their connections, and tells nobody who reads.
             answer.content.set_exception(aiohttp.ClientConnectionError("closed"))
         if self._session is not None:
@@ -245,21 +245,21 @@ class KubernetesApi:
         headers: Mapping[str, str],
         body: bytes | None,
     ) -> AsyncIterator[aiohttp.ClientResponse]:
-        """Yield a successful answer, still unread. Raises ApiRefusal, Unavailable, and aiohttp's errors."""
+        """Yield a successful answer, still unread. Raises ApiRejection, Unavailable, and aiohttp's errors."""
         url = URL(self.access.server + path, encoded=True).with_query(query)
         session = self._open_session()
         token = self.access.token
         for attempt in range(2):
-            allowed = {"Authorization": f"Bearer {token.current()}", **headers} if token else headers
+            request_headers = {"Authorization": f"Bearer {token.current()}", **headers} if token else headers
             response = await session.request(
                 method,
                 url,
                 data=body,
-                headers=allowed,
+                headers=request_headers,
                 allow_redirects=False,
                 server_hostname=self.access.server_name,
             )
-            self._answers.add(response)
+            self._responses.add(response)
             try:
                 if 200 <= response.status < 300:
                     yield response
@@ -269,10 +269,10 @@ class KubernetesApi:
                     continue
                 raise await self._error(response)
             finally:
-                self._answers.discard(response)
-                _let_go(response)
+                self._responses.discard(response)
+                _release_response(response)
 
-    async def _error(self, response: aiohttp.ClientResponse) -> ApiRefusal | Unavailable:
+    async def _error(self, response: aiohttp.ClientResponse) -> ApiRejection | Unavailable:
         body = b""
         try:
             async for chunk in response.content.iter_any():
@@ -301,7 +301,7 @@ class KubernetesApi:
             connector = aiohttp.TCPConnector(
                 ssl=self.access.tls if self.access.tls is not None else True,
                 limit=self.limits.requests + self.limits.watches,
-                socket_factory=_socket_that_notices_silence,
+                socket_factory=_keepalive_socket,
             )
             self._session = aiohttp.ClientSession(
                 connector=connector,
@@ -320,7 +320,7 @@ class KubernetesApi:
         return Unavailable(f"{method} {path}: {text or type(error).__name__}")
 
 
-def _let_go(response: aiohttp.ClientResponse) -> None:
+def _release_response(response: aiohttp.ClientResponse) -> None:
     """End what was not read to its end: without TLS' goodbye, for which the loop may not live long enough.
 
     An answer that was read to its end gave its connection back already.
@@ -331,7 +331,7 @@ def _let_go(response: aiohttp.ClientResponse) -> None:
     response.close()
 
 
-def _socket_that_notices_silence(address: Any) -> socket.socket:
+def _keepalive_socket(address: Any) -> socket.socket:
     """Return a socket whose connection breaks when the other side's machine does not answer for some seconds.
 
     A watch has nothing to send: without probes it would wait on a cut network for minutes, and see no broker's Lease
@@ -341,10 +341,10 @@ def _socket_that_notices_silence(address: Any) -> socket.socket:
     sock = socket.socket(family, type_, protocol)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for name, value in (
-        ("TCP_KEEPIDLE", _SILENCE_S),
+        ("TCP_KEEPIDLE", _KEEPALIVE_IDLE_S),
         ("TCP_KEEPINTVL", _PROBE_INTERVAL_S),
         ("TCP_KEEPCNT", _PROBES),
-        ("TCP_USER_TIMEOUT", 1000 * (_SILENCE_S + _PROBE_INTERVAL_S * _PROBES)),
+        ("TCP_USER_TIMEOUT", 1000 * (_KEEPALIVE_IDLE_S + _PROBE_INTERVAL_S * _PROBES)),
     ):
         if hasattr(socket, name):  # not every system has all of them
             sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
@@ -467,21 +467,21 @@ def event_of(kind: str, line: bytes) -> Event | None:
     raise watch_error(kind, error_in_stream(obj if isinstance(obj, dict) else {}))
 
 
-def watch_error(kind: str, error: ApiRefusal | Unavailable) -> Gone | Unavailable:
+def watch_error(kind: str, error: ApiRejection | Unavailable) -> Gone | Unavailable:
     """Return what the contract calls an error of a watch."""
     if isinstance(error, Unavailable):
         return error
-    if error.history_is_gone:
+    if error.history_expired:
         return Gone(f"events of {kind}: {error}")
     return Unavailable(f"the watch of {kind} was refused: {error}")
 
 
-def error_of(code: int, headers: Mapping[str, str], body: bytes) -> ApiRefusal | Unavailable:
+def error_of(code: int, headers: Mapping[str, str], body: bytes) -> ApiRejection | Unavailable:
     """Return the error that an answer with an HTTP code of 300 or above stands for."""
     return _error(code, _status_of(body), body, _retry_after_s(headers))
 
 
-def error_in_stream(status: Mapping[str, Any]) -> ApiRefusal | Unavailable:
+def error_in_stream(status: Mapping[str, Any]) -> ApiRejection | Unavailable:
     """Return the error of a watch event of type ERROR, whose object is a Status."""
     code = status.get("code")
     return _error(code if isinstance(code, int) else 500, status, b"", None)
@@ -489,7 +489,7 @@ def error_in_stream(status: Mapping[str, Any]) -> ApiRefusal | Unavailable:
 
 def _error(
     code: int, status: Mapping[str, Any] | None, body: bytes, retry_after_s: float | None
-) -> ApiRefusal | Unavailable:
+) -> ApiRejection | Unavailable:
     if status is None:
         text = body[: 4 * _MAX_MESSAGE].decode("utf-8", "replace").strip()
         message = f"{code} {text}"[:_MAX_MESSAGE]
@@ -502,9 +502,11 @@ def _error(
         if isinstance(entry, dict)
     )
     message = _shortened(str(status.get("message") or ""))
-    refusal = ApiRefusal(code, str(status.get("reason") or ""), message, causes)
-    if refusal.history_is_gone or (code in _REFUSALS and not _about_the_namespace(code, details)):
-        return refusal
+    rejection = ApiRejection(code, str(status.get("reason") or ""), message, causes)
+    if rejection.history_expired or (
+        code in _REJECTION_CODES and not _is_missing_namespace_or_kind(code, details)
+    ):
+        return rejection
     seconds = details.get("retryAfterSeconds")
     if retry_after_s is None and isinstance(seconds, int) and seconds > 0:
         retry_after_s = min(float(seconds), _MAX_RETRY_AFTER_S)
@@ -521,7 +523,7 @@ def _shortened(text: str) -> str:
     return f"{text[:head]} ... {text[head - _MAX_MESSAGE :]}"
 
 
-def _about_the_namespace(code: int, details: Mapping[str, Any]) -> bool:
+def _is_missing_namespace_or_kind(code: int, details: Mapping[str, Any]) -> bool:
     """Return whether a 404 says that there is no such namespace, or no such kind: nothing about the object."""
     return code == 404 and (details.get("kind") == "namespaces" or not details.get("name"))
 

@@ -24,7 +24,7 @@ from strandline_broker.cluster.json_patch import PatchError, parse
 from strandline_broker.cluster.kubernetes_access import find_access
 from strandline_broker.cluster.kubernetes_api import (
     JSON_PATCH,
-    ApiRefusal,
+    ApiRejection,
     KubernetesApi,
     LineSplitter,
     event_of,
@@ -85,8 +85,8 @@ class KubernetesStore:
         path = self._path(kind, name)
         try:
             return objects.received(kind, await self._api.request("GET", path))
-        except ApiRefusal as refusal:
-            raise _translated(kind, name, refusal) from None
+        except ApiRejection as rejection:
+            raise _translated(kind, name, rejection) from None
 
     async def list(self, kind: str, label: Label | None = None) -> tuple[list[Object], str]:
         """See `ClusterStore.list`."""
@@ -94,9 +94,9 @@ class KubernetesStore:
         for _ in range(_ATTEMPTS):
             try:
                 return await self._list_pages(kind, label)
-            except ApiRefusal as refusal:
-                if not refusal.history_is_gone:
-                    raise Unavailable(f"{kind} cannot be listed: {refusal}") from None
+            except ApiRejection as rejection:
+                if not rejection.history_expired:
+                    raise Unavailable(f"{kind} cannot be listed: {rejection}") from None
                 logger.info("the list of %s begins again, its continuation expired", kind)
         raise Unavailable(f"the list of {kind} expired {_ATTEMPTS} times before its end")
 
@@ -141,7 +141,7 @@ class KubernetesStore:
         }
         lines = LineSplitter()
         limits = self._api.limits
-        silence_s = limits.lease_silence_s if kind == LEASE else limits.watch_silence_s
+        silence_s = limits.lease_idle_timeout_s if kind == LEASE else limits.watch_idle_timeout_s
         chunks = self._api.stream(objects.collection_path(kind, self._namespace), query, silence_s=silence_s)
         try:
             async with contextlib.aclosing(chunks):
@@ -150,8 +150,8 @@ class KubernetesStore:
                         event = event_of(kind, line)
                         if event is not None:
                             yield event
-        except ApiRefusal as refusal:
-            raise watch_error(kind, refusal) from None
+        except ApiRejection as rejection:
+            raise watch_error(kind, rejection) from None
 
     async def create(self, kind: str, obj: Object) -> Object:
         """See `ClusterStore.create`."""
@@ -160,12 +160,12 @@ class KubernetesStore:
         path = objects.collection_path(kind, self._namespace)
         try:
             created = await self._api.request("POST", path, query=_STRICT, body=objects.encode(obj))
-        except ApiRefusal as refusal:
-            if refusal.reason == "AlreadyExists":
+        except ApiRejection as rejection:
+            if rejection.reason == "AlreadyExists":
                 raise AlreadyExists(f"{kind} {name} exists already") from None
-            if refusal.code in (404, 409):
-                raise Unavailable(f"{kind} {name} cannot be created now: {refusal}") from None
-            raise Invalid(str(refusal)) from None
+            if rejection.code in (404, 409):
+                raise Unavailable(f"{kind} {name} cannot be created now: {rejection}") from None
+            raise Invalid(str(rejection)) from None
         return objects.received(kind, created)
 
     async def patch_if(
@@ -186,18 +186,18 @@ class KubernetesStore:
             patched = await self._api.request(
                 "PATCH", path, query=_STRICT, body=body, content_type=JSON_PATCH
             )
-        except ApiRefusal as refusal:
-            if refusal.code not in (409, 422):
-                raise _translated(kind, name, refusal) from None
+        except ApiRejection as rejection:
+            if rejection.code not in (409, 422):
+                raise _translated(kind, name, rejection) from None
             # Raises NotFound, or Conflict with what differs, or Invalid with what cannot be applied.
             current = await self.get(kind, name)
             object_rules.check_tests(kind, current, uid, tests)
-            if refusal.not_applied:
+            if rejection.not_applied:
                 object_rules.apply_operations(kind, current, operations)
-            if refusal.code == 409 or refusal.not_applied:
+            if rejection.code == 409 or rejection.not_applied:
                 # It differed for a moment; or other writers were always faster.
                 raise Conflict(kind, name, ()) from None
-            raise Invalid(str(refusal)) from None
+            raise Invalid(str(rejection)) from None
         return objects.received(kind, patched)
 
     async def delete_if(self, kind: str, name: str, *, uid: str, tests: Sequence[Test] = ()) -> None:
@@ -212,9 +212,9 @@ class KubernetesStore:
                 version = current["metadata"]["resourceVersion"]
             try:
                 await self._api.request("DELETE", path, body=objects.delete_body(uid, version))
-            except ApiRefusal as refusal:
-                if refusal.code != 409:
-                    raise _translated(kind, name, refusal) from None
+            except ApiRejection as rejection:
+                if rejection.code != 409:
+                    raise _translated(kind, name, rejection) from None
                 # Another UID, or another version, in which the tests may hold as well.
                 object_rules.check_tests(kind, await self.get(kind, name), uid, tests)
             else:
@@ -242,12 +242,12 @@ async def open_kubernetes_store(namespace: str | None, kubeconfig: str | None = 
     return KubernetesStore(KubernetesApi(access), namespace or access.namespace)
 
 
-def _translated(kind: str, name: str, refusal: ApiRefusal) -> NotFound | Conflict | Invalid:
-    if refusal.code == 404:
+def _translated(kind: str, name: str, rejection: ApiRejection) -> NotFound | Conflict | Invalid:
+    if rejection.code == 404:
         return NotFound(f"there is no {kind} {name}")
-    if refusal.code == 409:
+    if rejection.code == 409:
         return Conflict(kind, name, ())
-    return Invalid(str(refusal))
+    return Invalid(str(rejection))
 
 
 def _check_pointers(tests: Sequence[Test]) -> None:

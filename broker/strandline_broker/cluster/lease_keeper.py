@@ -38,13 +38,13 @@ logger = logging.getLogger(__name__)
 
 _MAX_ATTEMPTS: Final = 16
 # Of the time between two renewals: so late is the event loop when the thread renews in its place.
-_LATE_SHARE: Final = 0.5
+_LATE_FRACTION: Final = 0.5
 # Looks of the thread within the time between two renewals.
-_LOOKS: Final = 3
+_CHECKS_PER_INTERVAL: Final = 3
 # With the last Lease duration, a loop that stands still is held for alive three of them: 30 s, as long as Kafka's clients
 # wait for an answer. Whoever gives up then finds another leader.
-_PATIENCE_IN_DURATIONS: Final = 2
-_STOP_PATIENCE_S: Final = 1.0
+_MAX_BUSY_LEASE_DURATIONS: Final = 2
+_STOP_TIMEOUT_S: Final = 1.0
 
 
 class LeaseLost(Exception):  # noqa: N818 - it names what happened
@@ -118,7 +118,7 @@ class LeaseKeeper:
         `retired` stays as the last incarnation wrote it, even if this one began with an empty volume. Waits, with back-off,
         while the store is away. Raises Invalid.
         """
-        await self._patiently(lambda: self._converge(take_over=True))
+        await self._retry_while_unavailable(lambda: self._converge(take_over=True))
         return self._lease
 
     async def run(self) -> None:
@@ -126,7 +126,7 @@ class LeaseKeeper:
         try:
             while True:
                 await asyncio.sleep(self._renew_interval_s * self._rng.uniform(0.9, 1.0))
-                await self._patiently(self._renew)
+                await self._retry_while_unavailable(self._renew)
         except LeaseLost:
             return
 
@@ -143,7 +143,7 @@ class LeaseKeeper:
         """
         assert not changes.keys() & {"broker_id", "incarnation", "generation", "uid", "cluster"}
         self._lease = dataclasses.replace(self._lease, **changes)
-        await self._patiently(self._renew)
+        await self._retry_while_unavailable(self._renew)
 
     async def release(self) -> None:
         """Let go, so that the controller need not wait for the Lease to expire.
@@ -184,7 +184,7 @@ class LeaseKeeper:
     def _renewal(self) -> Operation:
         return {"op": "add", "path": "/spec/renewTime", "value": self._now()}
 
-    async def _patiently(self, attempt: Callable[[], Awaitable[None]]) -> None:
+    async def _retry_while_unavailable(self, attempt: Callable[[], Awaitable[None]]) -> None:
         backoff = Backoff(self._rng, cap_s=self._renew_interval_s)
         while True:
             try:
@@ -309,33 +309,33 @@ class Pulse:
         self, ask: Callable[[Callable[[], None]], object], used_s: Callable[[], float], *, patience_s: float
     ) -> None:
         """`ask` has the loop call a function; `used_s` returns the processor time that its thread has used."""
-        self._ask = ask
+        self._schedule = ask
         self._used_s = used_s
         self._patience_s = patience_s
-        self._asked_at: float | None = None
+        self._probe_sent_at: float | None = None
         self._last_used_s = -1.0
         self._worked_at = 0.0
 
     def look(self, now: float) -> None:
         """Ask the loop, unless it owes an answer, and see whether it works; call this every second or so."""
-        if self._asked_at is None:
-            self._asked_at = now
-            self._ask(self._answer)
+        if self._probe_sent_at is None:
+            self._probe_sent_at = now
+            self._schedule(self._acknowledge_probe)
         used_s = self._used_s()
         if used_s > self._last_used_s:
             self._last_used_s, self._worked_at = used_s, now
 
     def silent_s(self, now: float) -> float:
         """Return for how long the loop has owed an answer."""
-        asked_at = self._asked_at
-        return now - asked_at if asked_at is not None else 0.0
+        sent_at = self._probe_sent_at
+        return now - sent_at if sent_at is not None else 0.0
 
     def lives(self, now: float, *, idle_s: float) -> bool:
         """Say whether the loop is well or busy; it is neither once its thread has done nothing for `idle_s`."""
         return self.silent_s(now) <= self._patience_s and now - self._worked_at <= idle_s
 
-    def _answer(self) -> None:
-        self._asked_at = None
+    def _acknowledge_probe(self) -> None:
+        self._probe_sent_at = None
 
 
 class LeaseThread:
@@ -358,8 +358,8 @@ class LeaseThread:
         """Begin; call it on the broker's event loop, once, also before the Lease is acquired."""
         pulse = Pulse(
             asyncio.get_running_loop().call_soon_threadsafe,
-            processor_time_of_this_thread(),
-            patience_s=_PATIENCE_IN_DURATIONS * keeper.lease.lease_duration_ms / 1000,
+            thread_cpu_clock(),
+            patience_s=_MAX_BUSY_LEASE_DURATIONS * keeper.lease.lease_duration_ms / 1000,
         )
         self._thread = threading.Thread(target=self._work, args=(keeper, pulse), name="lease", daemon=True)
         self._thread.start()
@@ -371,7 +371,7 @@ class LeaseThread:
         with contextlib.suppress(RuntimeError):  # it has ended by itself
             if self._loop is not None and self._running is not None:
                 self._loop.call_soon_threadsafe(self._running.cancel)
-        self._thread.join(_STOP_PATIENCE_S)
+        self._thread.join(_STOP_TIMEOUT_S)
 
     def _work(self, keeper: LeaseKeeper, pulse: Pulse) -> None:
         try:
@@ -385,30 +385,30 @@ class LeaseThread:
         self._loop, self._running = asyncio.get_running_loop(), asyncio.current_task()
         interval_s = keeper.renew_interval_s
         repeated_at = float("-inf")
-        hangs = False
+        is_hung = False
         store: ClusterStore | None = None
         try:
             while not keeper.lost:
-                await asyncio.sleep(interval_s / _LOOKS)
+                await asyncio.sleep(interval_s / _CHECKS_PER_INTERVAL)
                 now = self._loop.time()
                 pulse.look(now)
-                due = max(keeper.renewed_at + (1 + _LATE_SHARE) * interval_s, repeated_at + interval_s)
+                due = max(keeper.renewed_at + (1 + _LATE_FRACTION) * interval_s, repeated_at + interval_s)
                 if not keeper.lease.uid or now < due:
                     continue
-                hung, hangs = hangs, not pulse.lives(now, idle_s=interval_s)
-                if hangs:
-                    if not hung:
+                was_hung, is_hung = is_hung, not pulse.lives(now, idle_s=interval_s)
+                if is_hung:
+                    if not was_hung:
                         logger.warning("the event loop hangs: its lease %s is not renewed", keeper.lease.name)
                     continue
                 store = store if store is not None else await self._open_store()
-                if await _repeated(keeper, store):
+                if await _try_renewal(keeper, store):
                     repeated_at = now
         finally:
             if store is not None:
                 await store.close()
 
 
-async def _repeated(keeper: LeaseKeeper, store: ClusterStore) -> bool:
+async def _try_renewal(keeper: LeaseKeeper, store: ClusterStore) -> bool:
     """Make one attempt, and return whether the next may wait until it is due."""
     try:
         await keeper.repeat(store)
@@ -420,7 +420,7 @@ async def _repeated(keeper: LeaseKeeper, store: ClusterStore) -> bool:
     return True
 
 
-def processor_time_of_this_thread() -> Callable[[], float]:
+def thread_cpu_clock() -> Callable[[], float]:
     """Return what tells the processor time, in seconds, of the thread that calls this now; any thread may ask it."""
     if not hasattr(time, "pthread_getcpuclockid"):  # macOS: every loop that does not answer counts as busy
         return time.monotonic

@@ -46,7 +46,7 @@ def retirement_round(
     return entry.round
 
 
-def takes_no_role(state: ClusterState | None, broker_id: int, retired: int) -> bool:
+def is_retired(state: ClusterState | None, broker_id: int, retired: int) -> bool:
     """Whether a broker that retired in the round `retired` (0: never) leads and copies nothing now, whatever names it.
 
     Its retirement ends when the store says so: the broker leaves no more, or has to come back for another round. A
@@ -58,7 +58,7 @@ def takes_no_role(state: ClusterState | None, broker_id: int, retired: int) -> b
     return entry is not None and (entry.removing or entry.round == retired)
 
 
-def why_not_placed(
+def placement_obstacle(
     broker_id: int,
     cluster: Cluster | None,
     state: ClusterState | None,

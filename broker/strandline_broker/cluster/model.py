@@ -41,7 +41,7 @@ from uuid import UUID, uuid5
 
 import orjson
 
-from strandline_broker.cluster.topic_config import texts_of
+from strandline_broker.cluster.topic_config import config_strings
 from strandline_broker.security.acl import AclRule, read_fail_closed
 from strandline_broker.security.quotas import Quota
 
@@ -62,7 +62,7 @@ LABEL_CLUSTER: Final = f"{GROUP}/cluster"
 LABEL_TOPIC: Final = f"{GROUP}/topic"
 LABEL_CREATED_BY: Final = f"{GROUP}/created-by"
 CREATED_BY_KAFKA_ADMIN: Final = "kafka-admin"
-QUOTAS_OF_CLIENTS: Final = f"Quotas/{CREATED_BY_KAFKA_ADMIN}"
+CLIENT_QUOTAS_MANAGER: Final = f"Quotas/{CREATED_BY_KAFKA_ADMIN}"
 
 # For names that are made of others. Kubernetes allows 253, but a label value only 63 and a pod name even less in practice.
 _MAX_SLUG_LENGTH: Final = 40
@@ -373,7 +373,7 @@ class Cluster(DeclaredObject):
             replicas=spec.get("replicas", 3),
             flush=spec.get("flush", "Fsync"),
             kafka_admin=spec.get("kafkaAdmin", "All"),
-            config=texts_of(spec.get("config")),
+            config=config_strings(spec.get("config")),
             deletion_policy=spec.get("deletionPolicy", "Retain"),
             spec=spec,
             status=obj.get("status") or {},
@@ -462,7 +462,7 @@ class Topic(DeclaredObject):
             topic_name=spec.get("topicName") or meta.name,
             partitions=spec.get("partitions", 1),
             replicas=spec.get("replicas", (obj.get("status") or {}).get("replicas") or 1),
-            config=texts_of(spec.get("config")),
+            config=config_strings(spec.get("config")),
             deletion_policy=spec.get("deletionPolicy", "Retain"),
             deletion_grace_period=spec.get("deletionGracePeriod", "24h"),
             status=obj.get("status") or {},
@@ -865,7 +865,7 @@ class StorageReport:
 
     def to_annotation(self) -> str:
         """Return the text of the annotation; empty where there is nothing to say."""
-        if self == NOTHING_TO_REPORT:
+        if self == EMPTY_STORAGE_REPORT:
             return ""
         document: dict[str, Any] = {
             "bucket": self.bucket,
@@ -879,7 +879,7 @@ class StorageReport:
         return json.dumps({key: value for key, value in document.items() if value}, sort_keys=True)
 
 
-NOTHING_TO_REPORT: Final = StorageReport()
+EMPTY_STORAGE_REPORT: Final = StorageReport()
 
 
 def _text(document: dict[str, Any], key: str) -> str:
@@ -954,7 +954,7 @@ class BrokerLease:
     http: Endpoint | None = None
     writable: bool = True
     full: bool = False
-    storage: StorageReport = NOTHING_TO_REPORT
+    storage: StorageReport = EMPTY_STORAGE_REPORT
     unopened: str = ""
     node: str | None = None
     retired: int = 0
@@ -1102,7 +1102,7 @@ def lowest_format_version(leases: Iterable[BrokerLease]) -> int:
 
 
 _MAX_UNOPENED_CHARACTERS: Final = 4_000
-_MOST_PARTITIONS: Final = 10_000
+_MAX_RANGE_LENGTH: Final = 10_000
 
 
 def format_partitions(partitions: Iterable[tuple[str, int]]) -> str:
@@ -1111,7 +1111,7 @@ def format_partitions(partitions: Iterable[tuple[str, int]]) -> str:
     for topic, number in partitions:
         numbers.setdefault(topic, []).append(number)
     words: list[str] = []
-    room = _MAX_UNOPENED_CHARACTERS
+    remaining = _MAX_UNOPENED_CHARACTERS
     for topic, found in sorted(numbers.items()):
         ranges: list[list[int]] = []
         for number in sorted(found):
@@ -1120,12 +1120,12 @@ def format_partitions(partitions: Iterable[tuple[str, int]]) -> str:
             else:
                 ranges.append([number, number])
         shown = [f"{first}-{last}" if last > first else f"{first}" for first, last in ranges]
-        while shown and len(topic) + len(",".join(shown)) + 2 > room:
+        while shown and len(topic) + len(",".join(shown)) + 2 > remaining:
             del shown[len(shown) // 2 :]
         if not shown:
             break
         words.append(f"{topic}:{','.join(shown)}")
-        room -= len(words[-1]) + 1
+        remaining -= len(words[-1]) + 1
     return " ".join(words)
 
 
@@ -1138,7 +1138,7 @@ def parse_partitions(text: str) -> dict[str, frozenset[int]]:
         for part in ranges.split(","):
             first, _, last = part.partition("-")
             if first.isdecimal() and (last or first).isdecimal():
-                numbers.update(range(int(first), min(int(last or first), int(first) + _MOST_PARTITIONS) + 1))
+                numbers.update(range(int(first), min(int(last or first), int(first) + _MAX_RANGE_LENGTH) + 1))
         if numbers:
             found[topic] = frozenset(numbers)
     return found
@@ -1306,7 +1306,7 @@ class AccessRules:
     list, and it deletes the object when it goes away itself. Pass each rule through `acl.check_rule` first, which refuses
     what could never apply. Brokers obey a change as soon as they see it.
 
-    Quotas that Kafka clients set stand in an object of their own, managed by `QUOTAS_OF_CLIENTS`; `MAX_QUOTAS` fit in.
+    Quotas that Kafka clients set stand in an object of their own, managed by `CLIENT_QUOTAS_MANAGER`; `MAX_QUOTAS` fit in.
     """
 
     cluster: str

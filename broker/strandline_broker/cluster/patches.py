@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from strandline_broker.cluster.json_patch import pointer
 from strandline_broker.cluster.model import CLUSTER_STATE, PartitionSet, PartitionState, cluster_state_name
-from strandline_broker.cluster.store import ClusterStore, Operation, Test, decide_again
+from strandline_broker.cluster.store import ClusterStore, Operation, Test, retry_on_conflict
 
 
 class Patch(NamedTuple):
@@ -96,4 +96,4 @@ async def annotate_state(store: ClusterStore, cluster: str, annotation: str, val
             tests.append((path, metadata.get("annotations")))
         await store.patch_if(CLUSTER_STATE, name, uid=metadata["uid"], tests=tests, operations=[operation])
 
-    await decide_again(attempt)
+    await retry_on_conflict(attempt)

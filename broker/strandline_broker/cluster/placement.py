@@ -199,12 +199,12 @@ def assign_replicas(
         chosen = _choose(replication_factor, broker_ids, domains, placed, together)
         for broker_id in chosen:
             together.update((broker_id, other) for other in chosen if other != broker_id)
-        orders = [with_successor(_led(chosen, leader), placed.successions) for leader in chosen]
+        orders = [with_successor(_with_leader(chosen, leader), placed.successions) for leader in chosen]
         result.append(
             min(orders, key=lambda order: (placed.leaders[order[0]], placed.successions[order[:2]]))
         )
         placed.count(result[-1])
-    even_out_leaders(result, placed.leaders)
+    balance_leaders(result, placed.leaders)
     # Some have another leader now.
     for index, replicas in enumerate(result):
         result[index] = with_successor(replicas, successions)
@@ -217,10 +217,13 @@ def with_successor(replicas: tuple[int, ...], successions: Counter[tuple[int, ..
     leader, *followers = replicas
     if len(followers) < 2:
         return replicas
-    return (leader, *_led(followers, min(followers, key=lambda follower: successions[leader, follower])))
+    return (
+        leader,
+        *_with_leader(followers, min(followers, key=lambda follower: successions[leader, follower])),
+    )
 
 
-def _led(replicas: Sequence[int], leader: int) -> tuple[int, ...]:
+def _with_leader(replicas: Sequence[int], leader: int) -> tuple[int, ...]:
     return (leader, *(broker_id for broker_id in replicas if broker_id != leader))
 
 
@@ -250,7 +253,7 @@ def _choose(
     return chosen
 
 
-def even_out_leaders(
+def balance_leaders(
     placements: list[tuple[int, ...]], leaders: Counter[int], *, most: int | None = None
 ) -> None:
     """Reorder replicas until no chain of swaps could make the most loaded leader lead less.
@@ -278,7 +281,7 @@ def even_out_leaders(
         for index, new_leader in chain:
             leaders[placements[index][0]] -= 1
             leaders[new_leader] += 1
-            placements[index] = _led(placements[index], new_leader)
+            placements[index] = _with_leader(placements[index], new_leader)
             for other in placements[index][1:]:
                 offers[new_leader][other].append(index)
             waiting.add(new_leader)
@@ -326,19 +329,19 @@ def with_factor(
     if factor < 1:
         raise ValueError(f"the replication factor must be at least 1, not {factor}")
     domains = Domains(brokers)
-    takers = sorted(broker.broker_id for broker in brokers)
+    eligible = sorted(broker.broker_id for broker in brokers)
     result = list(replicas)
     while len(result) < factor:
-        others = [broker_id for broker_id in takers if broker_id not in result]
+        others = [broker_id for broker_id in eligible if broker_id not in result]
         if not others:
             raise NotEnoughBrokers(f"replication factor {factor} exceeds the {len(brokers)} brokers")
         sharing = domains.sharing(result)
         result.append(min(others, key=lambda b: (sharing(b), load.replicas[b], b)))
     added = result[len(replicas) :]
-    least = min(added, key=lambda b: load.leaders[b], default=None)
-    if least is not None and load.leaders[least] + 1 < load.leaders[result[0]]:
-        result.remove(least)
-        result.insert(0, least)
+    least_loaded = min(added, key=lambda b: load.leaders[b], default=None)
+    if least_loaded is not None and load.leaders[least_loaded] + 1 < load.leaders[result[0]]:
+        result.remove(least_loaded)
+        result.insert(0, least_loaded)
     while len(result) > factor:
         sharing = domains.sharing(result)
         preferred = result[0]
@@ -346,7 +349,7 @@ def with_factor(
             result,
             key=lambda b: (
                 b not in in_sync,
-                b not in takers,
+                b not in eligible,
                 b != preferred,
                 sharing(b),
                 load.replicas[b],

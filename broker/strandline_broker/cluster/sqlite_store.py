@@ -54,7 +54,7 @@ _RESERVE_BYTES: Final = _RESERVED_PAGES * _PAGE_BYTES
 _BUSY_TIMEOUT_MS: Final = 5_000
 # Who waits to write asks again after so long. SQLite asks every 100 ms in the end: beside a process that writes all the
 # time, others would not get their turn for seconds.
-_TURN_INTERVAL_MS: Final = 10
+_LOCK_RETRY_MS: Final = 10
 _SCHEMA: Final = (
     "CREATE TABLE counter (only INTEGER PRIMARY KEY CHECK (only = 1), version INTEGER NOT NULL)",
     "INSERT INTO counter VALUES (1, 0)",
@@ -80,12 +80,12 @@ T = TypeVar("T")
 _BATCH: Final = 256
 # Writes of this process that share one transaction, and with it one sync of the disk; fewer where they take longer than
 # others should wait.
-_WRITES_TOGETHER: Final = 64
-_TOGETHER_S: Final = 0.05
+_MAX_BATCH_WRITES: Final = 64
+_MAX_BATCH_S: Final = 0.05
 # After so many looks that found nothing but Leases, watches look so many times as rarely: to wake up is most of what an
 # idle process does.
-_LOOKS_UNTIL_REST: Final = 100
-_REST_FACTOR: Final = 3
+_IDLE_POLLS_BEFORE_SLOWDOWN: Final = 100
+_IDLE_POLL_FACTOR: Final = 3
 
 
 def connect(path: str, *, durable: bool = True) -> sqlite3.Connection:
@@ -163,7 +163,7 @@ class Engine:
         self._new_uid = new_uid
         self._now_ms = now_ms
 
-    def run_together(self, operations: Sequence[Callable[[Engine], object]]) -> list[object]:
+    def run_batch(self, operations: Sequence[Callable[[Engine], object]]) -> list[object]:
         """Run operations of this engine in one transaction; return what each returned, or the error that it raised.
 
         These are the first ones only, at least one, where all would keep other processes from writing for long. One
@@ -174,7 +174,7 @@ class Engine:
             return [self._outcome(operations[0])]
         outcomes: list[object] = []
         with self._transaction("IMMEDIATE"):
-            until = time.monotonic() + _TOGETHER_S
+            until = time.monotonic() + _MAX_BATCH_S
             for operation in operations:
                 outcomes.append(self._outcome(operation))
                 if time.monotonic() >= until:
@@ -235,7 +235,7 @@ class Engine:
         )
         name = new["metadata"]["name"]
         if kind == SECRET:
-            self._keep_private()
+            self._restrict_permissions()
         with self._transaction("IMMEDIATE"):
             if self._connection.execute(
                 "SELECT 1 FROM objects WHERE kind=? AND name=?", (kind, name)
@@ -275,7 +275,7 @@ class Engine:
             if marked is not None:
                 self._store(kind, marked, EventType.MODIFIED)
 
-    def keep_reserve(self) -> None:
+    def reserve_space(self) -> None:
         """Let the file have room for writes that come when the disk is full.
 
         Pages that were used once belong to the file for good, and so does what the log beside it grew to: more than it
@@ -300,7 +300,7 @@ class Engine:
         """Close the connection."""
         self._connection.close()
 
-    def _keep_private(self) -> None:
+    def _restrict_permissions(self) -> None:
         """Let only the owner of the file read it from now on; SQLite gives the files beside it the same mode."""
         (_, _, path) = self._connection.execute("PRAGMA database_list").fetchone()
         for file in map(Path, (path, f"{path}-wal", f"{path}-shm") if path else ()):
@@ -336,10 +336,10 @@ class Engine:
             "UPDATE kinds SET head=?, events=events+1 WHERE kind=? RETURNING events", (version, kind)
         ).fetchone()
         if events > self._history + self._history // 4:
-            self._cut_history(kind)
+            self._trim_history(kind)
         return obj
 
-    def _cut_history(self, kind: str) -> None:
+    def _trim_history(self, kind: str) -> None:
         execute = self._connection.execute
         (floor,) = execute(
             "SELECT version FROM events WHERE kind=? ORDER BY version DESC LIMIT 1 OFFSET ?",
@@ -355,7 +355,7 @@ class Engine:
         else:
             begin, end, undo = f"BEGIN {mode}", "COMMIT", "ROLLBACK"
         if begin == "BEGIN IMMEDIATE":
-            self._begin_to_write()
+            self._begin_write()
         else:
             self._connection.execute(begin)
         try:
@@ -367,11 +367,11 @@ class Engine:
                     self._connection.execute(statement)
             raise
 
-    def _begin_to_write(self) -> None:
+    def _begin_write(self) -> None:
         """Wait for this connection's turn. Raises sqlite3.OperationalError when it does not come."""
         execute = self._connection.execute
         deadline = time.monotonic() + _BUSY_TIMEOUT_MS / 1000
-        execute(f"PRAGMA busy_timeout={_TURN_INTERVAL_MS}")
+        execute(f"PRAGMA busy_timeout={_LOCK_RETRY_MS}")
         try:
             while True:
                 try:
@@ -408,15 +408,15 @@ class _Watcher:
 class _Worker:
     """One thread with one connection, opened at first use.
 
-    Up to `together` operations that wait while the thread is busy run in one transaction: a disk that syncs a hundred
+    Up to `batch_size` operations that wait while the thread is busy run in one transaction: a disk that syncs a hundred
     times a second takes more than a hundred writes.
     """
 
-    __slots__ = ("_engine", "_executor", "_open", "_together", "_waiting")
+    __slots__ = ("_batch_size", "_engine", "_executor", "_open", "_waiting")
 
-    def __init__(self, open_engine: Callable[[], Engine], name: str, *, together: int) -> None:
+    def __init__(self, open_engine: Callable[[], Engine], name: str, *, batch_size: int) -> None:
         self._open = open_engine
-        self._together = together
+        self._batch_size = batch_size
         self._engine: Engine | None = None
         self._executor = ThreadPoolExecutor(max_workers=1, thread_name_prefix=name)
         self._waiting: deque[tuple[Callable[[Engine], Any], Future[Any]]] = deque()
@@ -430,14 +430,14 @@ class _Worker:
 
     def _work(self) -> None:
         """Run what waits; there is one call for each operation, and most find that an earlier one took theirs along."""
-        batch = [self._waiting.popleft() for _ in range(min(len(self._waiting), self._together))]
+        batch = [self._waiting.popleft() for _ in range(min(len(self._waiting), self._batch_size))]
         if not batch:
             return
         outcomes: Sequence[object]
         try:
             if self._engine is None:
                 self._engine = self._open()
-            outcomes = self._engine.run_together([operation for operation, _ in batch])
+            outcomes = self._engine.run_batch([operation for operation, _ in batch])
         except sqlite3.Error as error:
             outcomes = [Unavailable(f"the cluster store: {error}") for _ in batch]
         except Exception as error:  # noqa: BLE001 - whoever asked gets it
@@ -450,7 +450,7 @@ class _Worker:
             else:
                 done.set_result(outcome)
         if left:
-            time.sleep(_TURN_INTERVAL_MS / 1000)  # other processes, which asked meanwhile, have their turn
+            time.sleep(_LOCK_RETRY_MS / 1000)  # other processes, which asked meanwhile, have their turn
 
     async def close(self) -> None:
         """Close the connection when everything before is done."""
@@ -493,16 +493,16 @@ class SqliteStore:
             "now_ms": now_ms,
         }
         self._poll_interval_s = poll_interval_s
-        self._writer = _Worker(self._open, "cluster-store-writes", together=_WRITES_TOGETHER)
+        self._writer = _Worker(self._open, "cluster-store-writes", batch_size=_MAX_BATCH_WRITES)
         # One connection is all that a store in memory has.
         self._reader = (
-            _Worker(self._open, "cluster-store-reads", together=1) if self._shared else self._writer
+            _Worker(self._open, "cluster-store-reads", batch_size=1) if self._shared else self._writer
         )
         self._watchers: set[_Watcher] = set()
         self._poll_connection: sqlite3.Connection | None = None
         self._poll_timer: asyncio.TimerHandle | None = None
         self._seen_data_version = -1
-        self._looks_in_vain = 0
+        self._idle_polls = 0
         self._closed = False
 
     async def cluster_name(self, wanted: str) -> str:
@@ -558,7 +558,7 @@ class SqliteStore:
                     lambda engine: engine.events_after(watcher.kind, watcher.position, _BATCH)
                 )
                 if events and kind != LEASE:
-                    self._looks_in_vain = 0
+                    self._idle_polls = 0
                 for event in events:
                     watcher.position = int(event.version)
                     yield event
@@ -570,10 +570,10 @@ class SqliteStore:
             if not self._watchers:
                 self._stop_polling()
 
-    async def keep_reserve(self) -> None:
+    async def reserve_space(self) -> None:
         """Let the store take writes also when its disk is full; to be called now and then. Raises Unavailable."""
         if self._shared:
-            await self._writer.submit(lambda engine: engine.keep_reserve())
+            await self._writer.submit(lambda engine: engine.reserve_space())
 
     async def close(self) -> None:
         """See `ClusterStore.close`."""
@@ -625,7 +625,7 @@ class SqliteStore:
 
     def _start_polling(self) -> None:
         if self._shared and self._poll_timer is None and not self._closed:
-            factor = _REST_FACTOR if self._looks_in_vain > _LOOKS_UNTIL_REST else 1
+            factor = _IDLE_POLL_FACTOR if self._idle_polls > _IDLE_POLLS_BEFORE_SLOWDOWN else 1
             self._poll_timer = asyncio.get_running_loop().call_later(
                 factor * self._poll_interval_s, self._poll
             )
@@ -637,7 +637,7 @@ class SqliteStore:
 
     def _poll(self) -> None:
         self._poll_timer = None
-        self._looks_in_vain += 1
+        self._idle_polls += 1
         try:
             if self._poll_connection is None:
                 self._poll_connection = connect(self._path)

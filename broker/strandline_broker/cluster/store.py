@@ -208,7 +208,7 @@ class ClusterStore(Protocol):
         ...
 
 
-async def decide_again(
+async def retry_on_conflict(
     attempt: Callable[[], Awaitable[_Result]],
     *,
     changed: tuple[type[StoreError], ...] = (Conflict,),

@@ -98,7 +98,7 @@ def parse_whole_number(text: str, unit: Unit = Unit.NOTHING) -> int:
     raise ValueError(f"write {unit.advice}")
 
 
-def texts_of(values: Mapping[str, Any] | None) -> dict[str, str]:
+def config_strings(values: Mapping[str, Any] | None) -> dict[str, str]:
     """Return a map of settings from a manifest as Kafka's texts: YAML also has numbers, `true`, and nothing at all."""
     return {str(name): _text_of(value) for name, value in (values or {}).items() if value is not None}
 
@@ -191,13 +191,13 @@ def _parse_boolean(config: TopicConfig, text: str) -> Value:
 
 
 def _parse_integer(config: TopicConfig, text: str) -> Value:
-    bound = _INT_MAX if config.type is ConfigType.INT else LONG_MAX
+    limit = _INT_MAX if config.type is ConfigType.INT else LONG_MAX
     try:
         number = parse_whole_number(text, Unit.of(config.name))
     except ValueError as advice:
         raise config.refusal(text, f"Not a number of type {config.type.name}; {advice}") from None
-    if not -bound - 1 <= number <= bound:
-        raise config.refusal(text, f"Not a number of type {config.type.name}; the largest is {bound}")
+    if not -limit - 1 <= number <= limit:
+        raise config.refusal(text, f"Not a number of type {config.type.name}; the largest is {limit}")
     return number
 
 

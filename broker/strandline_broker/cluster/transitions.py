@@ -122,7 +122,7 @@ def keeps_former_members(isr_size: int, min_isr: int) -> bool:
     return isr_size < min_isr
 
 
-def may_lose_bytes_and_lead(state: PartitionState, min_isr: int, *, flush_replicated: bool) -> bool:
+def may_lead_after_data_loss(state: PartitionState, min_isr: int, *, flush_replicated: bool) -> bool:
     """Whether a sole member whose log may have lost bytes may lead all the same.
 
     With a minimum of one and acknowledgement from memory, one broker's crash was accepted as a risk; waiting
@@ -315,7 +315,7 @@ def spared(state: PartitionState, *, live: Live, min_isr: int) -> tuple[int, ...
     return tuple(leaving[: max(0, len(state.isr) - effective_min_isr(min_isr, state))])
 
 
-def does_without(state: PartitionState, broker_id: int, *, live: Live, min_isr: int) -> bool:
+def is_available_without(state: PartitionState, broker_id: int, *, live: Live, min_isr: int) -> bool:
     """Whether a partition is led by a living broker, with the minimum in sync, all without this one."""
     others = sum(ref.broker_id != broker_id for ref in state.isr)
     return state.leader != broker_id and state.leader in live and others >= effective_min_isr(min_isr, state)
@@ -430,16 +430,18 @@ def elect(
         lost = replaced_logs(state, live, rules)
         alone = with_isr(state, [_ref(leader)], min_isr=min_isr, lost=lost, rules=rules)
         return Election(_led_by(alone, leader, rules, like=state), ElectionResult.ELIGIBLE)
-    if may_lose_bytes_and_lead(state, effective_min_isr(min_isr, state), flush_replicated=flush_replicated):
+    if may_lead_after_data_loss(state, effective_min_isr(min_isr, state), flush_replicated=flush_replicated):
         sole = live.get(state.isr[0].broker_id)
         if sole is not None:
-            return Election(_alone(state, sole, rules, tierable=tierable), ElectionResult.POSSIBLE_LOSS)
+            return Election(
+                _with_sole_leader(state, sole, rules, tierable=tierable), ElectionResult.POSSIBLE_LOSS
+            )
     is_restored = state.recovering and not (state.isr or state.elr)
     if unclean_allowed or is_restored:
-        anyone = _unclean_candidates(state, live, replaced, rules)
-        if anyone:
+        candidates = _unclean_candidates(state, live, replaced, rules)
+        if candidates:
             outcome = ElectionResult.RESTORED if is_restored else ElectionResult.UNCLEAN
-            return Election(_alone(state, anyone[0], rules, tierable=tierable), outcome)
+            return Election(_with_sole_leader(state, candidates[0], rules, tierable=tierable), outcome)
     if state.leader == NO_LEADER:
         return Election(state, ElectionResult.UNCHANGED)
     return Election(depose(state), ElectionResult.OFFLINE)
@@ -548,18 +550,20 @@ def _unclean_candidates(
     only being added has part of a log, or none. It is no candidate while an older one may come back: without the
     reassignment, the partition would have waited for that one and lost nothing.
     """
-    poor = {ref.broker_id for ref in replaced_logs(state, live, rules)}.union(replaced)
+    suspect = {ref.broker_id for ref in replaced_logs(state, live, rules)}.union(replaced)
     awaited = any(
-        broker_id not in live and broker_id not in state.adding and broker_id not in poor
+        broker_id not in live and broker_id not in state.adding and broker_id not in suspect
         for broker_id in state.replicas
     )
     return sorted(
         (live[b] for b in state.replicas if b in live and not (awaited and b in state.adding)),
-        key=lambda broker: (broker.broker_id in state.adding, broker.broker_id in poor, broker.draining),
+        key=lambda broker: (broker.broker_id in state.adding, broker.broker_id in suspect, broker.draining),
     )
 
 
-def _alone(state: PartitionState, broker: BrokerIdentity, rules: Rules, *, tierable: bool) -> PartitionState:
+def _with_sole_leader(
+    state: PartitionState, broker: BrokerIdentity, rules: Rules, *, tierable: bool
+) -> PartitionState:
     # Nobody else stays eligible: their logs need not agree with the one that counts from now on.
     recovering = state.recovering or tierable
     return _led_by(replace(state, isr=(_ref(broker),), elr=(), recovering=recovering), broker, rules)
@@ -628,8 +632,8 @@ def start_reassignment(state: PartitionState, target: Sequence[int]) -> Partitio
     """
     if not target or len(set(target)) != len(target):
         raise ValueError(f"a partition needs replicas on different brokers, not {list(target)}")
-    matters = {ref.broker_id for ref in (*state.isr, *state.elr)} | {state.leader}
-    old = [broker_id for broker_id in state.replicas if broker_id not in state.adding or broker_id in matters]
+    needed = {ref.broker_id for ref in (*state.isr, *state.elr)} | {state.leader}
+    old = [broker_id for broker_id in state.replicas if broker_id not in state.adding or broker_id in needed]
     adding = tuple(
         broker_id for broker_id in target if broker_id not in state.replicas or broker_id in state.adding
     )
@@ -722,7 +726,7 @@ def advance_reassignment(
     return elect(state, live=leaving, min_isr=min_isr, rules=rules).state
 
 
-def give_up_replicas(state: PartitionState, leaving: Collection[int], *, min_isr: int) -> PartitionState:
+def drop_leaving_replicas(state: PartitionState, leaving: Collection[int], *, min_isr: int) -> PartitionState:
     """Return a partition of a deleted topic without its replicas on brokers that leave; the very same if one is needed.
 
     Brokers before format version 3 cannot copy a deleted topic. It does without a replica while enough others are in

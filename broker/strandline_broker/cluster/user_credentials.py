@@ -46,14 +46,14 @@ from strandline_broker.cluster.store import (
     NotFound,
     Operation,
     StoreError,
-    decide_again,
+    retry_on_conflict,
 )
 
 logger = logging.getLogger(__name__)
 
-OF_USER: Final = "user."
+USER_KEY_PREFIX: Final = "user."
 """Entries of User resources begin with it; the name of the User follows, or `<namespace>_<name>` of another namespace."""
-OF_CLIENT: Final = "client."
+CLIENT_KEY_PREFIX: Final = "client."
 """Entries that Kafka clients made begin with it."""
 SALT_SECRET: Final = "salt-secret"  # noqa: S105 - the name of an entry
 MAX_BYTES: Final = 900_000
@@ -105,7 +105,7 @@ def credentials_secret_name(cluster: str) -> str:
 
 def client_key(user: str) -> str:
     """Return the key of a user whom a Kafka client made: users may be named as no key may be."""
-    return OF_CLIENT + hashlib.sha256(user.encode()).hexdigest()[:32]
+    return CLIENT_KEY_PREFIX + hashlib.sha256(user.encode()).hexdigest()[:32]
 
 
 def new_credentials_secret(cluster: str) -> Object:
@@ -120,7 +120,7 @@ def entries_of(data: Mapping[str, str]) -> dict[str, UserEntry]:
     """Return the users in a Secret's `data` by key. An entry that cannot be read is logged and left out."""
     found = {}
     for key, text in data.items():
-        if not key.startswith((OF_USER, OF_CLIENT)):
+        if not key.startswith((USER_KEY_PREFIX, CLIENT_KEY_PREFIX)):
             continue
         try:
             found[key] = UserEntry.decode(text)
@@ -165,9 +165,9 @@ async def change_credentials(
         stored = await store.patch_if(SECRET, name, uid=metadata["uid"], tests=tests, operations=operations)
         return str(stored["metadata"]["resourceVersion"])
 
-    version = await decide_again(attempt, changed=(Conflict, NotFound, AlreadyExists))
+    version = await retry_on_conflict(attempt, changed=(Conflict, NotFound, AlreadyExists))
     if version:
-        await _tell(store, cluster, version)
+        await _notify_brokers(store, cluster, version)
     return bool(version)
 
 
@@ -209,7 +209,7 @@ async def announce_credentials(store: ClusterStore, cluster: str) -> None:
             await annotate_state(store, cluster, ANNOTATION_USERS_VERSION, version)
 
 
-async def _tell(store: ClusterStore, cluster: str, version: str) -> None:
+async def _notify_brokers(store: ClusterStore, cluster: str, version: str) -> None:
     """Let the brokers read the Secret now. What is written counts in any case, only later."""
     try:
         await annotate_state(store, cluster, ANNOTATION_USERS_VERSION, version)

@@ -27,7 +27,7 @@ from uuid import UUID
 import orjson
 
 from strandline_broker.cluster.backoff import Backoff
-from strandline_broker.cluster.cluster_settings import replicas_in
+from strandline_broker.cluster.cluster_settings import count_replicas
 from strandline_broker.cluster.model import (
     ACCESS_RULES,
     CLUSTER,
@@ -102,7 +102,7 @@ _details: Final = operator.attrgetter(
 BROKER_KINDS: Final = (LEASE, CLUSTER, CLUSTER_STATE, PARTITION_SET, ACCESS_RULES)
 CONTROLLER_KINDS: Final = (LEASE, CLUSTER, CLUSTER_STATE, PARTITION_SET, TOPIC, REBALANCE)
 # What elections do without. An API server that lacks the definition of such a kind must not stop them.
-_DISPENSABLE_KINDS: Final = frozenset({REBALANCE, ACCESS_RULES})
+_OPTIONAL_KINDS: Final = frozenset({REBALANCE, ACCESS_RULES})
 
 # A watch that lasted so long, in seconds, did not fail to begin.
 _SHORT_WATCH_S: Final = 10.0
@@ -186,7 +186,7 @@ class ClusterCache:
         self.version = 0
         # By kind and name, in the order of their versions; and the version up to which some are missing.
         self._changed: OrderedDict[tuple[str, str], Changed] = OrderedDict()
-        self._forgotten = 0
+        self._evicted_version = 0
         self._objects: dict[str, dict[str, Typed]] = {kind: {} for kind in _PARSERS}
         # Kinds of which there was a whole list, from the store or the copy on disk.
         self._listed: set[str] = set()
@@ -363,7 +363,7 @@ class ClusterCache:
             self._encoded[kind][name] = _encode(obj)
         if isinstance(new, Cluster):
             self._last_cluster = new, self._encoded[kind][name]
-        change = Change(kind, name, old, new, old is None or not _same_substance(old, new))
+        change = Change(kind, name, old, new, old is None or not _is_equivalent(old, new))
         self._index(change)
         return change
 
@@ -383,7 +383,7 @@ class ClusterCache:
 
     def _index(self, change: Change) -> None:
         if change.substantial and change.kind not in (TOPIC, REBALANCE, USER):
-            self._note(change)
+            self._record_change(change)
         if change.kind == LEASE:
             for lease in (change.old, change.new):
                 if isinstance(lease, BrokerLease):
@@ -399,7 +399,7 @@ class ClusterCache:
                 if isinstance(part, PartitionSet):
                     self._index_topic(part.topic_id, part.topic_name)
 
-    def _note(self, change: Change) -> None:
+    def _record_change(self, change: Change) -> None:
         self.version += 1
         key = change.kind, change.name
         former = self._changed.pop(key, None)
@@ -408,11 +408,11 @@ class ClusterCache:
             topics |= former.topics
         self._changed[key] = Changed(self.version, *key, frozenset(topics))
         if len(self._changed) > _CHANGES_MAX:
-            self._forgotten = self._changed.popitem(last=False)[1].version
+            self._evicted_version = self._changed.popitem(last=False)[1].version
 
     def changed_since(self, version: int) -> list[Changed] | None:
         """Return what changed after a version, the latest first; None: too much to be remembered."""
-        if version < self._forgotten:
+        if version < self._evicted_version:
             return None
         return list(itertools.takewhile(lambda one: one.version > version, reversed(self._changed.values())))
 
@@ -453,7 +453,7 @@ class ClusterCache:
         topic = self._by_name.get(name)
         if topic is not None:
             self.partition_count += sign * topic.partition_count
-            self.replica_count += sign * sum(map(replicas_in, topic.slices))
+            self.replica_count += sign * sum(map(count_replicas, topic.slices))
 
     # -- copy on disk --
 
@@ -512,10 +512,10 @@ class ClusterCache:
                 if number == len(lines):
                     break  # it was being written when the broker ended, so it was not used
                 raise ValueError("what was appended to the saved cluster state is damaged")
-            changes += self._take_appended(orjson.loads(line[9:]))
+            changes += self._apply_appended(orjson.loads(line[9:]))
         return changes
 
-    def _take_appended(self, saved: Mapping[str, Any]) -> Iterator[Change]:
+    def _apply_appended(self, saved: Mapping[str, Any]) -> Iterator[Change]:
         for kind, objects in saved["objects"].items():
             self._listed.add(kind)
             yield from filter(None, (self._put(kind, obj) for obj in objects))
@@ -535,7 +535,7 @@ def _cluster_of(value: Typed) -> str:
     return value.name if isinstance(value, Cluster) else value.cluster
 
 
-def _same_substance(old: Typed, new: Typed) -> bool:
+def _is_equivalent(old: Typed, new: Typed) -> bool:
     if isinstance(old, BrokerLease) and isinstance(new, BrokerLease):
         return bool(_details(old) == _details(new))
     if isinstance(old, Cluster | Topic | User) and isinstance(new, Cluster | Topic | User):
@@ -633,7 +633,7 @@ class ClusterView(ClusterCache):
         await self.wait_until(lambda view: view.fresh_since is None or view._done[kind] >= wanted)
         return self._done[kind] >= wanted
 
-    def silent_brokers(self) -> frozenset[int]:
+    def stale_brokers(self) -> frozenset[int]:
         """Return the brokers whose Leases have stood still for longer than they last, by this process's clock.
 
         To show, not to decide by: whether a broker lives is for the controller to say. Nobody is silent while the store is
@@ -712,7 +712,7 @@ class ClusterView(ClusterCache):
     def _mark_fresh(self, kind: str) -> None:
         self._fresh.add(kind)
         self.failures = 0
-        if self.fresh_since is None and self._fresh.issuperset(set(self._kinds) - _DISPENSABLE_KINDS):
+        if self.fresh_since is None and self._fresh.issuperset(set(self._kinds) - _OPTIONAL_KINDS):
             self.fresh_since = asyncio.get_running_loop().time()
         self._wake()
 
@@ -721,7 +721,7 @@ class ClusterView(ClusterCache):
         return kind in self._fresh
 
     def _mark_stale(self, kind: str, error: Unavailable) -> None:
-        if kind in _DISPENSABLE_KINDS:
+        if kind in _OPTIONAL_KINDS:
             if kind in self._fresh or not self.failures:
                 logger.warning("%s objects cannot be followed; all else goes on: %s", kind, error)
             self._fresh.discard(kind)

@@ -19,7 +19,7 @@ import orjson
 
 from strandline_broker.cluster.backoff import Backoff
 from strandline_broker.cluster.model import CLUSTER_STATE, ClusterState, cluster_state_name
-from strandline_broker.cluster.store import ClusterStore, Conflict, NotFound, Unavailable, decide_again
+from strandline_broker.cluster.store import ClusterStore, Conflict, NotFound, Unavailable, retry_on_conflict
 from strandline_broker.errors import ErrorCode, KafkaError
 
 if TYPE_CHECKING:
@@ -63,7 +63,7 @@ async def allocate_block(store: ClusterStore, cluster: str, *, rng: random.Rando
 
     backoff = Backoff(rng if rng is not None else random.SystemRandom(), first_s=0.005, cap_s=0.5)
     try:
-        return await decide_again(attempt, attempts=_MAX_ATTEMPTS, backoff=backoff)
+        return await retry_on_conflict(attempt, attempts=_MAX_ATTEMPTS, backoff=backoff)
     except Conflict as error:
         raise Unavailable("others take producer ids all the time") from error
 

@@ -29,7 +29,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias, cast
 from uuid import UUID
 
 from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS, INTERNAL_TOPICS
-from strandline_broker.cluster.leaving import retirement_round, takes_no_role
+from strandline_broker.cluster.leaving import is_retired, retirement_round
 from strandline_broker.cluster.model import (
     CLUSTER_STATE,
     HIDDEN_PARTITIONS_VERSION,
@@ -325,7 +325,7 @@ class ReplicaManager:
     @property
     def has_retired(self) -> bool:
         """Whether this broker leads and copies nothing, whatever names it, because it leaves (`cluster.leaving`)."""
-        return takes_no_role(self._view.state, self._broker_id, self._retired)
+        return is_retired(self._view.state, self._broker_id, self._retired)
 
     def stay_retired(self, leaving_round: int) -> None:
         """Go on as the last life of this broker ended, which had retired in that round; 0 if it had not."""

@@ -14,7 +14,7 @@ from uuid import UUID
 from strandline_broker.api.fetch_sessions import FetchSessionCache
 from strandline_broker.api.handlers.fetch_replica import ReplicaFetchHandler
 from strandline_broker.cluster.model import ReplicaRef
-from strandline_broker.cluster.transitions import does_without, effective_min_isr, spared
+from strandline_broker.cluster.transitions import effective_min_isr, is_available_without, spared
 from strandline_broker.replica.copying import Copying, CopyLimit, Standing, standing
 from strandline_broker.replica.fetcher import Fetchers, FetchSettings
 from strandline_broker.replica.former_copies import FormerCopies
@@ -55,7 +55,7 @@ def is_awaited(view: ClusterCache, own: int) -> bool:
     """
     live = live_brokers(view)
     replicas = [
-        does_without(state, own, live=live, min_isr=slice_.min_insync_replicas)
+        is_available_without(state, own, live=live, min_isr=slice_.min_insync_replicas)
         for topic in view.topics.values()
         for index, state in topic.partitions()
         if own in state.replicas and (slice_ := topic.partition_set(index)) is not None

@@ -258,7 +258,7 @@ class TopicSweeper:
         """Sweep if it is this broker's turn, and time."""
         state = self._view.state
         purged = state.purged_topic_ids if state is not None else ()
-        if not purged or whose_turn(self._view.leases, self._view.silent_brokers()) != self._broker_id:
+        if not purged or whose_turn(self._view.leases, self._view.stale_brokers()) != self._broker_id:
             # The next broker whose turn it is begins at once: it does not know what was swept.
             self._purged = ()
             return

@@ -24,7 +24,7 @@ from strandline_broker.cluster.json_patch import apply as apply_patch
 from strandline_broker.cluster.json_patch import pointer
 from strandline_broker.cluster.model import CLUSTER, TOPIC, Cluster, Object, Topic
 from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_broker.cluster.store import AlreadyExists, Conflict, NotFound, Operation, decide_again
+from strandline_broker.cluster.store import AlreadyExists, Conflict, NotFound, Operation, retry_on_conflict
 from strandline_operator.cli.layout import ANNOTATION_RESTORED_FROM, CLUSTER_NAME
 from strandline_operator.cli.output import escape_json
 from strandline_operator.cli.scale_check import scale_down_problem, scale_down_warning
@@ -174,7 +174,7 @@ class ApplyPlanner:
             return change
 
         try:
-            return await decide_again(attempt, changed=_CHANGED)
+            return await retry_on_conflict(attempt, changed=_CHANGED)
         except _CHANGED:
             raise _rejection(document, "changed all the time; try again") from None
 

@@ -103,7 +103,7 @@ class DataDir:
         """Takes the space that `release_reserve` gives back."""
         return self.path / "space-reserve"
 
-    def keep_reserve(self) -> None:
+    def reserve_space(self) -> None:
         """Keep some space for the next start, where there is plenty. Raises OSError."""
         if self.reserve_file.exists() or shutil.disk_usage(self.path).free < 4 * _RESERVE_BYTES:
             return

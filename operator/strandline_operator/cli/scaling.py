@@ -36,7 +36,7 @@ from strandline_broker.cluster.model import (
     new_object,
 )
 from strandline_broker.cluster.sqlite_store import SqliteStore
-from strandline_broker.cluster.store import AlreadyExists, Conflict, NotFound, decide_again
+from strandline_broker.cluster.store import AlreadyExists, Conflict, NotFound, retry_on_conflict
 from strandline_operator.cli import summary
 from strandline_operator.cli.apply_plan import ANNOTATION_SOURCE
 from strandline_operator.cli.client import names_of
@@ -423,7 +423,7 @@ class _Session:
             return old, new
 
         try:
-            old, new = await decide_again(attempt, changed=(Conflict, NotFound))
+            old, new = await retry_on_conflict(attempt, changed=(Conflict, NotFound))
         except ManifestError as error:
             raise click.ClickException(str(error)) from None
         except Conflict:
@@ -545,7 +545,7 @@ class _Session:
             uid: str = made["metadata"]["uid"]
             return uid
 
-        return await decide_again(attempt, changed=(AlreadyExists, Conflict, NotFound))
+        return await retry_on_conflict(attempt, changed=(AlreadyExists, Conflict, NotFound))
 
     async def _until(
         self,

@@ -28,7 +28,7 @@ from strandline_broker.cluster.placement import (
     Domains,
     Load,
     NotEnoughBrokers,
-    even_out_leaders,
+    balance_leaders,
     with_factor,
     with_successor,
 )
@@ -484,7 +484,7 @@ class _Draft:
 
     def _order(self, partitions: Sequence[_Partition], leaders: Counter[int], most: int) -> None:
         placements = [one.after for one in partitions]
-        even_out_leaders(placements, leaders.copy(), most=most)
+        balance_leaders(placements, leaders.copy(), most=most)
         for one, replicas in zip(partitions, placements, strict=True):
             if replicas[0] != one.after[0]:
                 self._put(one, replicas)

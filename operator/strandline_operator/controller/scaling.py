@@ -260,7 +260,8 @@ def _empty_trash(world: World) -> Iterator[Action]:
         for slice_ in sets.slices:
             minimum = slice_.min_insync_replicas
             states = tuple(
-                transitions.give_up_replicas(state, leaving, min_isr=minimum) for state in slice_.partitions
+                transitions.drop_leaving_replicas(state, leaving, min_isr=minimum)
+                for state in slice_.partitions
             )
             if states != slice_.partitions:
                 new = replace(slice_, partitions=states, topic_epoch=slice_.topic_epoch + 1)

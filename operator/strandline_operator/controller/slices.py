@@ -7,7 +7,7 @@ from typing import Any
 from uuid import UUID
 
 from strandline_broker.cluster import placement, transitions
-from strandline_broker.cluster.cluster_settings import PartitionRoom
+from strandline_broker.cluster.cluster_settings import PartitionCapacity
 from strandline_broker.cluster.model import (
     PARTITION_SET,
     SLICE_SIZE,
@@ -29,7 +29,7 @@ class Placer:
     def __init__(self, world: World) -> None:
         self._world = world
         self._load: placement.Load | None = None
-        self._room: PartitionRoom | None = None
+        self._room: PartitionCapacity | None = None
 
     @property
     def load(self) -> placement.Load:
@@ -39,11 +39,11 @@ class Placer:
         return self._load
 
     @property
-    def room(self) -> PartitionRoom:
+    def room(self) -> PartitionCapacity:
         """How many more partitions there may be, with what this pass has granted."""
         if self._room is None:
             inventory = self._world.inventory
-            self._room = PartitionRoom(self._world.cluster, self._world.known_brokers)
+            self._room = PartitionCapacity(self._world.cluster, self._world.known_brokers)
             self._room.add(inventory.partitions, inventory.replicas)
         return self._room
 

@@ -366,7 +366,7 @@ def _has_room_for_replicas(placer: Placer, sets: TopicSets, factor: int, trouble
     missing = sum(
         len(slice_.partitions) * max(0, factor - replication_factor(slice_)) for slice_ in sets.slices
     )
-    refusal = placer.room.take_replicas(missing)
+    refusal = placer.room.reserve_replicas(missing)
     if refusal:
         troubles.append(Trouble(Reason.TOO_MANY_PARTITIONS, refusal, stalled=True))
     return not refusal

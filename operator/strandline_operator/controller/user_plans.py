@@ -24,7 +24,7 @@ from typing import Final, NamedTuple
 
 from strandline_broker.cluster.model import GROUP, MALFORMED, MAX_RULES, USER, AccessRules, Object, User
 from strandline_broker.cluster.store import Invalid, StoreError, Unavailable
-from strandline_broker.cluster.user_credentials import OF_USER, UserEntry, client_key
+from strandline_broker.cluster.user_credentials import USER_KEY_PREFIX, UserEntry, client_key
 from strandline_broker.security import acl
 from strandline_broker.security.acl import AclRule, PatternType, Permission
 from strandline_broker.security.quotas import Quota
@@ -127,7 +127,7 @@ class Pending(NamedTuple):
 
 def key_of(owner: str) -> str:
     """Return the key of a User. Kubernetes names have no underscore, and the keys of a Secret have a length limit."""
-    key = f"{OF_USER}{owner.replace('/', '_')}"
+    key = f"{USER_KEY_PREFIX}{owner.replace('/', '_')}"
     if len(key) <= _MAX_KEY_LENGTH:
         return key
     return f"{key[: _MAX_KEY_LENGTH - _DIGEST_LENGTH - 1]}_{_digest(owner)}"
@@ -135,7 +135,7 @@ def key_of(owner: str) -> str:
 
 def owner_namespace(key: str) -> str:
     """Return the namespace in a key, or the empty string for the Cluster's namespace."""
-    namespace, separator, _ = key.removeprefix(OF_USER).partition("_")
+    namespace, separator, _ = key.removeprefix(USER_KEY_PREFIX).partition("_")
     return namespace if separator and len(namespace) <= _MAX_NAMESPACE_LENGTH else ""
 
 
@@ -250,7 +250,9 @@ def plan_users(declared: Declared, stored: Stored, *, revoke_only: bool = False)
         for owner, user in declared.users.items()
     }
     usernames = {
-        key: entry.name for key, entry in (stored.credentials or {}).items() if key.startswith(OF_USER)
+        key: entry.name
+        for key, entry in (stored.credentials or {}).items()
+        if key.startswith(USER_KEY_PREFIX)
     }
     usernames |= {key: rules.username or "" for key, rules in (stored.rules or {}).items()}
     unknown = {key for key in usernames if key not in plans and _may_exist(key, declared, stored)}

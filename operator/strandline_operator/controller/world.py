@@ -12,7 +12,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
-from strandline_broker.cluster.cluster_settings import config_defaults, replicas_in
+from strandline_broker.cluster.cluster_settings import config_defaults, count_replicas
 from strandline_broker.cluster.model import (
     HIDDEN_PARTITIONS_VERSION,
     BrokerIdentity,
@@ -223,7 +223,7 @@ class Inventory:
                 del self.deleted[sets.topic_id]
             return
         self.partitions += sign * sets.partition_count
-        self.replicas += sign * sum(map(replicas_in, sets.slices))
+        self.replicas += sign * sum(map(count_replicas, sets.slices))
 
 
 def _served_slices(sets: TopicSets | None) -> tuple[PartitionSet, ...]:

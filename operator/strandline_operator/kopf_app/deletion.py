@@ -11,7 +11,7 @@ import asyncio
 import logging
 from typing import Final
 
-from strandline_broker.cluster.kubernetes_api import ApiRefusal, Denied
+from strandline_broker.cluster.kubernetes_api import ApiRejection, Denied
 from strandline_broker.cluster.model import (
     ACCESS_RULES,
     API_VERSION,
@@ -79,7 +79,7 @@ async def _erase(client: KubernetesClient, namespace: str, name: str, uid: str) 
             if not pods:
                 await _remove(client, LEASE, namespace, name)
                 return
-        except (ApiRefusal, Unavailable) as error:
+        except (ApiRejection, Unavailable) as error:
             logger.warning("erasing Cluster %s/%s, trying again: %s", namespace, name, error)
         await asyncio.sleep(_LOOK_INTERVAL_S)
 
@@ -90,8 +90,8 @@ async def _give_away_credentials(client: KubernetesClient, namespace: str, name:
     patch = {"metadata": {"ownerReferences": [owner]}}
     try:
         await client.merge("Secret", namespace, credentials_secret_name(name), patch)
-    except (ApiRefusal, Denied) as error:
-        if not (isinstance(error, ApiRefusal) and error.code == 404):
+    except (ApiRejection, Denied) as error:
+        if not (isinstance(error, ApiRejection) and error.code == 404):
             logger.warning("the credentials of users of Cluster %s/%s stay: %s", namespace, name, error)
 
 

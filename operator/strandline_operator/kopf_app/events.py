@@ -12,7 +12,7 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple
 
-from strandline_broker.cluster.kubernetes_api import ApiRefusal
+from strandline_broker.cluster.kubernetes_api import ApiRejection
 from strandline_broker.cluster.model import API_VERSION, Object
 from strandline_broker.cluster.store import Unavailable
 from strandline_operator.controller.actions import Notice
@@ -86,5 +86,5 @@ class EventPoster:
             event = event_object(waiting.namespace, waiting.notice, waiting.uid, self._now())
             try:
                 await self._client.create(event)
-            except (ApiRefusal, Unavailable) as error:
+            except (ApiRejection, Unavailable) as error:
                 logger.warning("an Event was not posted: %s", error)

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from strandline_broker.cluster.kubernetes_api import ApiRefusal
+from strandline_broker.cluster.kubernetes_api import ApiRejection
 from strandline_broker.cluster.model import Object
 from strandline_broker.cluster.store import Unavailable
 from strandline_operator.kubernetes.client import KubernetesClient
@@ -79,7 +79,7 @@ class OperatorLock:
                     holder = lease["spec"].get("holderIdentity") if lease else ""
                     logger.info("standing by: %s is the active operator", holder)
                     self.joined = True
-            except (ApiRefusal, Unavailable) as error:
+            except (ApiRejection, Unavailable) as error:
                 logger.warning("the operator's Lease cannot be read or taken; trying again: %s", error)
                 # The holder probably could not renew either, so it gets a full duration after the outage.
                 waiter = Waiter(self._identity)
@@ -98,7 +98,7 @@ class OperatorLock:
                 ):
                     return
                 await self._take(lease)
-            except (ApiRefusal, Unavailable) as error:
+            except (ApiRejection, Unavailable) as error:
                 logger.warning("the operator's Lease was not renewed: %s", error)
 
     async def release(self) -> None:
@@ -107,7 +107,7 @@ class OperatorLock:
             lease = await self._client.get("Lease", self._namespace, LEASE_NAME)
             if lease is not None and lease["spec"].get("holderIdentity") == self._identity:
                 await self._write(lease, holder="")
-        except (ApiRefusal, Unavailable) as error:
+        except (ApiRejection, Unavailable) as error:
             logger.warning("the operator's Lease was not let go: %s", error)
 
     async def _take(self, lease: Object | None) -> bool:
@@ -126,7 +126,7 @@ class OperatorLock:
         patch = {"metadata": {"resourceVersion": version}, "spec": self._spec(holder)}
         try:
             await self._client.merge("Lease", self._namespace, LEASE_NAME, patch)
-        except ApiRefusal as refusal:
+        except ApiRejection as refusal:
             if refusal.code in (404, 409):
                 return False
             raise

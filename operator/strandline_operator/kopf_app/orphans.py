@@ -16,7 +16,7 @@ from collections.abc import Callable
 from typing import Final
 
 from strandline_broker.cluster.backoff import Backoff
-from strandline_broker.cluster.kubernetes_api import ApiRefusal
+from strandline_broker.cluster.kubernetes_api import ApiRejection
 from strandline_broker.cluster.model import CLUSTER, MALFORMED, TOPIC, USER, Cluster, Topic, User
 from strandline_broker.cluster.store import ClusterStore, StoreError
 from strandline_broker.cluster.view import ClusterCache
@@ -77,7 +77,7 @@ class Orphans:
                         clean = await self._look(*cluster)
                     else:
                         clean = await self._look_from(namespace, cluster)
-                except (ApiRefusal, StoreError) as error:
+                except (ApiRejection, StoreError) as error:
                     logger.warning("Topics without a Cluster: %s", error)
                     clean = False
                 if clean:

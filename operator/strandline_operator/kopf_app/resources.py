@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator,
 from typing import Final, TypeVar
 
 from strandline_broker.cluster.backoff import Backoff
-from strandline_broker.cluster.kubernetes_api import ApiRefusal, Denied
+from strandline_broker.cluster.kubernetes_api import ApiRejection, Denied
 from strandline_broker.cluster.model import (
     CLUSTER,
     CLUSTER_STATE,
@@ -177,7 +177,7 @@ class ResourceLoop:
         try:
             delay_s = await self._pass()
             failed = bool(self._refused)
-        except (ApiRefusal, Denied) as error:
+        except (ApiRejection, Denied) as error:
             logger.warning("the objects of Cluster %s cannot be looked at: %s", self._cluster_name, error)
             self._controller.hindered(refusal("a look at the Cluster's objects", str(error)))
         except Unavailable as error:
@@ -258,7 +258,7 @@ class ResourceLoop:
         """Do one part of a pass. What the API server refuses of it becomes a trouble, and the parts after it go on."""
         try:
             return await work
-        except (ApiRefusal, Denied) as error:
+        except (ApiRejection, Denied) as error:
             logger.warning("Cluster %s/%s: %s: %s", self._namespace, self._cluster_name, what, error)
             text = error.message if isinstance(error, Denied) else str(error)
             self._namespace_ends |= namespace_ends(text)
@@ -310,7 +310,7 @@ class ResourceLoop:
         fields = {"involvedObject.kind": kind, "involvedObject.name": name, "type": "Warning"}
         try:
             events, _ = await self._client.list("Event", self._namespace, fields=fields)
-        except (ApiRefusal, Denied) as error:
+        except (ApiRejection, Denied) as error:
             logger.info("Events of %s %s/%s cannot be read: %s", kind, self._namespace, name, error)
             return ""
         told = [(_time_of(event), str(event.get("message", ""))) for event in events]
@@ -428,7 +428,7 @@ class ResourceLoop:
             stored = await self._client.apply(
                 {**obj, "metadata": {**obj["metadata"], "resourceVersion": version}}
             )
-        except ApiRefusal as refusal:
+        except ApiRejection as refusal:
             if refusal.code != 409:
                 raise
             logger.info("StatefulSet %s/%s changed meanwhile, looking again", self._namespace, key[1])
@@ -469,7 +469,7 @@ class ResourceLoop:
         patch = {"metadata": {"uid": metadata["uid"], "annotations": {ANNOTATION_PLACEMENT: wanted}}}
         try:
             await self._client.merge("Pod", self._namespace, metadata["name"], patch)
-        except ApiRefusal as refusal:
+        except ApiRejection as refusal:
             if refusal.code not in (404, 409):  # it is another pod by now
                 raise
         else:

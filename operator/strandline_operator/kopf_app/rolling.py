@@ -74,7 +74,7 @@ class RollingUpdate:
     async def step(
         self, stateful_set: Object | None, pods: Iterable[Object], *, unapplied: str = ""
     ) -> Progress:
-        """Restart a broker if one is due. Raises ApiRefusal, Unavailable.
+        """Restart a broker if one is due. Raises ApiRejection, Unavailable.
 
         `unapplied` names an object that new pods need and that could not be applied. No broker is restarted then.
         """

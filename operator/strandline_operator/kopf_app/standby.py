@@ -12,7 +12,7 @@ import logging
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from strandline_broker.cluster.kubernetes_api import ApiRefusal
+from strandline_broker.cluster.kubernetes_api import ApiRejection
 from strandline_broker.cluster.model import CLUSTER, LEASE
 from strandline_broker.cluster.store import ClusterStore, Unavailable
 from strandline_broker.cluster.view import ClusterView
@@ -76,7 +76,7 @@ class Standby:
     async def _discover(self, group: asyncio.TaskGroup, active: asyncio.Event) -> None:
         try:
             clusters, _ = await self._client.list(CLUSTER, self._namespace or None)
-        except (ApiRefusal, Unavailable) as error:
+        except (ApiRejection, Unavailable) as error:
             logger.warning("the standby cannot list Clusters and will retry: %s", error)
             return
         if active.is_set():

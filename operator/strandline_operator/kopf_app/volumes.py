@@ -27,7 +27,7 @@ _NAMED: Final = 3
 async def grow_volumes(
     client: KubernetesClient, blueprint: Blueprint, notify: Callable[[Notice], None]
 ) -> tuple[Trouble, ...]:
-    """Enlarge what may be enlarged; return what is in the way. Raises ApiRefusal, Unavailable."""
+    """Enlarge what may be enlarged; return what is in the way. Raises ApiRejection, Unavailable."""
     labels = {LABEL_CLUSTER: blueprint.name}
     claims, _ = await client.list("PersistentVolumeClaim", blueprint.namespace, labels)
     names = {claim["spec"].get("storageClassName") or "" for claim in claims} - {""}

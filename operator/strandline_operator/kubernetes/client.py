@@ -14,7 +14,7 @@ import orjson
 
 from strandline_broker.cluster.kubernetes_api import (
     JSON,
-    ApiRefusal,
+    ApiRejection,
     Denied,
     KubernetesApi,
     LineSplitter,
@@ -78,7 +78,7 @@ class WatchEvent(NamedTuple):
 
 
 class KubernetesClient:
-    """Every method raises ApiRefusal where the server judged the request, Unavailable where the outcome is unknown.
+    """Every method raises ApiRejection where the server judged the request, Unavailable where the outcome is unknown.
 
     `namespace` None in a list or watch means all namespaces.
     """
@@ -90,7 +90,7 @@ class KubernetesClient:
         """Return the object, None if there is none."""
         try:
             found: Object = await self._api.request("GET", _path(kind, namespace, name))
-        except ApiRefusal as refusal:
+        except ApiRejection as refusal:
             if refusal.code == 404:
                 return None
             raise
@@ -102,7 +102,7 @@ class KubernetesClient:
             found: Object = await self._api.request(
                 "GET", _path(kind, namespace, name), accept=_METADATA_ALONE
             )
-        except ApiRefusal as refusal:
+        except ApiRejection as refusal:
             if refusal.code == 404:
                 return None
             raise
@@ -139,7 +139,7 @@ class KubernetesClient:
     async def watch(
         self, kind: str, namespace: str | None, version: str, labels: Mapping[str, str] | None = None
     ) -> AsyncGenerator[WatchEvent, None]:
-        """Yield changes after `version`. Ends at any time; raises ApiRefusal with `history_is_gone` to list again."""
+        """Yield changes after `version`. Ends at any time; raises ApiRejection with `history_expired` to list again."""
         query = {
             "watch": "1",
             "resourceVersion": version,
@@ -169,7 +169,7 @@ class KubernetesClient:
         """Create the object; None if there is one of that name."""
         try:
             return await self._write("POST", obj, {"fieldManager": FIELD_MANAGER}, JSON, named=False)
-        except ApiRefusal as refusal:
+        except ApiRejection as refusal:
             if refusal.reason == "AlreadyExists":
                 return None
             raise
@@ -188,7 +188,7 @@ class KubernetesClient:
         query = {"fieldManager": FIELD_MANAGER, "dryRun": "All"}
         try:
             await self._write("POST", obj, query, JSON, named=False)
-        except (ApiRefusal, Denied):
+        except (ApiRejection, Denied):
             return False
         return True
 
@@ -223,7 +223,7 @@ class KubernetesClient:
         body["propagationPolicy"] = "Background"
         try:
             await self._api.request("DELETE", _path(kind, namespace, name), body=orjson.dumps(body))
-        except ApiRefusal as refusal:
+        except ApiRejection as refusal:
             if refusal.code in (404, 409):
                 return False
             raise
@@ -248,7 +248,7 @@ class KubernetesClient:
         except Unavailable as error:
             logger.info("pod %s/%s is not evicted now: %s", namespace, pod, error)
             return False
-        except ApiRefusal as refusal:
+        except ApiRejection as refusal:
             if refusal.code in (404, 409):
                 return False
             raise

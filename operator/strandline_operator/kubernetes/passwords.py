@@ -15,7 +15,7 @@ from typing import Final
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from strandline_broker.cluster.kubernetes_api import ApiRefusal
+from strandline_broker.cluster.kubernetes_api import ApiRejection
 from strandline_broker.cluster.model import (
     API_VERSION,
     LABEL_CLUSTER,
@@ -114,7 +114,7 @@ class SecretPasswords:
         """See `Passwords.ca_certificate`. Without `ca.crt`, a self-signed certificate in `tls.crt` is the CA."""
         try:
             secret = await self._client.get("Secret", namespace, tls_secret)
-        except ApiRefusal as error:
+        except ApiRejection as error:
             raise Invalid(str(error)) from None
         data = (secret or {}).get("data") or {}
         self_signed = [one for one in _certificates(data.get("tls.crt", "")) if one.issuer == one.subject]
@@ -138,7 +138,7 @@ def _certificates(encoded: str) -> list[x509.Certificate]:
 def _as_store_error(user: User) -> Iterator[None]:
     try:
         yield
-    except ApiRefusal as refusal:
+    except ApiRejection as refusal:
         if refusal.code in (404, 409):
             raise Conflict("Secret", user.name, ()) from None
         raise Invalid(str(refusal)) from None

@@ -14,7 +14,7 @@ import random
 from collections.abc import Callable, Iterator
 
 from strandline_broker.cluster.backoff import Backoff
-from strandline_broker.cluster.kubernetes_api import ApiRefusal
+from strandline_broker.cluster.kubernetes_api import ApiRejection
 from strandline_broker.cluster.model import LABEL_CLUSTER, BrokerLease, Endpoint, Object
 from strandline_broker.cluster.store import Unavailable
 from strandline_operator.kubernetes.blueprint import CONTAINER
@@ -159,7 +159,7 @@ class PodWatcher:
                         self._take(event)
                 if version != began:
                     backoff.reset()
-            except ApiRefusal as refusal:
+            except ApiRejection as refusal:
                 # The history is gone, mostly; whatever else it is, a list will say.
                 logger.info("pods are listed again: %s", refusal)
                 version = None

@@ -22,7 +22,7 @@ from strandline_broker.cluster.topic_config import (
     InvalidTopicConfig,
     TopicConfig,
     Unit,
-    texts_of,
+    config_strings,
 )
 from strandline_operator.validation.schema import Problem, definitions_directory
 
@@ -38,7 +38,7 @@ def config_problems(kind: str, spec: Mapping[str, Any], old: Mapping[str, Any] |
     """
     if old is not None and old.get("config") == spec.get("config"):
         return
-    given = texts_of(spec.get("config"))
+    given = config_strings(spec.get("config"))
     sound: dict[str, str] = {}
     for name, text in given.items():
         try:

@@ -222,7 +222,7 @@ class Fleet:
         return state
 
     def is_idle(self, broker_id: int) -> bool:
-        return leaving.takes_no_role(self.state, broker_id, self.retired.get(broker_id, 0))
+        return leaving.is_retired(self.state, broker_id, self.retired.get(broker_id, 0))
 
     def grow(self, part: PartitionSet, state: PartitionState) -> PartitionState:
         live = self.live()

@@ -31,7 +31,7 @@ from strandline_broker.cluster.store import (
 )
 
 # Short where a test waits for it, long enough for a busy machine.
-LIMITS = ApiLimits(connect_s=2.0, request_s=2.0, watch_silence_s=5.0)
+LIMITS = ApiLimits(connect_s=2.0, request_s=2.0, watch_idle_timeout_s=5.0)
 
 
 class OwningStore(KubernetesStore):
@@ -303,7 +303,7 @@ def test_the_end_of_a_stream_is_the_end_of_the_watch(then: str) -> None:
 @pytest.mark.parametrize("kind", [TOPIC, LEASE])
 def test_a_watch_on_a_silent_connection_ends(kind: str) -> None:
     async def body() -> None:
-        limits = ApiLimits(watch_silence_s=0.2 if kind == TOPIC else 60.0, lease_silence_s=0.2)
+        limits = ApiLimits(watch_idle_timeout_s=0.2 if kind == TOPIC else 60.0, lease_idle_timeout_s=0.2)
         async with fake(stream_of(EVENT, then="hang"), limits=limits) as (_, store):
             events = [event async for event in store.watch(kind, "3")]
             assert [event.version for event in events] == ["7"]

@@ -12,11 +12,11 @@ from strandline_broker.cluster.transitions import (
     RULES,
     FollowerProgress,
     change_config,
-    does_without,
     effective_min_isr,
     fence,
     grow_isr,
     high_watermark_replicas,
+    is_available_without,
     may_advance_high_watermark,
     shrink_isr,
     spared,
@@ -220,4 +220,4 @@ def test_without_a_leader_that_stays_nobody_is_spared(alive: dict[int, BrokerIde
 def test_a_partition_does_without_a_broker_if_it_is_led_and_writable_without(
     state: PartitionState, alive: dict[int, BrokerIdentity], min_isr: int, expected: bool
 ) -> None:
-    assert does_without(state, 3, live=alive, min_isr=min_isr) is expected
+    assert is_available_without(state, 3, live=alive, min_isr=min_isr) is expected

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from strandline_broker.cluster.kubernetes_api import (
-    ApiRefusal,
+    ApiRejection,
     LineSplitter,
     collection_path,
     delete_body,
@@ -87,7 +87,7 @@ def test_a_refusal_that_quotes_the_whole_object_still_says_what_is_wrong() -> No
     )
     status = {"kind": "Status", "code": 422, "reason": "Invalid", "message": message}
     error = error_of(422, {}, json.dumps(status).encode())
-    assert isinstance(error, ApiRefusal)
+    assert isinstance(error, ApiRejection)
     assert str(error).startswith('Topic "a" is invalid')
     assert str(error).endswith('unknown field "spec.partitoins"')
     assert len(str(error)) < 600

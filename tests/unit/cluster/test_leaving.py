@@ -7,7 +7,7 @@ import dataclasses
 import pytest
 from tests.harness.cluster.support import partition, partition_set
 
-from strandline_broker.cluster.leaving import retirement_round, takes_no_role, why_not_placed
+from strandline_broker.cluster.leaving import is_retired, placement_obstacle, retirement_round
 from strandline_broker.cluster.model import (
     CLUSTER,
     BrokerLease,
@@ -70,7 +70,7 @@ def test_a_broker_that_stays_never_retires() -> None:
 def test_how_long_a_retired_broker_takes_no_role(
     known: ClusterState | None, retired: int, *, idle: bool
 ) -> None:
-    assert takes_no_role(known, 4, retired) is idle
+    assert is_retired(known, 4, retired) is idle
 
 
 @pytest.mark.parametrize(
@@ -90,5 +90,7 @@ def test_who_must_not_stand_in_an_assignment(broker_id: int, *, runs: bool, hold
     spec = {"replicas": 4, "cordonedBrokers": [1], "drainedBrokers": [2]}
     cluster = Cluster.from_object(new_object(CLUSTER, "dev", spec))
     lease = BrokerLease(broker_id, "i" if runs else "", 1, {})
-    assert why_not_placed(broker_id, cluster, state(b5=Leaving(1)), lease, holds=holds) == why
-    assert why_not_placed(broker_id, None, None, lease) == "", "nothing is known that speaks against anybody"
+    assert placement_obstacle(broker_id, cluster, state(b5=Leaving(1)), lease, holds=holds) == why
+    assert placement_obstacle(broker_id, None, None, lease) == "", (
+        "nothing is known that speaks against anybody"
+    )

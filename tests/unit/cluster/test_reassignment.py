@@ -14,7 +14,7 @@ from strandline_broker.cluster.transitions import (
     advance_reassignment,
     begin_reassignment,
     cancel_reassignment,
-    give_up_replicas,
+    drop_leaving_replicas,
     is_moving,
     is_reassigning,
     request_reassignment,
@@ -64,15 +64,15 @@ def test_old_replicas_stay_while_one_that_stays_catches_up() -> None:
 
 def test_a_deleted_topic_gives_up_copies_but_not_the_last() -> None:
     state = partition(4, 1, 2, isr=refs(4, 1), leader=4, elr=())
-    without = give_up_replicas(state, {4}, min_isr=1)
+    without = drop_leaving_replicas(state, {4}, min_isr=1)
     assert (without.replicas, without.isr, without.leader) == ((1, 2), refs(1), NO_LEADER)
     assert without.leader_epoch == state.leader_epoch + 1
     assert without.partition_epoch == state.partition_epoch + 1
-    assert give_up_replicas(state, {3}, min_isr=1) is state
-    assert give_up_replicas(state, {4}, min_isr=2) is state
-    assert give_up_replicas(state, {1, 4}, min_isr=1) is state
+    assert drop_leaving_replicas(state, {3}, min_isr=1) is state
+    assert drop_leaving_replicas(state, {4}, min_isr=2) is state
+    assert drop_leaving_replicas(state, {1, 4}, min_isr=1) is state
     led = partition(1, 2, 4, isr=refs(1, 2, 4), leader=1, target=(1, 2, 3))
-    assert give_up_replicas(led, {4}, min_isr=2) == replace(
+    assert drop_leaving_replicas(led, {4}, min_isr=2) == replace(
         led, replicas=(1, 2), isr=refs(1, 2), target=(), partition_epoch=led.partition_epoch + 1
     )
 

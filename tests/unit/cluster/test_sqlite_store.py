@@ -286,7 +286,7 @@ def test_a_store_with_a_reserve_takes_writes_without_growing(tmp_path: Path) -> 
     async def scenario() -> None:
         store = SqliteStore(tmp_path / "cluster.db", history=10)
         await store.create(TOPIC, new_object(TOPIC, "first", {"clusterRef": {"name": "demo"}}))
-        await store.keep_reserve()
+        await store.reserve_space()
 
         def sizes() -> dict[str, int]:
             return {path.name: path.stat().st_size for path in tmp_path.iterdir()}
@@ -295,7 +295,7 @@ def test_a_store_with_a_reserve_takes_writes_without_growing(tmp_path: Path) -> 
         for number in range(300):
             await store.create(TOPIC, new_object(TOPIC, f"t{number}", {"clusterRef": {"name": "demo"}}))
         assert sizes() == reserved
-        await store.keep_reserve()
+        await store.reserve_space()
         assert sizes() == reserved
         assert len((await store.list(TOPIC))[0]) == 301
         await store.close()

@@ -452,22 +452,22 @@ def test_a_lease_that_stands_still_is_silent_and_one_that_is_renewed_is_not() ->
         async with following(store) as view:
             await view.wait_fresh()
             loop.time = lambda: real_time() + ahead_s  # type: ignore[method-assign]
-            assert view.silent_brokers() == frozenset()
+            assert view.stale_brokers() == frozenset()
             ahead_s = 0.7
             await renew(1, "t2")
             ahead_s = 1.4
-            assert view.silent_brokers() == {2}
+            assert view.stale_brokers() == {2}
             await renew(2, "t2")
-            assert view.silent_brokers() == frozenset()
+            assert view.stale_brokers() == frozenset()
             ahead_s = 10.0
-            assert view.silent_brokers() == {1, 2}
+            assert view.stale_brokers() == {1, 2}
             store.away = True
             store.interrupt(Unavailable("gone for a while"))
             await view.wait_until(lambda view: view.fresh_since is None)
-            assert view.silent_brokers() == frozenset(), "nobody would have seen a renewal"
+            assert view.stale_brokers() == frozenset(), "nobody would have seen a renewal"
             store.away = False
             await view.wait_fresh()
-            assert view.silent_brokers() == frozenset(), "not watched for so long"
+            assert view.stale_brokers() == frozenset(), "not watched for so long"
             loop.time = real_time  # type: ignore[method-assign]
 
     run(body())

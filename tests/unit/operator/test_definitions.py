@@ -14,10 +14,10 @@ import yaml
 
 from strandline_broker.cluster import topic_config
 from strandline_broker.cluster.model import (
+    CLIENT_QUOTAS_MANAGER,
     KINDS,
     LEASE,
     MAX_RULES,
-    QUOTAS_OF_CLIENTS,
     SECRET,
     AccessRules,
     ClusterState,
@@ -195,7 +195,7 @@ def test_access_rules_fit_and_stay_small() -> None:
         Quota(Entity("y" * 508 + f"{number:04}", "x" * 512), dict.fromkeys(Limit, 1e9))
         for number in range(MAX_QUOTAS)
     ]
-    quotas = AccessRules("demo", QUOTAS_OF_CLIENTS, (), quotas=tuple(most)).to_object()
+    quotas = AccessRules("demo", CLIENT_QUOTAS_MANAGER, (), quotas=tuple(most)).to_object()
     assert refused("AccessRules", quotas) == []
     assert len(orjson.dumps(quotas)) < 750_000
     for owner in ("kafka-admin", f"User/{'u' * 253}"):

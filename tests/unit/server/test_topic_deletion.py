@@ -78,7 +78,7 @@ class View(ClusterCache):
     """Shows what a test puts there."""
 
     leases: Any = None
-    silent_brokers = frozenset
+    stale_brokers = frozenset
 
     def show(self, *sets: PartitionSet) -> None:
         self.replace(PARTITION_SET, [part.to_object() for part in sets])

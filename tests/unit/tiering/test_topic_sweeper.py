@@ -51,7 +51,7 @@ class World:
         self.store = FaultyStore(self.bucket)
         self.silent: frozenset[int] = frozenset()
         self.view = SimpleNamespace(
-            state=ClusterState("c"), leases={0: lease(0), 1: lease(1)}, silent_brokers=lambda: self.silent
+            state=ClusterState("c"), leases={0: lease(0), 1: lease(1)}, stale_brokers=lambda: self.silent
         )
         self.sweeper = self.of_broker(0)
         for topic in (FIRST, SECOND):

@@ -19,7 +19,7 @@ from strandline_broker.api.authorization import ALTER_CLUSTER_CONFIGS
 from strandline_broker.api.changes import write_quotas
 from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.api.handlers.describe_client_quotas import CLIENT_ID, IP, USER
-from strandline_broker.cluster.model import QUOTAS_OF_CLIENTS
+from strandline_broker.cluster.model import CLIENT_QUOTAS_MANAGER
 from strandline_broker.errors import ErrorCode, KafkaError, quoted
 from strandline_broker.security.quotas import DEFAULT, MAX_NAME_BYTES, Entity, Limit
 from strandline_broker.wire.apis import ApiKey
@@ -40,7 +40,7 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     declared = {
         quota.entity: part.managed_by
         for part in broker.view.access_rules() or ()
-        if part.managed_by != QUOTAS_OF_CLIENTS
+        if part.managed_by != CLIENT_QUOTAS_MANAGER
         for quota in part.quotas
     }
     read = [_read(entry, declared) for entry in body.entries]

@@ -20,7 +20,7 @@ from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.api.topics import check_admin
 from strandline_broker.cluster.store import Conflict, StoreError, Unavailable
 from strandline_broker.cluster.user_credentials import (
-    OF_USER,
+    USER_KEY_PREFIX,
     TooManyUsersError,
     UserEntry,
     change_credentials,
@@ -122,13 +122,13 @@ async def _write(broker: BrokerApi, changes: _Changes) -> dict[str, KafkaError]:
 
     def decide(entries: Mapping[str, UserEntry]) -> dict[str, UserEntry | None]:
         refusals.clear()
-        declared = {entry.name: key for key, entry in entries.items() if key.startswith(OF_USER)}
+        declared = {entry.name: key for key, entry in entries.items() if key.startswith(USER_KEY_PREFIX)}
         new: dict[str, UserEntry | None] = {}
         for name, by_mechanism in changes.items():
             key = client_key(name)
             present = entries[key].credentials if key in entries else {}
             if name in declared:
-                resource = declared[name].removeprefix(OF_USER)
+                resource = declared[name].removeprefix(USER_KEY_PREFIX)
                 text = f"the User resource {resource} declares this user: change it there"
                 refusals[name] = KafkaError(ErrorCode.POLICY_VIOLATION, text)
             elif any(one is None and mechanism not in present for mechanism, one in by_mechanism.items()):

@@ -22,7 +22,7 @@ from strandline_broker.api.changes import check_topic, find_room, wait_until_don
 from strandline_broker.api.client_quotas import FIRST_STRICT_VERSION
 from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.api.topics import check_room
-from strandline_broker.cluster.cluster_settings import PartitionRoom
+from strandline_broker.cluster.cluster_settings import PartitionCapacity
 from strandline_broker.cluster.model import NO_LEADER, Topic
 from strandline_broker.cluster.store import Operation
 from strandline_broker.cluster.view import TopicView
@@ -75,7 +75,9 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     return {"results": rows, "throttle_time": broker.quotas.pause_after(request.connection)}
 
 
-async def _grow(broker: BrokerApi, request: Request, wish: Any, room: PartitionRoom, deadline: float) -> None:
+async def _grow(
+    broker: BrokerApi, request: Request, wish: Any, room: PartitionCapacity, deadline: float
+) -> None:
     assignments = None
     if wish.assignments is not None:
         assignments = [tuple(assignment.broker_ids) for assignment in wish.assignments]

@@ -28,7 +28,7 @@ from strandline_broker.api.client_quotas import FIRST_STRICT_VERSION
 from strandline_broker.api.configs import topic_entries
 from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.api.topics import NewTopic, check_room, plan_topic
-from strandline_broker.cluster.cluster_settings import PartitionRoom, config_defaults
+from strandline_broker.cluster.cluster_settings import PartitionCapacity, config_defaults
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.wire.apis import ApiKey
 
@@ -78,7 +78,7 @@ async def _create(
     broker: BrokerApi,
     request: Request,
     wish: Any,
-    room: PartitionRoom,
+    room: PartitionCapacity,
     gate: asyncio.Semaphore,
     deadline: float,
 ) -> dict[str, Any]:

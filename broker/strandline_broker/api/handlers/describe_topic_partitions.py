@@ -38,7 +38,7 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         (cursor.topic_name, cursor.partition_index) if cursor is not None else ("", 0)
     )
     reachable = {address.broker_id for address in live_brokers(broker.view, request.connection.listener.name)}
-    silent = broker.view.silent_brokers()
+    silent = broker.view.stale_brokers()
     left = max(min(MAX_PARTITIONS, body.response_partition_limit), 1)
     rows: list[dict[str, Any]] = []
     access, connection = broker.access, request.connection

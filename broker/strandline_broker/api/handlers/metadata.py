@@ -42,7 +42,11 @@ from strandline_broker.api.topics import (
     plan_topic,
     room_of,
 )
-from strandline_broker.cluster.cluster_settings import AUTO_CREATE_TOPICS, PartitionRoom, setting_or_default
+from strandline_broker.cluster.cluster_settings import (
+    AUTO_CREATE_TOPICS,
+    PartitionCapacity,
+    setting_or_default,
+)
 from strandline_broker.cluster.model import NO_LEADER, PARTITION_SET, PartitionState
 from strandline_broker.cluster.store import StoreError
 from strandline_broker.cluster.view import Changed, ClusterCache, TopicView
@@ -144,7 +148,7 @@ class AutoCreation:
         self._under_way: dict[str, tuple[asyncio.Task[None], NewTopic]] = {}
         # Until when each refusal is believed, in loop time; the oldest first.
         self._refused: dict[str, float] = {}
-        self._room: tuple[int, PartitionRoom] | None = None
+        self._room: tuple[int, PartitionCapacity] | None = None
 
     def start(self, name: str) -> ErrorCode:
         """Begin to create a topic and return what its metadata says meanwhile, or why it cannot be."""
@@ -167,7 +171,7 @@ class AutoCreation:
         task.add_done_callback(lambda _: self._under_way.pop(name, None))
         return meanwhile
 
-    def _newest_room(self) -> PartitionRoom:
+    def _newest_room(self) -> PartitionCapacity:
         """Return the room that the newest cluster state leaves, less what is under way."""
         view = self._broker.view
         if self._room is None or self._room[0] != view.version:
@@ -274,7 +278,7 @@ class MetadataHandler:
 
     def _cache(self, answer: _Answer) -> _Cache:
         view = self._broker.view
-        silent = view.silent_brokers()
+        silent = view.stale_brokers()
         if silent != self._silent or len(self._caches) >= _MAX_CACHES:
             self._caches.clear()
         elif view.version != self._view_version:

@@ -279,8 +279,8 @@ class DevSession:
         """Keep space for the store: a full disk is emptied by what is written there."""
         while True:
             try:
-                await self.store.keep_reserve()
-                self._options.data_dir.keep_reserve()
+                await self.store.reserve_space()
+                self._options.data_dir.reserve_space()
             except (StoreError, OSError) as error:
                 logging.getLogger(__name__).info("no space is kept in reserve: %s", error)
             await asyncio.sleep(RESERVE_INTERVAL_S)

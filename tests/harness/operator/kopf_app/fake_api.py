@@ -10,7 +10,7 @@ from typing import Any
 
 import orjson
 
-from strandline_broker.cluster.kubernetes_api import ApiRefusal
+from strandline_broker.cluster.kubernetes_api import ApiRejection
 from strandline_broker.cluster.model import Object
 from strandline_broker.cluster.store import Unavailable
 
@@ -67,7 +67,7 @@ class FakeApi:
                     or f"{content['metadata']['generateName']}{len(self.objects)}"
                 )
                 if f"{path}/{name}" in self.objects:
-                    raise ApiRefusal(409, "AlreadyExists", f"{path}/{name} exists")
+                    raise ApiRejection(409, "AlreadyExists", f"{path}/{name} exists")
                 if (query or {}).get("dryRun"):
                     return content
                 return await self.put(
@@ -77,7 +77,7 @@ class FakeApi:
                 return await self._patch(path, content, content_type)
             case "DELETE":
                 if content["preconditions"]["uid"] != self._found(path)["metadata"]["uid"]:
-                    raise ApiRefusal(409, "Conflict", "another object")
+                    raise ApiRejection(409, "Conflict", "another object")
                 return await self.remove(path)
         raise AssertionError((method, path))
 
@@ -130,7 +130,7 @@ class FakeApi:
 
     def _found(self, path: str) -> Object:
         if path not in self.objects:
-            raise ApiRefusal(404, "NotFound", f"no {path}")
+            raise ApiRejection(404, "NotFound", f"no {path}")
         return self.objects[path]
 
     async def _list(self, path: str, query: Mapping[str, str]) -> Body:
@@ -146,7 +146,7 @@ class FakeApi:
             old = self.objects.get(path, {})
             version = content["metadata"].pop("resourceVersion", None)
             if old and version not in (None, old["metadata"]["resourceVersion"]):
-                raise ApiRefusal(409, "Conflict", "the object has been modified")
+                raise ApiRejection(409, "Conflict", "the object has been modified")
             return await self.put(path, _merged(old, content))
         old = self._found(path)
         if content_type.startswith("application/json-patch"):
@@ -154,7 +154,7 @@ class FakeApi:
         for field in ("uid", "resourceVersion"):
             expected = content.get("metadata", {}).get(field)
             if expected is not None and expected != old["metadata"][field]:
-                raise ApiRefusal(409, "Conflict", f"{field} differs")
+                raise ApiRejection(409, "Conflict", f"{field} differs")
         return await self.put(path, _merged(old, content))
 
 

@@ -12,7 +12,7 @@ from tests.harness.operator.kopf_app.fake_api import FakeApi
 from tests.harness.operator.kopf_app.pods import pod
 from tests.harness.operator.kubernetes.builders import SETTINGS
 
-from strandline_broker.cluster.kubernetes_api import ApiRefusal, Denied, KubernetesApi
+from strandline_broker.cluster.kubernetes_api import ApiRejection, Denied, KubernetesApi
 from strandline_broker.cluster.model import CLUSTER, LEASE, BrokerLease, BrokerPhase, Object, new_object
 from strandline_operator.controller import loop
 from strandline_operator.kopf_app import resources
@@ -358,7 +358,7 @@ def test_what_is_refused_is_named_and_the_rest_is_done() -> None:
             b.api.refusals = {}
             await b.until(lambda: f"{SERVICES}/demo-bootstrap" in b.api.objects)
             await b.until(lambda: "RequestRefused" not in b.conditions())
-            b.api.refusals = {"statefulsets": ApiRefusal(422, "Invalid", "spec.template: Duplicate value")}
+            b.api.refusals = {"statefulsets": ApiRejection(422, "Invalid", "spec.template: Duplicate value")}
             await b.respec(flush="Replicated")
             await b.until_said(
                 "RequestRefused", "StatefulSet demo-broker: spec.template: Duplicate value; correct"
