@@ -63,7 +63,7 @@ class AppendTimes:
         self._follows_leader = False
         self._wants_mark = False
         self.uploaded_end = 0
-        """Where the bucket's part ended when last seen. It is used only for ages, never to delete anything."""
+        """The last known end offset of the uploaded records. It is used only for ages, never to delete anything."""
         self.newest_offset = -1
         """The offset of the last mark; -1 if there is none."""
         stored = self._read()
@@ -77,7 +77,7 @@ class AppendTimes:
         self._set(marks)
 
     def age_ms(self, offset: int, now_ms: int, unknown_ms: int) -> int:
-        """Return an upper limit for the age of the record at `offset`; `unknown_ms` is added if there is none."""
+        """Return the maximum age of the record at `offset`. `unknown_ms` is added if its append time is unknown."""
         if not self._marks:
             return 0
         mark = self._marks[self._index_of(offset)]
@@ -145,7 +145,7 @@ class AppendTimes:
             self._write()
 
     def _read(self) -> list[Mark]:
-        """Load `uploaded_end` and return the stored marks; none if the file is missing or damaged."""
+        """Load `uploaded_end` and return the stored marks, or no marks if the file is missing or corrupt."""
         try:
             data = self._disk.read_bytes(self._path)
             body = data[_CHECKSUM.size :]

@@ -7,7 +7,7 @@ Formats (Kafka `CheckpointFile`): a version (0), the number of entries, then one
 - `leader-epoch-checkpoint`: `<epoch> <start offset>`
 - `partition.metadata`: `version: 0` and `topic_id: <22 characters of URL-safe base64>`
 
-Writing is `Disk.write_atomic`, so a reader finds the old file or the new one.
+The files are written with `Disk.write_atomic`, so a reader finds either the old content or the new content.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ CLEANER_OFFSETS = "cleaner-offset-checkpoint"
 TopicPartition = tuple[str, int]
 
 
-class CorruptCheckpoint(ValueError):  # noqa: N818 # it names what was found
+class CorruptCheckpoint(ValueError):  # noqa: N818 # named for the condition
     """A checkpoint file cannot be read."""
 
 
@@ -54,12 +54,12 @@ def _decode(data: bytes, path: str) -> list[list[str]]:
 
 
 def encode_offsets(offsets: Mapping[TopicPartition, int]) -> bytes:
-    """Return an offset checkpoint."""
+    """Encode an offset checkpoint."""
     return _encode(f"{topic} {partition} {offset}" for (topic, partition), offset in sorted(offsets.items()))
 
 
 def read_offsets(disk: Disk, path: str) -> dict[TopicPartition, int]:
-    """Return an offset checkpoint, empty if there is no such file. Raises CorruptCheckpoint."""
+    """Read an offset checkpoint. A missing file counts as empty. Raises CorruptCheckpoint."""
     try:
         entries = _decode(disk.read_bytes(path), path)
         return {(topic, int(partition)): int(offset) for topic, partition, offset in entries}
@@ -72,12 +72,12 @@ def read_offsets(disk: Disk, path: str) -> dict[TopicPartition, int]:
 
 
 def encode_epochs(epochs: Iterable[tuple[int, int]]) -> bytes:
-    """Return a leader epoch checkpoint of (epoch, start offset) pairs."""
+    """Encode (epoch, start offset) pairs as a leader epoch checkpoint."""
     return _encode(f"{epoch} {start}" for epoch, start in epochs)
 
 
 def read_epochs(disk: Disk, path: str) -> list[tuple[int, int]]:
-    """Return a leader epoch checkpoint. Raises FileNotFoundError, CorruptCheckpoint."""
+    """Read a leader epoch checkpoint. Raises FileNotFoundError, CorruptCheckpoint."""
     try:
         return [(int(epoch), int(start)) for epoch, start in _decode(disk.read_bytes(path), path)]
     except CorruptCheckpoint:
@@ -87,23 +87,23 @@ def read_epochs(disk: Disk, path: str) -> list[tuple[int, int]]:
 
 
 def encode_single_offset(offset: int) -> bytes:
-    """Return a checkpoint that holds one offset."""
+    """Encode a checkpoint that holds one offset."""
     return encode_numbers([offset])
 
 
 def read_single_offset(disk: Disk, path: str) -> int | None:
-    """Return the offset of such a checkpoint, None if there is no such file. Raises CorruptCheckpoint."""
+    """Read a checkpoint that holds one offset, or return None if the file is missing. Raises CorruptCheckpoint."""
     numbers = read_numbers(disk, path, 1)
     return numbers[0] if numbers is not None else None
 
 
 def encode_numbers(numbers: Iterable[int]) -> bytes:
-    """Return a checkpoint that holds one line of numbers."""
+    """Encode a checkpoint that holds one line of numbers."""
     return _encode([" ".join(map(str, numbers))])
 
 
 def read_numbers(disk: Disk, path: str, count: int) -> list[int] | None:
-    """Return the `count` numbers of such a checkpoint, None if there is no such file. Raises CorruptCheckpoint."""
+    """Read a checkpoint of `count` numbers, or return None if the file is missing. Raises CorruptCheckpoint."""
     try:
         (fields,) = _decode(disk.read_bytes(path), path)
         numbers = [int(field) for field in fields]
@@ -119,7 +119,7 @@ def read_numbers(disk: Disk, path: str, count: int) -> list[int] | None:
 
 
 def encode_partition_metadata(topic_id: UUID) -> bytes:
-    """Return a `partition.metadata` file."""
+    """Encode a `partition.metadata` file."""
     text = base64.urlsafe_b64encode(topic_id.bytes).rstrip(b"=").decode()
     return f"version: 0\ntopic_id: {text}".encode()
 

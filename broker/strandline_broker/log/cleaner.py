@@ -1,46 +1,53 @@
-"""The log cleaner of a broker: which log is compacted when, and how the result takes the place of the old segments.
+"""The log cleaner: chooses the log to compact and swaps the compacted segments in.
 
-One log at a time, the dirtiest first, at once while there is one, else again after the backoff (`LogCleaner`).
+`LogCleaner` cleans one log at a time, the dirtiest first. It waits for the backoff only when no log is due.
 
-**What is cleaned.** A log seen by the cleaner, from its start to its end (`Candidate`):
+**Cleanable range.** The cleaner divides a log as follows (`Candidate`):
 
-    | clean, looked through before | dirty, cleanable | dirty, not cleanable yet | active segment |
+    | clean, compacted before      | dirty, cleanable | dirty, not cleanable yet | active segment |
     start            first dirty offset         upper offset
 
-The upper offset is the base of the segment that holds the first of: the last stable offset (nothing above it is decided),
-the synced end (a replacement must not be more durable than what it replaces), the active segment, and the first segment
-with a record younger than `min.compaction.lag.ms`. The first dirty offset is in `cleaner-offset-checkpoint`, written only
-when all replacements of a cleaning are durable: a tombstone must not be forgotten before what it deletes is gone.
+The upper offset is the base offset of the segment that contains the lowest of:
+
+- the last stable offset, because the outcome of later transactions is unknown;
+- the synced end, because a replacement must not be more durable than the segments that it replaces;
+- the start of the active segment;
+- the start of the first segment with a record younger than `min.compaction.lag.ms`.
+
+The first dirty offset is stored in `cleaner-offset-checkpoint`. That file is written only after all replacements are
+durable, because a tombstone must stay dirty until the records that it deletes are gone.
 
 **Replicas.** Expired tombstones and markers are removed only below the `RemovalLimit`, which is checked when the cleaning
 begins and again when each replacement enters the log. `Log.compaction` records every removal first (design section 6.2).
 
-**Taking the old segments' place.** `Cleaning.steps` runs on the event loop's thread and yields what is to be done in
-another (reading and writing records, syncing, removing files), so everything that touches the log happens on one thread,
-between two yields, in a few renames. Names of one replacement, with what a crash after each line leads to:
+**Swapping segments.** `Cleaning.steps` runs on the event loop and yields the blocking work (reading and writing records,
+syncing, removing files) to a worker thread. The log therefore changes only on the event loop, between two yields. Each
+replacement goes through these steps:
 
-    | where  | what                                              | after a crash                        |
-    |--------|---------------------------------------------------|--------------------------------------|
-    | worker | `X.log.cleaned` and indexes written and synced    | undone: `.cleaned` is removed        |
-    | loop   | renamed to `.swap`, the log file last             | either way                           |
-    | worker | directory synced                                  | done: `.swap` takes the place of all |
-    | loop   | taken into the log; old files renamed `.deleted`  | segments that start below its end    |
-    | worker | directory synced, `.deleted` removed              | done                                 |
-    | loop   | `.swap` dropped from the names                    | done                                 |
+    | runs on | step | recovery after a crash |
+    |---------|------|------------------------|
+    | worker | write and sync `X.log.cleaned` and its indexes | removes the `.cleaned` files |
+    | loop | rename them to `.swap`, the log file last | undoes or completes the swap |
+    | worker | sync the directory | completes the swap |
+    | loop | add the segment to the log, rename the old files to `.deleted` | completes the swap |
+    | worker | sync the directory, remove the `.deleted` files | completes the swap |
+    | loop | drop the `.swap` suffix | completes the swap |
 
-A replacement ends exactly where its last source ended (its last batch stays, if need be empty), so the files alone say
-what it replaces, and recovery finds no gap between segments.
+    To complete a swap, recovery removes all segments that start within the offset range of the `.swap` segment.
 
-A response that sends from an old file keeps it open. A truncation, a reset, the end of the log and the end of the broker
-abort a cleaning: what was taken in stays, the rest never comes. Retention waits for the end of a cleaning, as Kafka's
-does.
+A replacement ends at exactly the same offset as its last source, because the last batch is kept even if it is empty. The
+files alone therefore show which segments it replaces, and recovery finds no gap between segments.
 
-| a cleaning ends with | then |
-|----------------------|------|
-| success | the checkpoint moves, retention takes its turn |
-| CleaningAborted | nothing; the log is looked at again |
-| a corrupt or malformed batch, or a bug | the log is *uncleanable* until the broker restarts or the log is made anew |
-| a failing or full disk | the log is left alone for a while |
+A response that is sending from an old file keeps the file open. Truncating, resetting or closing the log aborts a cleaning,
+as does stopping the broker. Completed swaps remain, and the rest is discarded. Retention waits for a running cleaning, as
+in Kafka.
+
+| outcome of a cleaning | consequence |
+|-----------------------|-------------|
+| success | the checkpoint advances and retention is applied |
+| CleaningAborted | none; the log remains a candidate |
+| a corrupt or malformed batch, or a bug | the log is *uncleanable* until the broker restarts or the log is recreated |
+| a failing or full disk | the log is retried after a minute |
 
 Source: Kafka `LogCleaner`, `LogCleanerManager` (`cleanableOffsets`, `grabFilthiestCompactedLog`), `Cleaner` (`doClean`,
 `groupSegmentsBySize`), `LocalLog.replaceSegments`, `LogLoader.load`.
@@ -85,7 +92,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 _DISK_RETRY_S = 60.0
-# Planning looks at every compacted log; so many at a time, then others get their turn.
+# Choosing a log examines every compacted log, so it yields to the event loop after this many.
 _LOGS_PER_SLICE = 100
 
 
@@ -112,7 +119,7 @@ NO_REMOVAL_LIMIT = RemovalLimit(LONG_MAX)
 
 @dataclass(slots=True)
 class CleanerMetrics:
-    """Plain counters for metrics."""
+    """The cleaner's metrics."""
 
     cleanings: int = 0
     aborted: int = 0
@@ -128,11 +135,11 @@ class CleanerMetrics:
     cpu_s: float = 0.0
     last_duration_s: float = 0.0
     max_dirty_ratio: float = 0.0
-    """Of the dirtiest log when last looked."""
+    """The ratio of the dirtiest log at the last scan."""
 
 
 class LogCleaner:
-    """Cleans one log after the other, on the event loop's thread, and keeps account of failures."""
+    """Schedules cleanings on the event loop, one at a time, and tracks their failures."""
 
     def __init__(
         self,
@@ -146,7 +153,7 @@ class LogCleaner:
         high_watermark_of: Callable[[Log], int],
         removal_limit_of: Callable[[Log], RemovalLimit],
     ) -> None:
-        """`executor` runs one job at a time; `stable_offset_of` is what every reader may see of a log."""
+        """`executor` must run one job at a time. `stable_offset_of` returns a log's last stable offset."""
         self._logs = logs
         self._clock = clock
         self._executor = executor
@@ -164,18 +171,18 @@ class LogCleaner:
 
     @property
     def uncleanable(self) -> list[str]:
-        """The directories of logs that are not cleaned any more, because cleaning them failed."""
+        """The directories of the logs that are excluded from cleaning after a failure."""
         return sorted(log.directory for log in set(self._logs).intersection(self._uncleanable))
 
-    # -- the schedule ----------------------------------------------------------------------------------------
+    # -- scheduling ------------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Clean whatever is due, until `stop`."""
+        """Clean the logs that are due until `stop` is called."""
         while not self._stopping:
             try:
                 cleaned = await self.clean_once()
             except Exception:
-                # One failed look must not end all later ones.
+                # A failed scan must not stop the cleaner.
                 logger.exception("the log cleaner failed; it goes on after its backoff")
                 cleaned = False
             if not cleaned and not self._stopping:
@@ -189,7 +196,7 @@ class LogCleaner:
             pass
 
     def stop(self) -> None:
-        """End the running cleaning soon, and with it `run`; the caller awaits that."""
+        """Abort the running cleaning and make `run` return soon. The caller awaits `run`."""
         self._stopping = True
         self._wake.set()
         if self._current is not None:
@@ -213,14 +220,14 @@ class LogCleaner:
             if self._may_clean(key, log):
                 try:
                     entry = candidate(log, self._logs.cleaned.get(key), self._stable_offset_of(log), now_ms)
-                except Exception as error:  # noqa: BLE001 # one bad log must not keep the others from being cleaned
+                except Exception as error:  # noqa: BLE001 # one bad log must not block the others
                     self._note_failure(log, error)
                     continue
                 candidates[log] = key, entry
         entries = [entry for _, entry in candidates.values()]
         self.metrics.max_dirty_ratio = max((entry.dirty_ratio for entry in entries), default=0.0)
         best = dirtiest(entries)
-        # Others had their turn: only what is still so counts.
+        # The scan yielded to other tasks, so check again.
         if best is None or not self._may_clean(candidates[best.log][0], best.log):
             return None
         return candidates[best.log]
@@ -257,7 +264,7 @@ class LogCleaner:
             logger.info("%s: cleaning aborted", log.directory)
             self.metrics.aborted += 1
             return False
-        except Exception as error:  # noqa: BLE001 # one bad log must not keep the others from being cleaned
+        except Exception as error:  # noqa: BLE001 # one bad log must not block the others
             self._note_failure(log, error)
             return False
         finally:
@@ -297,14 +304,14 @@ class LogCleaner:
         )
 
     async def _drive(self, cleaning: Cleaning) -> CleaningResult:
-        """Run the steps of a cleaning: here what touches the log, in the thread what takes long."""
+        """Run a cleaning, with its log changes on the event loop and its blocking work in the executor."""
         steps = cleaning.steps()
         try:
             work = next(steps)
             while True:
                 try:
                     result = await self._blocking(work)
-                except Exception as error:  # noqa: BLE001 # handed to whom it concerns
+                except Exception as error:  # noqa: BLE001 # rethrown inside the generator
                     work = steps.throw(error)
                 else:
                     work = steps.send(result)
@@ -316,7 +323,7 @@ class LogCleaner:
     async def _blocking(self, work: Callable[[], object]) -> object:
         return await asyncio.get_running_loop().run_in_executor(self._executor, work)
 
-    # -- afterwards ------------------------------------------------------------------------------------------
+    # -- outcomes --------------------------------------------------------------------------------------------
 
     def _note_success(self, best: Candidate, outcome: CleaningResult, duration_s: float) -> None:
         metrics = self.metrics
@@ -359,7 +366,7 @@ class LogCleaner:
 
     def _note_failure(self, log: Log, error: Exception) -> None:
         if log.failed:
-            # Taken out of service: it is looked at again when it is back.
+            # The log is offline. It becomes a candidate again when it is reopened.
             logger.warning("%s: cleaning ended: %s", log.directory, error)
             self.metrics.aborted += 1
             return
@@ -372,7 +379,7 @@ class LogCleaner:
         self._uncleanable[log] = str(error)
 
     def _after(self, log: Log) -> None:
-        """Let retention take its turn, which waited for the cleaning; have new names made durable."""
+        """Apply the retention that the cleaning deferred, and request a sync of the renamed files."""
         if log.failed:
             return
         try:
@@ -398,20 +405,20 @@ class Candidate:
 
     @property
     def dirty_ratio(self) -> float:
-        """The share of the dirty part in what would be read."""
+        """The dirty bytes as a fraction of all bytes that a cleaning would read."""
         total = self.clean_bytes + self.dirty_bytes
         return self.dirty_bytes / total if total else 0.0
 
     @property
     def is_due(self) -> bool:
-        """Whether the log is to be cleaned now."""
+        """Whether the log should be cleaned now."""
         if self.overdue and self.dirty_bytes > 0:
             return True
         return self.dirty_ratio > self.log.config.min_cleanable_dirty_ratio
 
 
 def candidate(log: Log, cleaned_offset: int | None, stable_offset: int, now_ms: int) -> Candidate:
-    """Measure a log. Raises DiskError, CorruptBatch."""
+    """Compute the cleanable range of a log. Raises DiskError, CorruptBatch."""
     config = log.config
     first_dirty = first_dirty_offset(log, cleaned_offset)
     limit = min(stable_offset, log.synced_end, log.active.base_offset)
@@ -432,7 +439,7 @@ def candidate(log: Log, cleaned_offset: int | None, stable_offset: int, now_ms: 
 
 
 def first_dirty_offset(log: Log, cleaned_offset: int | None) -> int:
-    """Return where the dirty part begins, given the last checkpoint; the log start if that cannot be right."""
+    """Return the checkpointed first dirty offset, or the log start if the checkpoint is missing or out of range."""
     if cleaned_offset is None or not log.start_offset <= cleaned_offset <= log.end_offset:
         return log.start_offset
     return cleaned_offset
@@ -446,15 +453,15 @@ def _overdue(dirty: Sequence[Segment], config: LogConfig, now_ms: int) -> bool:
 
 
 def dirtiest(candidates: Iterable[Candidate]) -> Candidate | None:
-    """Return the dirtiest log of those that are due."""
+    """Return the due candidate with the highest dirty ratio."""
     due = [entry for entry in candidates if entry.is_due]
     return max(due, key=lambda entry: entry.dirty_ratio, default=None)
 
 
 def aborted_later(log: Log, upper_offset: int) -> tuple[AbortedTransaction, ...]:
-    """Return the aborted transactions that begin below `upper_offset` and have their markers from there on.
+    """Return the aborted transactions that begin below `upper_offset` and have their marker at or above it.
 
-    All others are in the files of the sealed segments afterwards. Raises DiskError, KafkaError.
+    All earlier ones are flushed to the index files, where the worker reads them. Raises DiskError, KafkaError.
     """
     if not log.flush_transactions():
         raise DiskError(errno.ENOSPC, "no room for the aborted transactions", log.directory)
@@ -476,7 +483,7 @@ Steps = Generator[Work, Any, "CleaningResult"]
 
 @dataclass(slots=True)
 class CleaningResult:
-    """What a cleaning did. Everything below `end_offset` is clean now."""
+    """The statistics of a cleaning. The log is now clean below `end_offset`."""
 
     end_offset: int
     map_full: bool = False
@@ -493,7 +500,7 @@ class CleaningResult:
     segments_after: int = 0
 
     def add(self, group: Group, cleaned: Cleaned) -> None:
-        """Count a group."""
+        """Add the statistics of one group."""
         self.bytes_read += cleaned.bytes_read
         self.records_read += cleaned.records_read
         self.records_kept += cleaned.records_kept
@@ -510,7 +517,7 @@ class CleaningResult:
 
 @dataclass(slots=True, eq=False)
 class Cleaning:
-    """A cleaning under way; `Log.cleaning` is set while it runs."""
+    """A cleaning in progress. `Log.cleaning` refers to it while it runs."""
 
     log: Log
     job: Job
@@ -521,21 +528,21 @@ class Cleaning:
     """The segment whose `.swap` names may be durable although the log does not use it yet."""
 
     def abort(self) -> None:
-        """Give up: from now on this cleaning changes nothing of the log. The loop's thread, or one that owns the log."""
+        """Stop this cleaning from changing the log. Call it on the event loop or on the thread that owns the log."""
         self.aborted = True
         self.worker.cancel()
 
     def abort_for_change(self) -> None:
-        """Give up before the log's old content is changed: no crash may complete a swap afterwards.
+        """Abort before existing records change, and ensure that crash recovery cannot complete a pending swap.
 
-        The change itself syncs the directory. Raises DiskError.
+        The caller syncs the directory as part of its change. Raises DiskError.
         """
         self.abort()
         if self._pending is not None:
             self._withdraw()
 
     def _withdraw(self) -> None:
-        """Remove a replacement that is not taken in, the log file first: without it the others mean nothing."""
+        """Remove the pending replacement. The log file goes first, because recovery ignores indexes without it."""
         segment, self._pending = self._pending, None
         assert segment is not None
         self.log.dirty_directories.add(self.log.directory)
@@ -557,7 +564,7 @@ class Cleaning:
         return mapped
 
     def _write(self, group: Group) -> Cleaned:
-        """Write a replacement and record how far it lacks tombstones and markers. Blocks."""
+        """Write a replacement and record the offset below which it lacks tombstones and markers. Blocks."""
         log = self.log
         cleaned = self.worker.write(group)
         if cleaned.changed and cleaned.removed_below:
@@ -575,7 +582,7 @@ class Cleaning:
         )
 
     def steps(self) -> Steps:
-        """Clean group by group; yield the work for the other thread. Raises CleaningAborted, and what the work raises."""
+        """Clean each group, yielding the blocking work. Raises CleaningAborted and any exception of that work."""
         log = self.log
         assert log.cleaning is None, "one cleaning at a time"
         log.cleaning = self
@@ -592,13 +599,13 @@ class Cleaning:
             return outcome
         except Exception as error:
             if self.aborted:
-                # Whatever the work stumbled over: what it read was being changed.
+                # The error is probably a side effect of the change that aborted the cleaning.
                 raise CleaningAborted from error
             raise
         finally:
             log.cleaning = None
             if self._pending is not None and not log.failed:
-                # Aborted although the log goes on: what changes it from now on asks nobody.
+                # The log stays in service, and later changes will no longer call `abort_for_change`.
                 try:
                     self._withdraw()
                 except OSError as error:
@@ -623,7 +630,7 @@ class Cleaning:
         try:
             new.change_suffix(SWAP_SUFFIX)
             yield lambda: log.disk.sync_dir(log.directory)
-            # Aborted by the end of the log: the next opening completes what is durable. Otherwise it is withdrawn.
+            # If the log was closed, the next recovery completes the swap. After any other abort it is withdrawn.
             self._check()
             if cleaned.removed_below:
                 # A follower may have begun to copy, or a coordinator to load, since the job was made.
@@ -637,12 +644,12 @@ class Cleaning:
             for segment in old:
                 doomed.extend(segment.retire())
             yield lambda: _sync_and_remove(log, doomed)
-            # It may have gone meanwhile, by truncation or with the log.
+            # Truncation or deletion may have removed the new segment in the meantime.
             if new in log.segments and not log.failed:
                 new.change_suffix("")
                 log.dirty_directories.add(log.directory)
         except OSError as error:
-            # Nobody knows which names are on the disk: recovery finds out, and completes or undoes.
+            # It is unknown which renames reached the disk. Recovery will complete or undo the swap.
             if not log.failed:
                 log.fail(f"replacing segments failed: {error}")
             raise
@@ -667,14 +674,14 @@ def _remove_all(log: Log, paths: list[str]) -> None:
 
 
 def run_here(cleaning: Cleaning) -> CleaningResult:
-    """Run a cleaning to its end on this thread (tests, benchmarks)."""
+    """Run a whole cleaning on the calling thread, for tests and benchmarks."""
     steps = cleaning.steps()
     try:
         work = next(steps)
         while True:
             try:
                 result = work()
-            except BaseException as error:  # noqa: BLE001 # handed to whom it concerns, a power loss too
+            except BaseException as error:  # noqa: BLE001 # rethrown inside the generator, even a simulated power loss
                 work = steps.throw(error)
             else:
                 work = steps.send(result)

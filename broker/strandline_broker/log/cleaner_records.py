@@ -1,12 +1,12 @@
-"""What compaction looks at in a batch: keys, and whether values are null. Pure, and the cleaner's inner loop.
+"""The cleaner's inner loop: pure functions that index the keys of a batch and filter its records.
 
-Records are sliced whole: nothing of a record is decoded but its length, its offset, its key and the first byte of its
-value, and records that stay are copied as the bytes they are. Only a batch that gets a delete horizon (KIP-534) has its
-timestamps written anew, relative to the horizon.
+For speed, only a record's length, offset and key and the first byte of its value are decoded, and retained records are
+copied byte for byte. Timestamps are re-encoded only when a batch gets a delete horizon (KIP-534), because they become
+relative to the horizon.
 
-A batch that loses records keeps its offsets from base to last, its producer's epoch and sequences, leader epoch, codec
-and timestamp type. Its base timestamp stays too, although the first record may be gone (Kafka makes it the first record's
-again): timestamps of records are relative to it either way.
+A batch that loses records keeps its offset range, producer epoch, sequence numbers, leader epoch, codec and timestamp type.
+It also keeps its base timestamp, whereas Kafka resets that to the timestamp of the first retained record. Record timestamps
+are relative to the base timestamp in both cases.
 
 Source: Kafka `MemoryRecords.filterTo`, `DefaultRecord`, `DefaultRecordBatch.writeEmptyHeader`, KIP-534.
 """
@@ -37,15 +37,15 @@ from strandline_broker.wire.primitives import (
 )
 
 LONGEST_PLAIN_KEY: Final = 31
-"""Longer keys are known by a digest of 32 bytes, which therefore equals no shorter key."""
+"""Longer keys are represented by a 32-byte digest, which therefore cannot collide with a plain key."""
 _DIGEST_BYTES: Final = 32
 
 Run = tuple[int, int]
-"""Bytes from .. to of consecutive records that stay."""
+"""The byte range [start, end) of consecutive retained records."""
 
 
 def key_identity(key: bytes) -> bytes:
-    """Return what stands for a key in an offset map."""
+    """Return the form of a key that the offset map stores."""
     return key if len(key) <= LONGEST_PLAIN_KEY else blake2b(key, digest_size=_DIGEST_BYTES).digest()
 
 
@@ -58,10 +58,10 @@ def index_keys(
     header: BatchHeader,
     start_offset: int,
 ) -> int:
-    """Note the offset of every key in `data[position:end]`, the records of a batch, from `start_offset` on.
+    """Add the keys of the records in `data[position:end]` to `latest`, skipping records below `start_offset`.
 
-    Returns the offset behind the batch, or that of the first record whose key `latest` has no room for.
-    Raises DecodeError for malformed records.
+    Returns the offset after the batch, or the offset of the first record whose key does not fit into `latest`. Raises
+    DecodeError for malformed records.
     """
     base_offset = header.base_offset
     roomy = len(latest) + header.record_count <= max_keys
@@ -76,7 +76,7 @@ def index_keys(
                 position += 3
             else:
                 following, position = _long_head(data, position)
-            while data[position] >= 0x80:  # the timestamp does not matter
+            while data[position] >= 0x80:  # skip the timestamp
                 position += 1
             position += 1
             delta = data[position]
@@ -111,13 +111,13 @@ def index_keys(
 
 
 class Selection(NamedTuple):
-    """Which records of a batch stay. `tombstones` says whether one of these has no value."""
+    """The retained records of a batch. `tombstones` is true if any of them has a null value."""
 
     runs: list[Run]
     kept: int
     tombstones: bool
     keyless: int
-    """Records without a key, which a compacted log does not keep."""
+    """The number of records that were dropped because they have no key."""
 
 
 def select_records(
@@ -130,10 +130,10 @@ def select_records(
     *,
     drop_tombstones: bool,
 ) -> Selection:
-    """Say which records in `data[position:end]` stay.
+    """Select the records in `data[position:end]` to retain.
 
-    Below `mapped_end` these are the ones whose key has no later offset in `latest`; from there on all do.
-    Raises DecodeError for malformed records.
+    A record below `mapped_end` is retained unless `latest` has a later offset for its key. All records from `mapped_end` on
+    are retained. Raises DecodeError for malformed records.
     """
     try:
         selection, position = _select(latest, mapped_end, data, position, end, header, drop_tombstones)
@@ -153,7 +153,7 @@ def _select(
     header: BatchHeader,
     drop_tombstones: bool,
 ) -> tuple[Selection, int]:
-    """Return what stays, and the position behind the last record."""
+    """Return the selection and the position after the last record."""
     base_offset = header.base_offset
     runs, run_start = list[Run](), -1
     kept = keyless = tombstones = 0
@@ -216,7 +216,7 @@ def _select(
 
 
 def _long_head(data: bytes, position: int) -> tuple[int, int]:
-    """Return where a record ends whose length takes more than two bytes, and where its timestamp begins."""
+    """Return the end and the timestamp position of a record whose length field is longer than two bytes."""
     size, position = read_varint(data, position)
     return position + size, position + 1
 
@@ -228,9 +228,9 @@ def _malformed(header: BatchHeader, offset: int) -> DecodeError:
 def rewrite_batch(
     data: bytes, selection: Selection, header: BatchHeader, new_horizon_ms: int | None
 ) -> tuple[bytearray, int]:
-    """Return a batch of the selected records of `data`, at least one, and its largest timestamp.
+    """Build a batch from a non-empty selection of `data`, and return it with its largest timestamp.
 
-    With `new_horizon_ms` the base timestamp becomes that delete horizon. Raises DecodeError.
+    If `new_horizon_ms` is given, this delete horizon becomes the base timestamp. Raises DecodeError.
     """
     try:
         if new_horizon_ms is None:
@@ -279,7 +279,7 @@ def _largest_delta(data: bytes, runs: list[Run]) -> int:
 
 
 def _rebase(data: bytes, runs: list[Run], shift: int) -> tuple[bytes, int]:
-    """Return the records with `shift` added to their relative timestamps, and the largest of these."""
+    """Return the records with `shift` added to their timestamp deltas, and the largest new delta."""
     parts: list[bytes] = []
     largest = None
     for position, end in runs:

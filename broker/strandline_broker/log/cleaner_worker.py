@@ -1,26 +1,26 @@
-"""The part of a cleaning that takes long: reading everything, and writing what stays into new segments.
+"""The slow part of a cleaning: reading the segments and copying the retained records to new ones.
 
-`InlineWorker` does it in the calling thread. A broker gives it to a process of its own (`ChildWorker`), because Python
-code that computes in a second thread would make every request on the event loop wait for the interpreter lock.
+`InlineWorker` does the work in the calling thread. A broker uses a child process instead (`ChildWorker`), because CPU-bound
+Python code in a thread would make every request on the event loop wait for the GIL.
 
-Input are sealed segments, which nobody writes to; output are files named `.cleaned`, which nobody reads. So nothing here
-needs to know whether the log is still there. First `build` reads the dirty part and notes the last offset of every key,
-then `write` copies one group of segments after the other into a new one, without the records that a later one of their
-key replaces.
+The input is sealed segments, which never change, and the output is `.cleaned` files, which have no readers. The worker
+therefore need not know whether the log still exists. `build` reads the dirty part and maps every key to its latest offset.
+`write` then copies each group of segments into one new segment and omits the superseded records.
 
-Records of aborted transactions go, those of committed ones are treated as any other. A marker stays as long as a batch of
-its transaction does, and then for `delete.retention.ms` more, as a tombstone would: a reader may have seen records and not
-yet the marker. Tombstones and markers also stay from `Job.removable_below` on, because a replica may still need them.
+Records of aborted transactions are removed, and those of committed transactions are compacted normally. A marker is
+retained while any batch of its transaction remains, and then for `delete.retention.ms` like a tombstone, because a consumer
+may have read the records but not yet the marker. Tombstones and markers from `Job.removable_below` on are also retained,
+because a replica may still need them.
 
-Memory: one entry of the offset map takes up to `ENTRY_BYTES`: a key of at most 31 bytes as it is, else its digest of 32
-bytes (80), an offset (32) and its part of the table while that grows (90). A full map ends the cleaned part early, as in
-Kafka, and the next cleaning goes on from there. On top come one chunk of input, or one batch if that is larger, and its
+An entry of the offset map needs up to `ENTRY_BYTES` of memory: 80 bytes for the key or its digest, 32 for the offset, and
+90 for its share of the hash table during a resize. When the map is full, the cleaning stops at that offset and the next one
+continues from there, as in Kafka. The worker also holds one chunk of input (or one batch, if that is larger) and its
 decompressed records.
 
-The child lives for one cleaning, at the lowest priority, and gives its memory back by ending. It runs `python -m` of this
-module, reads requests from standard input and answers on standard output, one JSON object per line: `{"build": job}`,
-then `{"write": sources}` for each group. An answer is `{"result": ...}` or `{"error": kind, ...}`, both with the
-processor seconds used so far. It ends with its input, and when its parent is gone it ends by itself.
+The child process runs this module at the lowest priority and exits after one cleaning, which frees its memory. It exchanges
+one JSON object per line over standard input and output. The requests are `{"build": job}` and then `{"write": sources}` for
+each group. A response is `{"result": ...}` or `{"error": kind, ...}` and includes the CPU seconds used so far. The child
+exits when its input is closed or its parent dies.
 
 Source: Kafka `Cleaner` (LogCleaner.scala), `SkimpyOffsetMap`, `Throttler`.
 """
@@ -73,41 +73,41 @@ logger = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class SourceSegment:
-    """A sealed segment as the cleaner reads it: nobody writes to the file any more."""
+    """A sealed, and therefore immutable, segment that the cleaner reads."""
 
     path: str
     base_offset: int
     next_offset: int
-    """Base offset of the segment behind it."""
+    """Base offset of the next segment."""
     size: int
 
 
 @dataclass(frozen=True, slots=True)
 class Group:
-    """Consecutive segments that one takes the place of."""
+    """Consecutive segments that are replaced by a single segment."""
 
     sources: tuple[SourceSegment, ...]
 
     @property
     def base_offset(self) -> int:
-        """Base offset of all of them and of their replacement."""
+        """Base offset of the first segment, and of the replacement."""
         return self.sources[0].base_offset
 
     @property
     def next_offset(self) -> int:
-        """Base offset of the segment behind them."""
+        """Base offset of the segment after the group."""
         return self.sources[-1].next_offset
 
 
 MAX_GROUP_SEGMENTS = 64
-"""Segments replaced by one: the event loop renames the files of a whole group at once."""
+"""Maximum segments in a group. The event loop renames the files of a whole group without yielding."""
 _TIME_INDEX_ENTRY_BYTES = 12
 
 
 def group_sources(sources: Sequence[SourceSegment], end_offset: int, config: LogConfig) -> list[Group]:
-    """Put the segments below `end_offset` into groups, each small enough for one segment and its indexes.
+    """Group the segments below `end_offset` so that each group fits into one segment and its indexes.
 
-    What an index may take is estimated from the bytes, so that no index need be opened.
+    Index sizes are estimated from the segment sizes, so no index has to be opened.
     """
     max_size = min(config.segment_bytes, MAX_POSITION)
     groups: list[list[SourceSegment]] = []
@@ -132,7 +132,7 @@ def group_sources(sources: Sequence[SourceSegment], end_offset: int, config: Log
 
 
 def _index_bytes(size: int, config: LogConfig) -> int:
-    """Return what the larger index of a segment of `size` bytes takes at most."""
+    """Return the maximum size of the larger index of a segment of `size` bytes."""
     return (size // max(config.index_interval_bytes, HEADER_SIZE) + 2) * _TIME_INDEX_ENTRY_BYTES
 
 
@@ -143,7 +143,7 @@ DEFAULT_IO_BUFFER_BYTES = 512 << 10
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """All that is to be known of a log to clean it."""
+    """Everything that a worker needs to clean a log."""
 
     directory: str
     sources: tuple[SourceSegment, ...]
@@ -154,22 +154,22 @@ class Job:
     index_interval_bytes: int
     delete_retention_ms: int
     last_batches: dict[int, tuple[int, int]]
-    """Active producers: (offset of the last record, -1 for a marker, and epoch)."""
+    """Maps each active producer to (offset of its last record, epoch). The offset is -1 if it has only a marker."""
     aborted_later: tuple[AbortedTransaction, ...] = ()
-    """Aborted transactions that begin in the sources and have their markers behind them."""
+    """Aborted transactions that begin in the sources but have their markers in later segments."""
     epoch_starts: Sequence[int] = ()
     """Offsets at which leader epochs begin. Their batches stay, because a new replica learns the epochs from them."""
     dedupe_buffer_bytes: int = DEFAULT_DEDUPE_BUFFER_BYTES
     io_buffer_bytes: int = DEFAULT_IO_BUFFER_BYTES
     max_bytes_per_second: int = 0
-    """Limit of what is read and written together, 0 for none."""
+    """Combined limit for reads and writes; 0 for unlimited."""
     high_watermark: int = 0
     """The markers that decide which records of the sources are aborted lie below this offset."""
     removable_below: int = LONG_MAX
     """Expired tombstones and markers are removed only below this offset."""
 
     def log_config(self) -> LogConfig:
-        """Return what a segment needs to know."""
+        """Return the configuration for the new segments."""
         return LogConfig(
             segment_bytes=self.segment_bytes,
             segment_index_bytes=self.segment_index_bytes,
@@ -179,7 +179,7 @@ class Job:
 
 @dataclass(frozen=True, slots=True)
 class Mapped:
-    """The offset map is built: records below `end_offset` are in it."""
+    """The result of building the offset map, which covers the records below `end_offset`."""
 
     end_offset: int
     bytes_read: int
@@ -189,7 +189,7 @@ class Mapped:
 
 @dataclass(slots=True)
 class Cleaned:
-    """A replacement is written and synced. Not `changed`: it would hold what its only source holds."""
+    """The result of writing a replacement. If `changed` is false, the replacement was unnecessary and is discarded."""
 
     size: int = 0
     changed: bool = False
@@ -204,38 +204,38 @@ class Cleaned:
 
 
 class Worker(Protocol):
-    """Does the work of one cleaning, called from one thread; only `cancel` may come from another."""
+    """Performs the blocking work of one cleaning. Only `cancel` may be called from another thread."""
 
     def build(self, job: Job) -> Mapped:
-        """Read the dirty part. Raises CorruptBatch, DecodeError, OSError, CleaningAborted."""
+        """Build the offset map of the dirty part. Raises CorruptBatch, DecodeError, OSError, CleaningAborted."""
         ...
 
     def write(self, group: Group) -> Cleaned:
-        """Write and sync the replacement of a group, named `.cleaned`. Raises as `build`; then nothing is left."""
+        """Write and sync the `.cleaned` replacement of a group. Raises like `build`, after removing its files."""
         ...
 
     def cancel(self) -> None:
-        """Let the running call end soon."""
+        """Make the running call stop soon."""
         ...
 
     def close(self) -> None:
-        """Give back the memory."""
+        """Free the offset map."""
         ...
 
 
-class CleaningAborted(Exception):  # noqa: N818 # not an error: somebody wanted it
-    """The log was truncated, closed or deleted meanwhile, or the broker stops."""
+class CleaningAborted(Exception):  # noqa: N818 # a cancellation, not an error
+    """The log was truncated, closed or deleted during the cleaning, or the broker is stopping."""
 
 
 class Outcomes:
-    """Which batches belong to aborted transactions, for who reads all batches of a log in order."""
+    """Tracks which batches belong to aborted transactions. The caller must pass all batches in offset order."""
 
     __slots__ = ("_aborted", "_coming", "_with_batches")
 
     def __init__(self, aborted: Iterable[AbortedTransaction], start_offset: int) -> None:
-        """`aborted` overlap the batches from `start_offset` on."""
+        """`aborted` must include every aborted transaction that overlaps the batches from `start_offset` on."""
         left = [one for one in aborted if one.last_offset >= start_offset]
-        # The next one is the last.
+        # Sorted in reverse, so that `pop` returns the next transaction.
         self._coming = sorted(left, key=lambda one: one.first_offset, reverse=True)
         self._aborted: dict[int, AbortedTransaction] = {}
         self._with_batches: set[int] = set()
@@ -246,7 +246,7 @@ class Outcomes:
             self._aborted[one.producer_id] = one
 
     def is_aborted(self, header: BatchHeader) -> bool:
-        """Say whether the records of the next batch were aborted."""
+        """Return whether the next batch belongs to an aborted transaction."""
         if not header.is_transactional:
             return False
         self._advance(header.last_offset)
@@ -254,7 +254,7 @@ class Outcomes:
         return header.producer_id in self._aborted
 
     def end(self, marker: BatchHeader) -> tuple[bool, AbortedTransaction | None]:
-        """Return whether there were batches of the transaction that the next batch ends, and the transaction if aborted."""
+        """Process a marker. Return whether its transaction had batches, and the transaction if it was aborted."""
         self._advance(marker.last_offset)
         had_batches = marker.producer_id in self._with_batches
         self._with_batches.discard(marker.producer_id)
@@ -265,7 +265,7 @@ _OPEN_FILES = 8
 
 
 class InlineWorker:
-    """Does the work where it is called."""
+    """A `Worker` that runs in the calling thread."""
 
     def __init__(
         self,
@@ -275,7 +275,7 @@ class InlineWorker:
         monotonic: Callable[[], float] = time.monotonic,
         sleep: Callable[[float], None] = time.sleep,
     ) -> None:
-        """`check` is called for every chunk and may raise to end the work."""
+        """`check` is called for every chunk and may raise to stop the work."""
         self._disk = disk
         self._check = check
         self._monotonic = monotonic
@@ -285,11 +285,11 @@ class InlineWorker:
         self._mapped_end = 0
 
     def cancel(self) -> None:
-        """Let the running call end soon."""
+        """Make the running call stop soon."""
         self._cancelled = True
 
     def close(self) -> None:
-        """Give back the memory."""
+        """Free the offset map."""
         self._latest = {}
 
     def _progress(self, byte_count: int) -> None:
@@ -302,7 +302,7 @@ class InlineWorker:
     # -- the offset map --------------------------------------------------------------------------------------
 
     def build(self, job: Job) -> Mapped:
-        """Read the dirty part and note the last offset of every key."""
+        """Read the dirty part and map every key to its latest offset."""
         self._job = job
         self._throttle = Throttle(job.max_bytes_per_second, self._monotonic, self._sleep)
         self._latest = {}
@@ -340,7 +340,7 @@ class InlineWorker:
     def _index(
         self, source: SourceSegment, chunk: bytes, batches: list[tuple[int, BatchHeader]], max_keys: int
     ) -> bool:
-        """Note the keys of a chunk's batches; return whether the map is full."""
+        """Add the keys of a chunk to the offset map, and return whether the map is full."""
         first_dirty = self._job.first_dirty_offset
         for start, header in batches:
             if header.last_offset < first_dirty:
@@ -359,7 +359,7 @@ class InlineWorker:
     # -- the replacement -------------------------------------------------------------------------------------
 
     def write(self, group: Group) -> Cleaned:
-        """Copy what stays of a group into a new segment."""
+        """Copy the retained records of a group into a new segment."""
         job = self._job
         files = FileCache(self._disk, _OPEN_FILES)
         segment = Segment(
@@ -383,7 +383,7 @@ class InlineWorker:
         return result
 
     def _copy(self, group: Group, segment: Segment, result: Cleaned) -> bool:
-        """Fill the new segment; return whether it holds anything else than its sources."""
+        """Fill the new segment, and return whether any batch was changed or removed."""
         rewritten = False
         epoch_starts = frozenset(self._job.epoch_starts)
         filled = [source for source in group.sources if source.size]
@@ -426,11 +426,11 @@ class InlineWorker:
         *,
         keep: bool,
     ) -> tuple[memoryview | bytearray | None, int]:
-        """Return what is to be written of a batch, and its largest timestamp; None for nothing.
+        """Return the cleaned batch, or None if it is removed, and its largest timestamp.
 
-        A batch stays, if need be without records, where it is a producer's last one or the last one of its
-        segment (`keep`), so that segments still end where the next ones begin. `keep` is also set for the first batch of
-        a leader epoch.
+        Some batches are retained even without records: a producer's last batch, and those for which the caller sets `keep`.
+        These are the first batch of a leader epoch and the last batch of the group, which makes the new segment end where
+        the next one begins.
         """
         is_aborted = self._outcomes.is_aborted(header)
         if header.base_offset >= self._mapped_end:
@@ -475,7 +475,7 @@ class InlineWorker:
         *,
         keep: bool,
     ) -> tuple[memoryview | bytearray | None, int]:
-        """Do the same for a control batch; `segment` gets the aborted transaction that it ends, if that is still of use."""
+        """Clean a control batch like `_clean_batch`. Index its aborted transaction in `segment` if that is still needed."""
         had_batches, aborted = self._outcomes.end(header)
         now_ms = self._job.now_ms
         if had_batches or not header.is_transactional or header.base_offset >= self._mapped_end:
@@ -521,7 +521,7 @@ class InlineWorker:
     # -- reading ---------------------------------------------------------------------------------------------
 
     def _chunks(self, source: SourceSegment) -> Iterator[tuple[bytes, list[tuple[int, BatchHeader]]]]:
-        """Yield whole batches in pieces of about the I/O buffer: bytes, and (start, header) of each batch in them."""
+        """Yield chunks of whole batches, about one I/O buffer each, with the (start, header) of every batch."""
         if not source.size:
             return
         file = self._disk.open(source.path)
@@ -530,7 +530,7 @@ class InlineWorker:
             wanted = min(self._job.io_buffer_bytes, source.size - position)
             chunk, batches, used = _read_batches(file, source, position, wanted)
             if not batches:
-                # A batch larger than the buffer; its header said how large.
+                # The batch is larger than the buffer, and `used` is its size.
                 chunk, batches, used = _read_batches(file, source, position, used)
             if not batches:
                 raise CorruptBatch(source.path, position, "the file ends within a batch")
@@ -542,7 +542,7 @@ class InlineWorker:
 def _read_batches(
     file: File, source: SourceSegment, position: int, wanted: int
 ) -> tuple[bytes, list[tuple[int, BatchHeader]], int]:
-    """Read the whole batches in `wanted` bytes; without any, return how many bytes the first one takes."""
+    """Return (chunk, whole batches, their total size). If no batch fits, the size is that of the first batch."""
     chunk = file.pread(wanted, position)
     batches: list[tuple[int, BatchHeader]] = []
     start = 0
@@ -560,7 +560,7 @@ def _read_batches(
 
 
 def _records(source: SourceSegment, chunk: bytes, start: int, header: BatchHeader) -> tuple[bytes, int, int]:
-    """Return the records of a batch: bytes, first position, end."""
+    """Return (buffer, start, end) of the decompressed records of a batch."""
     if not header.compression:
         return chunk, start + HEADER_SIZE, start + header.size
     try:
@@ -572,7 +572,7 @@ def _records(source: SourceSegment, chunk: bytes, start: int, header: BatchHeade
 
 
 def _discard(segment: Segment, error: BaseException) -> None:
-    """Remove a replacement that came to nothing, unless the disk will not even do that."""
+    """Remove the files of a failed replacement. A disk error is only logged."""
     try:
         segment.remove()
     except OSError as worse:
@@ -580,7 +580,7 @@ def _discard(segment: Segment, error: BaseException) -> None:
 
 
 class Throttle:
-    """Keeps the average below a rate by sleeping."""
+    """Limits the average I/O rate by sleeping."""
 
     __slots__ = ("_bytes", "_monotonic", "_rate", "_sleep", "_started")
 
@@ -597,7 +597,7 @@ class Throttle:
         self._started = monotonic()
 
     def account(self, byte_count: int) -> None:
-        """Take note of bytes read or written; sleep if that was too fast."""
+        """Count bytes that were read or written, and sleep if the rate is exceeded."""
         if self._rate > 0:
             self._bytes += byte_count
             ahead = self._bytes / self._rate - (self._monotonic() - self._started)
@@ -611,7 +611,7 @@ _END_TIMEOUT_S = 10.0
 
 
 class ChildWorker:
-    """A `Worker` whose work is done by a child process."""
+    """A `Worker` that delegates to a child process."""
 
     def __init__(self, disk: LocalDisk) -> None:
         self._disk = disk
@@ -619,7 +619,7 @@ class ChildWorker:
         self._cancelled = False
         self._directory = ""
         self.cpu_s = 0.0
-        """Processor time of the child so far."""
+        """CPU time that the child has used so far."""
 
     def build(self, job: Job) -> Mapped:
         """Start the child and let it build the offset map."""
@@ -668,20 +668,20 @@ class ChildWorker:
         return result
 
     def _discard(self, group: Group) -> None:
-        """Remove what a killed child could not."""
+        """Remove the files that a killed child left."""
         for kind in SEGMENT_SUFFIXES:
             name = file_name(group.base_offset, kind) + CLEANED_SUFFIX
             self._disk.remove(f"{self._directory}/{name}")
 
     def cancel(self) -> None:
-        """Kill the child; safe in any thread."""
+        """Kill the child. Any thread may call this."""
         self._cancelled = True
         process = self._process
         if process is not None:
             process.kill()
 
     def close(self) -> None:
-        """Let the child end and wait for it."""
+        """Close the child's input and wait for it to exit, killing it after a timeout."""
         process = self._process
         if process is None:
             return
@@ -690,7 +690,7 @@ class ChildWorker:
         try:
             process.stdin.close()
         except BrokenPipeError:
-            pass  # it is gone already
+            pass  # the child has already exited
         try:
             process.wait(_END_TIMEOUT_S)
         except subprocess.TimeoutExpired:
@@ -700,8 +700,8 @@ class ChildWorker:
         self._process = None
 
 
-class ChildDied(OSError):  # noqa: N818 # it names what happened
-    """The process ended without an answer: out of memory, killed. Trying again later may help."""
+class ChildDied(OSError):  # noqa: N818 # named for the condition
+    """The child exited without a response, for example because it ran out of memory. A later retry may succeed."""
 
 
 def _to_exception(answer: dict[str, Any]) -> Exception:
@@ -718,8 +718,8 @@ def _to_exception(answer: dict[str, Any]) -> Exception:
 
 
 def main() -> None:
-    """Serve one parent; the arguments are the data directory and the parent's process id."""
-    # Control-C is for the broker, which ends this process in its own time.
+    """Run the child process. The arguments are the data directory and the parent's process id."""
+    # Ctrl-C reaches the whole process group, but the broker decides when this process stops.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     os.nice(_NICENESS)
     _serve(sys.argv[1], int(sys.argv[2]), sys.stdin, sys.stdout)
@@ -728,14 +728,14 @@ def main() -> None:
 def _serve(root: str, parent: int, requests: TextIO, answers: TextIO) -> None:
     def check() -> None:
         if os.getppid() != parent:
-            os._exit(1)  # nobody waits for what this is doing
+            os._exit(1)  # the parent has died
 
     worker = InlineWorker(LocalDisk(root), check=check)
     for line in requests:
         answer: dict[str, Any]
         try:
             answer = {"result": asdict(_answer(worker, json.loads(line)))}
-        except Exception as error:  # noqa: BLE001 # the other side raises it
+        except Exception as error:  # noqa: BLE001 # the parent raises it
             answer = _to_answer(error)
         answer["cpu_s"] = time.process_time()
         answers.write(json.dumps(answer) + "\n")

@@ -1,4 +1,4 @@
-"""What a topic's configuration means to its logs; immutable, replaced as a whole by a dynamic change.
+"""The topic configuration that applies to a log. It is immutable, so a dynamic change replaces it as a whole.
 
 Source: Kafka `LogConfig`, `TopicConfig`. Names and defaults are Kafka's with dots as underscores.
 """
@@ -15,12 +15,12 @@ LONG_MAX = (1 << 63) - 1
 _DAY_MS = 24 * 60 * 60 * 1000
 UNPACKED_BYTES_MIN = 32 << 20
 UNPACKED_PER_MESSAGE_BYTE = 16
-"""A batch that the broker looks into may unpack to so many times `max.message.bytes`, and to UNPACKED_BYTES_MIN anyway."""
+"""An inspected batch may decompress to this multiple of `max.message.bytes`, but at least to `UNPACKED_BYTES_MIN`."""
 BATCH_RECORDS_MIN = 250_000
 _BYTES_PER_RECORD = 5
-"""A batch may have one record for so many bytes of `max.message.bytes`, and BATCH_RECORDS_MIN anyway.
+"""A batch may hold one record per this many bytes of `max.message.bytes`, but at least `BATCH_RECORDS_MIN`.
 
-The smallest record takes 7 bytes, so only a compressed batch can have more than that.
+The smallest record has 7 bytes, so only a compressed batch can exceed this limit.
 """
 _CODECS: dict[str, Compression | None] = {
     "producer": None,
@@ -35,7 +35,7 @@ _CODECS: dict[str, Compression | None] = {
 
 @dataclass(frozen=True, slots=True)
 class LogConfig:
-    """Settings of one log. Bytes and milliseconds; -1 for no limit where Kafka says so."""
+    """The settings of one log. As in Kafka, -1 means unlimited for the retention settings."""
 
     segment_bytes: int = 1 << 30
     segment_ms: int = 7 * _DAY_MS
@@ -55,21 +55,21 @@ class LogConfig:
     max_compaction_lag_ms: int = LONG_MAX
     min_cleanable_dirty_ratio: float = 0.5
     remote_storage_enable: bool | None = None
-    """None: as the Cluster has a bucket or not."""
+    """None means enabled if the Cluster has a bucket."""
     remote_log_copy_disable: bool = False
     local_retention_ms: int = -2
     local_retention_bytes: int = -2
-    # Derived, kept because every append asks.
+    # Derived values, precomputed because every append reads them.
     codec: Compression | None = field(init=False)
-    """The codec that batches must have on disk, None for whatever the producer chose."""
+    """The codec that batches must have on disk, or None to keep the producer's codec."""
     log_append_time: bool = field(init=False)
-    """Whether the broker's clock names the time of records."""
+    """Whether the broker's clock sets the record timestamps."""
     looks_inside: bool = field(init=False)
-    """Whether every record of a batch has to be looked at."""
+    """Whether every record of a batch must be validated, not just the batch header."""
     max_batch_records: int = field(init=False)
-    """Records that one batch may have: what looks for one of them has to go through all."""
+    """Maximum records in a batch. It is limited because finding one record requires scanning the batch."""
     roll_ms: int = field(init=False)
-    """The age at which a segment ends: where there is compaction, no later than it may have to be compacted."""
+    """The age at which a segment is rolled: `segment.ms`, capped by `max.compaction.lag.ms` in a compacted log."""
 
     def __post_init__(self) -> None:
         if self.message_timestamp_type not in ("CreateTime", "LogAppendTime"):
@@ -91,7 +91,7 @@ class LogConfig:
 
     @property
     def max_unpacked_bytes(self) -> int:
-        """Size to which a batch that the broker looks into may unpack."""
+        """Maximum decompressed size of a batch that the broker inspects."""
         wanted = max(UNPACKED_BYTES_MIN, self.max_message_bytes * UNPACKED_PER_MESSAGE_BYTE)
         return max(self.max_message_bytes, min(wanted, MAX_DECOMPRESSED_BYTES))
 
@@ -107,25 +107,25 @@ class LogConfig:
 
     @property
     def only_compact(self) -> bool:
-        """Whether compaction alone removes records, and no person may."""
+        """Whether only compaction removes records, so that neither retention nor DeleteRecords applies."""
         return self.compact and not self.delete
 
     @property
     def tierable(self) -> bool:
-        """Whether the log moves to the bucket, where the Cluster has one: compacted logs never do (design 7.2)."""
+        """Whether the log is tiered if the Cluster has a bucket. Compacted logs never are (design 7.2)."""
         return self.remote_storage_enable is not False and not self.compact
 
     @property
     def local_retention(self) -> tuple[int, int]:
-        """Milliseconds and bytes for which a tiered log stays here; -2 means as long as in the bucket (KIP-405)."""
+        """The local retention as (milliseconds, bytes). A setting of -2 selects the total retention (KIP-405)."""
         ms, size = self.local_retention_ms, self.local_retention_bytes
         return self.retention_ms if ms == -2 else ms, self.retention_bytes if size == -2 else size
 
     @classmethod
     def from_topic_config(cls, values: Mapping[str, str]) -> LogConfig:
-        """Build from effective topic configuration; keys that are no concern of a log are ignored.
+        """Build the settings from a topic's effective configuration, ignoring keys that do not concern the log.
 
-        Raises ValueError for values that the topic configuration's validators would have refused.
+        Raises ValueError for values that the topic configuration's validators would have rejected.
         """
         given = {
             name: _FROM_TEXT[name](text)
@@ -153,5 +153,5 @@ _BY_TYPE: dict[str, Callable[[str], Any]] = {
     "bool | None": _is_true,
     "frozenset[str]": _words,
 }
-# How each setting is read follows from its field: to obey another one, a field is enough.
+# The field's type selects the parser, so supporting another setting only requires adding a field.
 _FROM_TEXT = {one.name: _BY_TYPE[str(one.type)] for one in fields(LogConfig) if one.init}

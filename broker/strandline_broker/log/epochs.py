@@ -1,7 +1,7 @@
-"""Which leader epoch started at which offset: the basis of truncation by epoch and of OffsetForLeaderEpoch. Pure.
+"""The start offset of each leader epoch, used for truncation and OffsetForLeaderEpoch. This module does no I/O.
 
-Both epochs and start offsets rise from entry to entry. The log writes them to `leader-epoch-checkpoint` before it counts
-a record of a new epoch as synced.
+Epochs and start offsets both increase strictly. The log writes them to `leader-epoch-checkpoint` before it counts a record
+of a new epoch as synced.
 
 Source: Kafka `LeaderEpochFileCache`, KIP-101, KIP-279.
 """
@@ -16,7 +16,7 @@ UNDEFINED_OFFSET = -1
 
 
 class LeaderEpochs:
-    """Sorted (epoch, start offset) pairs. `dirty` says whether they differ from the file."""
+    """Sorted (epoch, start offset) pairs. `dirty` is true if they differ from the checkpoint file."""
 
     __slots__ = ("_entries", "dirty", "latest_epoch")
 
@@ -40,10 +40,7 @@ class LeaderEpochs:
         self.latest_epoch = self._entries[-1][0] if self._entries else UNDEFINED_EPOCH
 
     def assign(self, epoch: int, start_offset: int) -> None:
-        """Let `epoch` begin at `start_offset`.
-
-        Entries that contradict it are dropped (newest information wins).
-        """
+        """Record that `epoch` begins at `start_offset`, and drop the entries that conflict with it."""
         if epoch < 0 or start_offset < 0:
             return
         entries = self._entries
@@ -55,7 +52,7 @@ class LeaderEpochs:
         self._changed()
 
     def end_offset(self, epoch: int, log_end_offset: int) -> tuple[int, int]:
-        """Return (largest known epoch not above `epoch`, its end offset), or (-1, -1) if that cannot be said."""
+        """Return (largest known epoch not above `epoch`, its end offset), or (-1, -1) if that is unknown."""
         entries = self._entries
         if epoch == UNDEFINED_EPOCH or not entries:
             return UNDEFINED_EPOCH, UNDEFINED_OFFSET
@@ -81,7 +78,7 @@ class LeaderEpochs:
             self._changed()
 
     def truncate_from_start(self, start_offset: int) -> None:
-        """Let the epoch of `start_offset` begin there, and drop older ones."""
+        """Drop the epochs that end before `start_offset`, and make the first remaining epoch begin there."""
         after = bisect_right(self._entries, start_offset, key=lambda entry: entry[1])
         if after == 0 or (after == 1 and self._entries[0][1] == start_offset):
             return
@@ -89,7 +86,7 @@ class LeaderEpochs:
         self._changed()
 
     def clear(self) -> None:
-        """Forget everything."""
+        """Remove all entries."""
         if self._entries:
             self._entries.clear()
             self._changed()

@@ -1,19 +1,19 @@
-"""The open files of all logs of one manager, bounded: thousands of partitions share a few hundred descriptors.
+"""A bounded cache of open files, which lets thousands of partitions share a few hundred file descriptors.
 
-Two kinds count together against `max_open_files`:
+Two kinds of files count against `max_open_files`:
 
-- files that are read, or written once in a while (sealed segments, indexes, partitions where nobody writes): the longest
-  unused one is dropped;
-- active segments that keep their file for appends (`lend`). When there are too many of them, one that got nothing since it
-  was last looked at lets go of its file, and opens it again for its next append. Only a sixteenth of all is always left
-  for the first kind: partitions that are written in turn all miss their files as soon as there is one too few.
+- Files that are read or rarely written (sealed segments, indexes, idle partitions). The least recently used one is evicted.
+- Files that active segments hold for appends (`lend`). When there are too many, a segment that has not grown since the last
+  check releases its file and reopens it for its next append.
 
-A file that is dropped while a response still sends from it stays open until that response lets go (see `disk.File`), so
-nothing is closed explicitly. While such responses hold too many, others get no further files (`open_to_send`): what is
-left belongs to writes.
+Only a sixteenth of the limit is reserved for the first kind. If partitions are written round-robin, a shortage of even one
+descriptor makes every append reopen its file.
 
-Files are opened by threads, too, while they open more logs (hence the lock). `lend` is for the event loop's thread only:
-whoever is asked to let go must not be writing at that moment.
+Files are never closed explicitly, because a response may still be sending from an evicted file (see `disk.File`). While
+responses hold too many files, `open_to_send` fails, so that descriptors remain for writes.
+
+The cache has a lock because threads use it when they open logs. Only the event loop may call `lend`, because a segment must
+not be writing when it is told to release its file.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 DEFAULT_MAX_OPEN_FILES = 256
-# Some more are open for moments: sealed ones until they are synced, small ones that are replaced.
+# Allowance for files that are open briefly: sealed segments until their sync, and small files during replacement.
 _UNSYNCED_FILES = 64
 
 
@@ -43,26 +43,27 @@ class Writer(Protocol):
     size: int
 
     def release(self) -> None:
-        """Let go of the file."""
+        """Release the file."""
         ...
 
 
 class FileCache:
-    """Opens files by their paths, and keeps no more of them open than `max_open_files`."""
+    """Opens files by path and keeps at most `max_open_files` of them open."""
 
     __slots__ = ("_files", "_lock", "_most_open", "_newest", "_writers", "disk", "max_open_files")
 
     def __init__(
         self, disk: Disk, max_open_files: int = DEFAULT_MAX_OPEN_FILES, *, whole_disk: bool = False
     ) -> None:
-        """`whole_disk`: there is no other cache of this disk. Only then it is known how many files answers hold."""
+        """Set `whole_disk` if this is the disk's only cache. Only then can it count the files that responses hold."""
         assert max_open_files >= 1
         self._most_open = max_open_files + _UNSYNCED_FILES if whole_disk else sys.maxsize
         self.disk = disk
         self.max_open_files = max_open_files
         self._files: OrderedDict[str, File] = OrderedDict()
-        # Oldest look first, with the size that was seen. The newest is looked at again once it wrote what it came for.
-        # Not a dict, which looks through all that was taken from its front to find its first entry.
+        # Maps writers to their size at the last check, least recently checked first. The size of the newest writer is
+        # refreshed after its first append. A plain dict would be slow, because finding its first entry scans all the slots
+        # that were deleted from the front.
         self._writers: OrderedDict[Writer, int] = OrderedDict()
         self._newest: Writer | None = None
         self._lock = threading.Lock()
@@ -71,7 +72,7 @@ class FileCache:
         return len(self._files) + len(self._writers)
 
     def open(self, path: str, *, create: bool = False) -> File:
-        """Return the open file, opening it if need be. Raises FileNotFoundError, DiskError."""
+        """Return the cached file, opening it if necessary. Raises FileNotFoundError, DiskError."""
         with self._lock:
             file = self._files.get(path)
             if file is not None:
@@ -88,19 +89,19 @@ class FileCache:
         except DiskError as error:
             if not lacks_descriptors(error):
                 raise
-            self._files.clear()  # whoever needs them opens them again
+            self._files.clear()  # they are reopened on demand
             return self.disk.open(path, create=create)
 
     def open_apart(self, path: str) -> File:
-        """Open a file for a segment that keeps it, in place of the one here. Raises FileNotFoundError, DiskError."""
+        """Open a file that its segment will hold, and evict the cached one. Raises FileNotFoundError, DiskError."""
         with self._lock:
             self._files.pop(path, None)
             return self._open(path)
 
     def open_to_send(self, path: str) -> File:
-        """As `open`, for an answer that holds the file until it is sent.
+        """Like `open`, for a response that holds the file until it is sent.
 
-        Raises DiskError(EMFILE) while answers hold as many files as logs may have.
+        Raises DiskError(EMFILE) while responses hold too many files.
         """
         if self.disk.open_files > self._most_open and path not in self._files:
             with self._lock:
@@ -110,7 +111,7 @@ class FileCache:
         return self.open(path)
 
     def to_sync(self, file: File) -> File | ClosedFile:
-        """Return what syncs `file` later: itself, or its name while many are open. Thousands of logs may roll at once."""
+        """Return a handle to sync `file` later. Over the limit it is a `ClosedFile`, as many logs may roll at once."""
         return ClosedFile(self.disk, file.path) if self.disk.open_files > self.max_open_files else file
 
     def forget(self, path: str) -> None:
@@ -126,7 +127,7 @@ class FileCache:
                 del self._files[path]
 
     def lend(self, writer: Writer) -> None:
-        """Take note that `writer` is about to keep its file open. If there are too many, others let go of theirs."""
+        """Register a writer that is about to hold its file. If there are too many, idle writers release theirs."""
         most = max(1, self.max_open_files * 15 // 16)
         while (idle := self._take_idle_writer(most)) is not None:
             try:
@@ -139,7 +140,7 @@ class FileCache:
             self._shrink(self.max_open_files - len(self._writers))
 
     def _take_idle_writer(self, most: int) -> Writer | None:
-        """Return who is to let go of its file before one more keeps its own; None while there are fewer than `most`."""
+        """Remove and return an idle writer, or return None if there are fewer than `most` writers."""
         with self._lock:
             writers = self._writers
             if self._newest is not None and self._newest in writers:
@@ -148,11 +149,11 @@ class FileCache:
                 writer, seen = writers.popitem(last=False)
                 if writer.size == seen:
                     return writer
-                writers[writer] = writer.size  # it was used: asked again when all others have been
+                writers[writer] = writer.size  # still in use, so move it to the end of the queue
         return None
 
     def returned(self, writer: Writer) -> None:
-        """Take note that `writer` keeps its file no more."""
+        """Unregister a writer that no longer holds its file."""
         with self._lock:
             self._writers.pop(writer, None)
 
@@ -162,7 +163,7 @@ class FileCache:
 
 
 class ClosedFile:
-    """A file that was written to and is not open any more; it is opened for as long as its sync takes."""
+    """A closed file with unsynced writes. It is reopened only for the duration of its sync."""
 
     __slots__ = ("_disk", "path")
 
@@ -173,8 +174,8 @@ class ClosedFile:
     def datasync(self) -> None:
         """Make contents and size durable. Blocks. Raises DiskError.
 
-        A write that the kernel failed since the file was closed is reported here: Linux keeps it for whoever opens the file
-        next. A file that is gone was removed by its log, which needs it no more.
+        A writeback error that occurred after the file was closed is reported here, because Linux keeps it for the next
+        descriptor. A missing file was removed by its log and needs no sync.
         """
         try:
             file = self._disk.open(self.path)

@@ -1,12 +1,14 @@
-"""Group commit: a thread syncs everything that was written since it last looked, and the event loop learns of it.
+"""Group commit: a thread syncs all logs with pending writes and reports the result to the event loop.
 
-While a group is being synced the next one gathers, so under load every sync serves many writes and many logs, and an idle
-log is synced at once. Where the disk is slow, no log waits for all others of its group: what is done is told at once, and a
-few threads sync side by side, which takes a file system's journal hardly longer. Syncs of one log never overlap: the later
-one knows nothing of files that the earlier one has still to do.
+Requests accumulate while a group is being synced. Under load each sync therefore covers many writes and many logs, and on
+an idle broker a log is synced immediately.
 
-A failed sync is never repeated as if nothing had happened: the kernel has dropped the pages by then. The log is out of
-service and its callback fires instead.
+On a slow disk, a log does not wait for the rest of its group. Finished syncs are reported early, and several threads sync
+in parallel, which costs the file system's journal little extra time. Two syncs of the same log never overlap, because the
+later one does not cover the files of the earlier one.
+
+A failed sync is never retried, because the kernel has already dropped the dirty pages. The log goes offline and `on_failed`
+is called.
 """
 
 from __future__ import annotations
@@ -26,14 +28,14 @@ logger = logging.getLogger(__name__)
 
 SYNCS_AT_ONCE: Final = 4
 _SLOW_S: Final = 0.01
-"""Of one group, or of a part of it."""
+"""A group, or part of a group, is slow if its sync takes longer than this."""
 
 
 class Flusher:
-    """Syncs logs in groups. All methods and callbacks on the loop's thread.
+    """Syncs logs in groups. All public methods and callbacks run on the event loop.
 
-    `on_synced(logs)` runs once per group, or per part of a slow one, after `synced_end` of all of them moved;
-    `on_failed(log)` for each log whose sync failed. `executor` should have `SYNCS_AT_ONCE` threads to spare.
+    `on_synced(logs)` is called once per group, or per part of a slow group, after `synced_end` has advanced in these logs.
+    `on_failed(log)` is called for each failed sync. `executor` should have `SYNCS_AT_ONCE` free threads.
     """
 
     def __init__(
@@ -50,7 +52,7 @@ class Flusher:
         self._on_failed = on_failed
         self._requested: dict[Log, None] = {}
         self._syncing: set[Log] = set()
-        # What no thread has begun yet. Threads take from it, so it is never replaced.
+        # Syncs that no thread has started. The threads share this deque, so it is never replaced.
         self._works: deque[SyncWork] = deque()
         self._threads = 0
         self._threads_wanted = 1
@@ -59,13 +61,13 @@ class Flusher:
         """Groups synced so far, for metrics."""
 
     def request(self, log: Log) -> None:
-        """Have everything synced that was committed to `log` so far."""
+        """Request a sync of everything that has been written to `log`."""
         self._requested[log] = None
         if self._threads < self._threads_wanted:
             self._start()
 
     def _start(self) -> None:
-        """Hand what was requested to a thread."""
+        """Submit the requested syncs to a thread."""
         requested, self._requested = self._requested, {}
         for log in requested:
             if log in self._syncing:
@@ -78,14 +80,14 @@ class Flusher:
             self._executor.submit(self._run)
 
     def _run(self) -> None:
-        """On the thread."""
+        """Run queued syncs until none is left. This runs in a worker thread."""
         done: list[SyncWork] = []
         began = self._loop.time()
         while self._works:
             try:
                 work = self._works.popleft()
             except IndexError:
-                break  # another thread was quicker
+                break  # another thread took the last one
             work.run()
             done.append(work)
             if self._works and self._loop.time() - began > _SLOW_S:
@@ -100,7 +102,7 @@ class Flusher:
             logger.warning("the event loop is gone, %d syncs were done for nobody", len(done))
 
     def _finish(self, works: list[SyncWork], ended: bool, slow: bool) -> None:
-        """Take what a thread has done. `ended`: it does no more."""
+        """Process a thread's results. `ended` is true if the thread has finished."""
         self._threads -= ended
         self._threads_wanted = SYNCS_AT_ONCE if slow else 1
         self.groups += bool(works)
@@ -109,7 +111,7 @@ class Flusher:
         for work in works:
             self._syncing.discard(work.log)
             (synced if work.log.finish_sync(work) else failed).append(work.log)
-        # Start the next group first: its sync and the answers of this one overlap.
+        # Start the next group first, so that its sync overlaps with sending the responses of this group.
         self._go_on()
         for log in failed:
             self._on_failed(log)
@@ -125,7 +127,7 @@ class Flusher:
             self._start()
 
     async def drain(self) -> None:
-        """Wait until nothing is requested or under way."""
+        """Wait until no sync is requested or running."""
         while self._threads:
             if self._idle is None:
                 self._idle = self._loop.create_future()

@@ -1,8 +1,8 @@
-"""Looking inside batches without holding up the event loop.
+"""Inspects the records inside batches without blocking the event loop.
 
-A look takes a microsecond or two per record, and a small batch may unpack to much. So short looks are made at once, and
-all others by one thread. One for the process: looking is work for the interpreter, of which there is one. What is handed in
-waits in line, so who hands in bounds what it holds meanwhile.
+Inspection takes a microsecond or two per record, and a small batch may decompress to a large size. Small batches are
+inspected inline, and all others in a thread. There is one such thread per process, because the work holds the GIL. Its
+queue is unbounded, so callers must limit how much they submit.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 SHORT_LOOK_RECORDS = 1_000
 SHORT_LOOK_BYTES = 1 << 20
-"""Records, and unpacked bytes, that are looked at without a thread."""
+"""Limits on the records and decompressed bytes that are inspected inline."""
 _RECORDS_AT_ONE_GO = 256
 _BREATH_S = 50e-6
 
@@ -35,12 +35,12 @@ _Result = TypeVar("_Result")
 _executor = ThreadPoolExecutor(1, "batches")
 
 
-class _Unwanted(Exception):  # noqa: N818 - names what happened
-    """Nobody waits for the result any more."""
+class _Unwanted(Exception):  # noqa: N818 # a cancellation, not an error
+    """The caller no longer waits for the result."""
 
 
 class _Look:
-    """Work for the thread."""
+    """A job for the inspection thread."""
 
     __slots__ = ("unwanted", "work")
 
@@ -58,9 +58,9 @@ def _run(look: _Look) -> object:
 
 
 async def in_thread(work: Callable[[], _Result]) -> _Result:
-    """Return what `work` returns, when all that was handed in before it is done. Raises what it raises.
+    """Run `work` in the inspection thread after all earlier jobs, and return its result or raise its exception.
 
-    Who is cancelled meanwhile ends the work, too, at its next breath.
+    If the caller is cancelled, the work stops at the next pause in `breathing`.
     """
     look = _Look(work)
     try:
@@ -72,7 +72,7 @@ async def in_thread(work: Callable[[], _Result]) -> _Result:
 
 
 def breathing(items: Iterable[_Item]) -> Iterator[_Item]:
-    """Yield the items, and let go of the interpreter now and then: a busy thread hands it over only every 5 ms."""
+    """Yield the items and release the GIL regularly. A busy thread would otherwise hold it for 5 ms at a time."""
     look = getattr(_in_work, "look", None)
     for number, item in enumerate(items):
         if not number % _RECORDS_AT_ONE_GO:
@@ -85,9 +85,9 @@ def breathing(items: Iterable[_Item]) -> Iterator[_Item]:
 async def first_record(
     header: BatchHeader, read: Callable[[], Buffer], timestamp_ms: int, floor: int
 ) -> tuple[int, int] | None:
-    """Return (timestamp, offset) of the first record of a batch that is not before a time, nor below offset `floor`.
+    """Return (timestamp, offset) of a batch's first record at or after both `timestamp_ms` and the offset `floor`.
 
-    `read` returns the whole batch, in whatever thread. Raises DecodeError, and what `read` raises.
+    `read` returns the whole batch and may run in any thread. Raises DecodeError and any exception of `read`.
     """
     if header.is_log_append_time and header.record_count == header.last_offset_delta + 1:
         if header.max_timestamp < timestamp_ms or header.last_offset < floor:
@@ -99,7 +99,7 @@ async def first_record(
 async def latest_record(
     header: BatchHeader, read: Callable[[], Buffer], floor: int, end: int
 ) -> tuple[int, int] | None:
-    """Return (timestamp, offset) of the first of those records in [floor, end) that have the highest timestamp.
+    """Return (timestamp, offset) of the first record with the largest timestamp among the offsets [floor, end).
 
     See `first_record`.
     """
@@ -114,7 +114,7 @@ async def _look(header: BatchHeader, work: Callable[[int, Callable[[Heads], Head
         try:
             return work(SHORT_LOOK_BYTES, iter)
         except TooLargeError:
-            pass  # it unpacks to more
+            pass  # too large when decompressed, so use the thread
     return await in_thread(partial(work, MAX_DECOMPRESSED_BYTES, breathing))
 
 

@@ -1,24 +1,23 @@
 """One partition's log on this broker: appends, reads, truncation, and how far it is durable.
 
-A log is a row of segments, of which only the last, the *active* one, is written to. With the records it keeps the leader
-epochs and the state of idempotent producers. It knows no high watermarks, leaders or clients.
+A log is a sequence of segments, of which only the last, the *active* segment, is written. The log also maintains the leader
+epochs and the state of idempotent producers. Replication and clients are handled by the layers above.
 
-Appending takes two steps, so that a burst of requests costs one system call. `stage` checks one batch, gives it its
-offsets and patches them in; `commit` writes all that is staged. A follower appends with `append_follower`: its leader has
-judged the batches, so they keep their offsets and epochs, and need only be sound. A failed write takes everything back:
-file, offsets, producers.
+A leader appends in two steps, so that a burst of requests costs one system call. `stage` validates a batch and assigns its
+offsets in place, and `commit` writes all staged batches. A follower uses `append_follower`, which keeps the leader's
+offsets and epochs and checks only integrity. A failed write rolls back the file, the offsets and the producer state.
 
     ──────────── durable ──────────── synced_end ──── written ──── end_offset ──── staged ────
 
-A sync raises `synced_end` in three steps: `begin_sync` captures what is to be made durable (the files written to, sealed
-indexes, leader epochs, new names), a thread runs that, and `finish_sync` draws the conclusion. After a failed sync nobody
-knows what the disk holds: the log refuses work until `reopen`.
+A sync advances `synced_end` in three steps. `begin_sync` captures the pending changes (written files, sealed indexes,
+leader epochs, directory entries), a thread syncs them, and `finish_sync` applies the result. After a failed sync the
+contents of the disk are unknown, so the log rejects all operations until `reopen`.
 
-A truncation is durable when it returns. Before anything is cut the recovery point falls, so that a crash in between finds
-everything from there on suspect.
+A truncation is durable when it returns. It lowers the recovery point first, so that recovery after a crash validates
+everything that the truncation may have touched.
 
-All of this is for the event loop's thread, but for `SyncWork.run`. What waits there for the disk to sync is rare:
-opening, closing, truncation, and changes of the log start.
+Except for `SyncWork.run`, this code is meant for the event loop. Only rare operations wait for a sync there: opening,
+closing, truncating and changing the log start.
 
 Source: Kafka `UnifiedLog` (`appendAsFollower`, `roll`, `truncateTo`, `truncateFullyAndStartAt`), `LogSegment.shouldRoll`.
 """
@@ -84,9 +83,9 @@ _pack_offsets = struct.Struct(">qii").pack_into
 
 
 class Staged:
-    """Where a staged batch goes. `log_append_time_ms` is -1 with CreateTime.
+    """The offsets assigned to a staged batch. `log_append_time_ms` is -1 with CreateTime.
 
-    `duplicate`: the batch is in the log already, at these offsets, and is not written again.
+    If `duplicate` is true, the log already has the batch at these offsets and does not write it again.
     """
 
     __slots__ = ("base_offset", "duplicate", "last_offset", "log_append_time_ms")
@@ -99,37 +98,34 @@ class Staged:
 
 
 class RecoveryPointKeeper(Protocol):
-    """Keeps recovery points on disk: must be told before a log throws away what is below its point.
-
-    It also hears of appends that failed.
-    """
+    """Stores recovery points. A log calls it before discarding synced records, and after a failed append."""
 
     def recovery_point_falls(self, log: Log, offset: int) -> None:
         """Record durably that everything from `offset` on must be checked after a crash. Raises DiskError."""
         ...
 
     def write_failed(self, error: OSError) -> None:
-        """Take note that the disk did not take what was to be appended."""
+        """Report that an append failed with a disk error."""
         ...
 
 
 class RunningCleaning(Protocol):
-    """A cleaning of this log that is under way: it is told before what it reads goes away."""
+    """A cleaning in progress. The log aborts it before changing the segments that it reads."""
 
     def abort(self) -> None:
-        """Give up: from now on the cleaning changes nothing of the log."""
+        """Stop the cleaning from changing the log."""
         ...
 
     def abort_for_change(self) -> None:
-        """Give up before the log is cut, so that no crash completes the cleaning afterwards. Raises DiskError."""
+        """Abort before a truncation, so that crash recovery cannot complete the cleaning. Raises DiskError."""
         ...
 
 
 class Log:
-    """The log of one partition. Offsets are those of records; `start_offset` never falls but by `reset_to`.
+    """The log of one partition. `start_offset` never decreases, except through `reset_to`.
 
-    `tier` is there for partitions that are tiered: the log then begins at `tier.log_start`, this part of it at
-    `start_offset`. `failed` is the reason why the log is out of service, "" while it serves.
+    A tiered partition has a `tier`. Its log then begins at `tier.log_start`, and the local part begins at `start_offset`.
+    `failed` is the reason why the log is offline, or "" while it is online.
     """
 
     __slots__ = (
@@ -181,11 +177,11 @@ class Log:
         self.small_files_lock = threading.Lock()
         self.in_background: Callable[[Callable[[], None]], object] = lambda job: job()
         self.request_sync: Callable[[Log], object] = lambda log: None
-        """How a log gets its syncs: `Flusher.request`. Without it, they are made by whoever holds the log."""
+        """Schedules a sync, normally `Flusher.request`. By default the owner of the log must sync it."""
         self.producers = ProducerState(expiration_ms=producer_expiration_ms)
         self.files = files
         self._config = config
-        # Rises with every truncation: what a sync from before it knows of the log end is void.
+        # Incremented by every truncation, which invalidates the end offsets that earlier syncs captured.
         self.sync_round = 0
         self._in_flight: list[SyncWork] = []
 
@@ -206,9 +202,9 @@ class Log:
     ) -> Log:
         """Open the log in `directory`, or create it.
 
-        `clean` says that the last use ended with `close`. Otherwise everything from `recovery_point` on is
-        checked, cut at the first bad batch, and made durable. `start_offset` is the least log start, from a
-        checkpoint. Transactions with a marker from `high_watermark` on are not settled. Raises DiskError.
+        `clean` means that the log was last shut down with `close`. Otherwise the log is validated from `recovery_point` on,
+        truncated at the first invalid batch, and synced. `start_offset` is the checkpointed minimum for the log start.
+        Transactions with a marker at or above `high_watermark` are not settled. Raises DiskError.
         """
         if files is None:
             files = FileCache(disk, _SMALL_CACHE_FILES)
@@ -249,16 +245,16 @@ class Log:
         self._dirty_files: list[File | ClosedFile] = []
         self.dirty_directories: set[str] = {self.directory} if loaded.names_dirty else set()
         self._active_dirty = False
-        # Until somebody writes: most partitions of a broker with thousands are quiet.
+        # Hold no file until the first append, because most partitions of a large broker are idle.
         self.active.release()
 
     def set_segments(self, segments: list[Segment]) -> None:
-        """Make these the segments, the last one active."""
+        """Replace the list of segments. The last one becomes the active segment."""
         self.segments = segments
         self._bases = [segment.base_offset for segment in segments]
         self.active = segments[-1]
         self._sealed_bytes = sum(segment.size for segment in segments[:-1])
-        # The next commit asks for each of its batches whether the active segment has to end before it.
+        # Make the next commit check before each batch whether the active segment must roll.
         self._careful = True
 
     def __repr__(self) -> str:
@@ -273,12 +269,12 @@ class Log:
 
     @property
     def size_bytes(self) -> int:
-        """Bytes of all segments, written ones only."""
+        """Total size of the segments, excluding staged batches."""
         return self._sealed_bytes + self.active.size
 
     @property
     def config(self) -> LogConfig:
-        """The configuration; setting it is a dynamic change and takes effect with the next append."""
+        """The configuration. A new value takes effect with the next append."""
         return self._config
 
     @config.setter
@@ -289,12 +285,12 @@ class Log:
         self.active.watch_time_later()
 
     def fail(self, reason: str) -> None:
-        """Take the log out of service."""
+        """Take the log offline."""
         logger.error("%s is out of service until it is reopened: %s", self.directory, reason)
         self.failed = reason
 
     def _refuse(self) -> NoReturn:
-        """Raise KafkaError(KAFKA_STORAGE_ERROR): the log is out of service."""
+        """Raise KafkaError(KAFKA_STORAGE_ERROR) because the log is offline."""
         raise self._storage_error(self.failed)
 
     def _storage_error(self, why: object) -> KafkaError:
@@ -310,12 +306,14 @@ class Log:
         checked: LogConfig | None = None,
         verification: Verification | None = None,
     ) -> Staged:
-        """Take one batch of a client as leader in `epoch`; `commit` writes it. The buffer must stay valid until then.
+        """Validate a client's batch as the leader of `epoch`, and stage it. The buffer must stay valid until `commit`.
 
-        Base offset and leader epoch (with LogAppendTime also the timestamp) are patched in place. `checked` is the
-        configuration by which its records were checked already. A batch of a transaction needs the `verification` that
-        `ProducerState.verify` returned before the coordinator was asked. Raises LongLookError and KafkaError as
-        `validate_client_batch`, `ProducerState.judge` and `check_transactional` say, KAFKA_STORAGE_ERROR if failed.
+        The base offset, the leader epoch and, with LogAppendTime, the timestamp are patched in place. `checked` is the
+        configuration against which the records have already been validated, if any. A transactional batch needs the
+        `verification` that `ProducerState.verify` returned before the request to the coordinator.
+
+        Raises LongLookError and KafkaError like `validate_client_batch`, `ProducerState.judge` and `check_transactional`,
+        and KAFKA_STORAGE_ERROR if the log is offline.
         """
         if self.failed:
             self._refuse()
@@ -370,9 +368,9 @@ class Log:
         committed: bool,
         transaction_version: int,
     ) -> int:
-        """End a producer's transaction as leader in `epoch`, and return the marker's offset; `commit` writes it.
+        """Stage a transaction marker as the leader of `epoch`, and return its offset. `commit` writes it.
 
-        Raises KafkaError as `ProducerState.judge_marker` does, KAFKA_STORAGE_ERROR if failed.
+        Raises KafkaError like `ProducerState.judge_marker`, and KAFKA_STORAGE_ERROR if the log is offline.
         """
         if self.failed:
             self._refuse()
@@ -405,10 +403,9 @@ class Log:
         return offset
 
     def assign_epoch_start(self, epoch: int) -> None:
-        """Note that `epoch` begins at the log end: this broker became its leader.
+        """Record that `epoch` begins at the log end, because this broker has become the leader.
 
-        Raises KafkaError(FENCED_LEADER_EPOCH) for an epoch below the last one of this log (design section
-        3.3).
+        Raises KafkaError(FENCED_LEADER_EPOCH) if the log already has a later epoch (design section 3.3).
         """
         if epoch < self.epochs.latest_epoch:
             raise KafkaError(
@@ -418,11 +415,10 @@ class Log:
         self.epochs.assign(epoch, self._next_offset)
 
     def append_follower(self, batches: memoryview) -> int:
-        """Append batches as they are, with the offsets and epochs that their leader gave; return the last offset.
+        """Append batches with the offsets and epochs that the leader assigned, and return the last offset.
 
-        An incomplete last batch is left out. Returns -1 if there was no complete batch. Raises KafkaError:
-        CORRUPT_MESSAGE, OFFSET_OUT_OF_RANGE (an offset at or below one that the log has),
-        KAFKA_STORAGE_ERROR.
+        An incomplete last batch is ignored. Returns -1 if there was no complete batch. Raises KafkaError with
+        CORRUPT_MESSAGE, OFFSET_OUT_OF_RANGE (a batch starts below the log end) or KAFKA_STORAGE_ERROR.
         """
         if self.failed:
             self._refuse()
@@ -467,10 +463,9 @@ class Log:
             self._next_offset = last_offset + 1
 
     def commit(self) -> None:
-        """Write everything staged, rolling where due.
+        """Write all staged batches, rolling the active segment when necessary.
 
-        Raises KafkaError(KAFKA_STORAGE_ERROR) with everything staged taken back; the next attempt may
-        succeed.
+        Raises KafkaError(KAFKA_STORAGE_ERROR) after rolling back all staged batches. A retry may succeed.
         """
         staged = self.staged
         if not staged:
@@ -501,22 +496,22 @@ class Log:
             self.take_snapshot()
 
     def _index_aborted(self) -> None:
-        """Note the transactions whose aborts were just written, each with the segment of its marker."""
+        """Add each newly aborted transaction to the index of the segment that holds its marker."""
         for one in self.producers.take_aborted():
             self.segments[self.segment_of(one.last_offset)].index_for_transactions().add((one,))
 
     def _undo(self, error: OSError) -> None:
-        """Take a failed commit back. Raises KafkaError(KAFKA_STORAGE_ERROR), always."""
+        """Roll back a failed commit. Always raises KafkaError(KAFKA_STORAGE_ERROR)."""
         self._unstage()
         if self.keeper is not None and not self.failed:
             self.keeper.write_failed(error)
         self._careful = True
-        # The next sync makes it final that the failed batches are gone, before it records a new epoch.
+        # The next sync must make the removal of the failed batches durable before it records a new epoch.
         self._active_dirty = True
         if isinstance(error, TornAppend):
             self.fail(str(error))
         elif max(self.active.next_offset, self.active.base_offset) > self.end_offset:
-            # Some of it was written, perhaps in segments of its own: they go for good.
+            # Some batches were written, possibly to new segments. Remove them durably.
             try:
                 self._cut_segments(self.end_offset)
                 self.active.unsynced_file.datasync()
@@ -526,16 +521,16 @@ class Log:
         raise self._storage_error(error) from error
 
     def _unstage(self) -> None:
-        """Take back everything staged."""
+        """Discard all staged batches."""
         self.staged = []
         self._staged_bytes = 0
         self._next_offset = self.end_offset
         self.producers.undo()
 
-    # -- from one segment to the next ------------------------------------------------------------------------
+    # -- rolling ---------------------------------------------------------------------------------------------
 
     def _append_rolling(self, staged: list[Batch]) -> None:
-        """Append batch by batch where a roll may be due; still one write per segment. Raises DiskError."""
+        """Append with a roll check before each batch, still using one write per segment. Raises DiskError."""
         group: list[Batch] = []
         pending = 0
         for batch in staged:
@@ -567,16 +562,16 @@ class Log:
         self._careful = True
 
     def age_ms(self, offset: int, now_ms: int, unknown_ms: int = 0) -> int:
-        """Return how long ago the record at `offset` was appended at most; 0 at the log end.
+        """Return the maximum time since the record at `offset` was appended, or 0 at the log end.
 
         If that is not known, for example in a log of an earlier version, the record was `unknown_ms` old when first seen.
         """
         return self.append_times.age_ms(offset, now_ms, unknown_ms) if offset < self.end_offset else 0
 
     def _start_segment(self, last_offset: int, base_offset: int) -> None:
-        """Seal the active segment and start the next one, at the log end where offsets allow it.
+        """Seal the active segment and start a new one. Raises DiskError.
 
-        Raises DiskError.
+        The new segment starts at the log end, unless the next batch's relative offsets would then overflow.
         """
         old = self.active
         start = old.next_offset
@@ -595,7 +590,7 @@ class Log:
         self.active = segment
 
     def roll(self, now_ms: int) -> bool:
-        """Seal the active segment now unless it is empty; return whether it was. Raises KafkaError."""
+        """Roll the active segment unless it is empty, and return whether it was rolled. Raises KafkaError."""
         if self.failed or self.staged or self.active.size == 0:
             return False
         self.now_ms = now_ms
@@ -607,13 +602,13 @@ class Log:
         return True
 
     def roll_if_older(self, now_ms: int, age_ms: int) -> bool:
-        """Seal the active segment if its first append is older than `age_ms`; return whether it was. Raises KafkaError."""
+        """Roll if the active segment's first append is older than `age_ms`, and return the result. Raises KafkaError."""
         return self.age_ms(self.active.base_offset, now_ms) > age_ms and self.roll(now_ms)
 
     def take_snapshot(self) -> None:
-        """Write the producers' state at the log end, for recovery; a full disk costs only a longer recovery."""
+        """Write a producer snapshot at the log end. If the disk is full, the only cost is a longer recovery."""
         if not self.flush_transactions():
-            return  # recovery begins at a snapshot, and finds none of the aborts before it
+            return  # recovery replays from the snapshot, so it would miss the unwritten aborts
         if not self.snapshots or self.snapshots[-1] < self.end_offset:
             file = write_snapshot(self.disk, self.directory, self.end_offset, self.producers, self.snapshots)
             if file is not None:
@@ -621,7 +616,7 @@ class Log:
                 self.dirty_directories.add(self.directory)
 
     def flush_transactions(self) -> bool:
-        """Write what is only in memory of the aborted transactions; return False if the disk does not take it."""
+        """Write the buffered entries of the transaction indexes. Return False if a write fails."""
         for segment in self.segments:
             index = segment.transactions
             if index is not None and index.is_dirty:
@@ -637,11 +632,11 @@ class Log:
     def read(
         self, offset: int, max_bytes: int, upper_offset: int, *, min_one_batch: bool
     ) -> FileSlice | None:
-        """Return whole batches from the one that holds `offset` on, below `upper_offset`, within `max_bytes`.
+        """Return up to `max_bytes` of whole batches, from the batch that contains `offset` to below `upper_offset`.
 
-        With `min_one_batch` the first batch comes even if it is larger. None: there is nothing (yet), or the
-        first batch is larger. Raises KafkaError OFFSET_OUT_OF_RANGE, or CORRUPT_MESSAGE with the file and
-        position.
+        With `min_one_batch`, the first batch is returned even if it exceeds `max_bytes`. Returns None if no records are
+        available or the first batch does not fit. Raises KafkaError with OFFSET_OUT_OF_RANGE, or with CORRUPT_MESSAGE and
+        the file position.
         """
         end_offset = self.end_offset
         if offset < self.start_offset or offset > end_offset:
@@ -677,7 +672,7 @@ class Log:
             raise _corrupt(error) from error
         except OSError as error:
             if lacks_descriptors(error):
-                return None  # other readers hold them all; this one comes again
+                return None  # other responses hold all descriptors; the client will fetch again
             raise self._storage_error(error) from error
 
     def _find(self, offset: int) -> tuple[Segment, int]:
@@ -693,13 +688,13 @@ class Log:
         return segment, position
 
     def segment_of(self, offset: int) -> int:
-        """Return the index in `segments` of the one that holds `offset`."""
+        """Return the index in `segments` of the segment that contains `offset`."""
         return max(0, bisect_right(self._bases, offset) - 1)
 
     async def offset_for_timestamp(self, timestamp_ms: int, upper_offset: int) -> OffsetAt | None:
-        """Return the first record at or after a time, None if there is none below `upper_offset`.
+        """Return the first record at or after `timestamp_ms`, or None if there is none below `upper_offset`.
 
-        Raises KafkaError(CORRUPT_MESSAGE), as `max_timestamp` does.
+        Raises KafkaError(CORRUPT_MESSAGE), as does `max_timestamp`.
         """
         floor = 0
         try:
@@ -734,7 +729,7 @@ class Log:
             found = await best.first_record(header.max_timestamp, self.start_offset)
         except CorruptBatch as error:
             raise _corrupt(error) from error
-        # A batch whose header promises more than its records hold: its end is the honest answer.
+        # If no record has the timestamp that the header claims, fall back to the batch's last offset.
         return found or (header.max_timestamp, header.last_offset, header.leader_epoch)
 
     @property
@@ -743,11 +738,11 @@ class Log:
         return self.producers.first_unstable_offset
 
     def has_aborted_transactions(self, offset: int) -> bool:
-        """Whether there may be records of an aborted transaction from an offset on."""
+        """Return whether the log may contain aborted records at or after `offset`."""
         return any(segment.transactions is not None for segment in self.segments[self.segment_of(offset) :])
 
     def end_of(self, offset: int, records: FileSlice) -> int:
-        """Return an offset behind the last record that a `read` from `offset` returned, and not far behind."""
+        """Return a close upper bound for the offsets of the `records` that a `read` from `offset` returned."""
         segment, _ = self._find(offset)
         return segment.offset_behind(records.offset + records.length)
 
@@ -773,7 +768,7 @@ class Log:
         return self.epochs.end_offset(epoch, self.end_offset)
 
     def verify(self) -> list[CorruptBatch]:
-        """Check the checksum and order of every batch; return what is wrong, at most one finding per segment. Slow."""
+        """Check the checksum and order of every batch, and return the first problem in each segment. Slow."""
         findings: list[CorruptBatch] = []
         for segment in self.segments:
             next_offset = segment.base_offset
@@ -790,7 +785,7 @@ class Log:
     # -- truncation ------------------------------------------------------------------------------------------
 
     def truncate_to(self, offset: int) -> None:
-        """Drop every batch that reaches `offset`.
+        """Remove every batch that contains an offset at or above `offset`.
 
         Durable when it returns. Raises KafkaError(KAFKA_STORAGE_ERROR).
         """
@@ -812,9 +807,10 @@ class Log:
             self._refuse()
 
     def _end_below(self, offset: int) -> int:
-        """Return where a truncation to `offset` really ends.
+        """Return the log end offset that a truncation to `offset` will produce.
 
-        That is behind the last batch below it: `offset` may lie within a batch, or in a hole that compaction left.
+        This is the end of the last retained batch. It is lower than `offset` if `offset` lies inside a batch or in a gap
+        that compaction left.
         """
         segment = self.segments[self.segment_of(offset)]
         position = segment.position_of(offset)
@@ -827,7 +823,7 @@ class Log:
         return min(offset, end)
 
     def _lower_recovery_point(self, offset: int) -> None:
-        """Have everything from `offset` on checked after a crash, before any of it changes. Raises DiskError."""
+        """Lower the recovery point to `offset` before the records from there on change. Raises DiskError."""
         if self.cleaning is not None:
             self.cleaning.abort_for_change()
         self.sync_round += 1
@@ -837,9 +833,9 @@ class Log:
                 self.keeper.recovery_point_falls(self, offset)
 
     def _cut_segments(self, offset: int) -> None:
-        """Remove segments from the newest down, and the end of the one that holds `offset`, which becomes active.
+        """Remove the segments above `offset`, newest first, and truncate the last remaining one, which becomes active.
 
-        Not durable yet. Raises DiskError, CorruptBatch.
+        The change is not yet durable. Raises DiskError, CorruptBatch.
         """
         segments = self.segments
         while len(segments) > 1 and segments[-1].base_offset >= offset:
@@ -853,7 +849,7 @@ class Log:
         self.dirty_directories.add(self.directory)
 
     def _settle(self) -> None:
-        """Bring everything else in line with the new end, and make it durable. Raises DiskError."""
+        """Reset the offsets, snapshots and producer state to the new log end, and sync. Raises DiskError."""
         active = self.active
         # The log start may lie within the batch that was dropped.
         active.next_offset = max(active.next_offset, self.start_offset)
@@ -871,7 +867,7 @@ class Log:
             self.now_ms,
             lambda snapshot: disk.remove(snapshot_path(directory, snapshot)),
         )
-        self.producers.take_aborted()  # their indexes were cut with the segments
+        self.producers.take_aborted()  # the transaction indexes were truncated with their segments
         self._active_dirty = True
         self.dirty_directories.add(directory)
         self.sync()
@@ -879,9 +875,9 @@ class Log:
     def reset_to(
         self, offset: int, epochs: Iterable[tuple[int, int]] = (), producers: Iterable[ProducerEntry] = ()
     ) -> None:
-        """Drop everything and start over at `offset`, which may be anywhere.
+        """Delete all records and restart the log at any `offset`.
 
-        `epochs` (epoch, start offset) and `producers` are what came before `offset`, where that lies in the bucket.
+        If the earlier records are in the bucket, `epochs` (epoch, start offset) and `producers` give the state at `offset`.
         Raises KafkaError(KAFKA_STORAGE_ERROR).
         """
         if self.failed:
@@ -905,9 +901,10 @@ class Log:
             self._refuse()
 
     def _take_over(self, offset: int, epochs: list[tuple[int, int]], producers: list[ProducerEntry]) -> None:
-        """Know what came before `offset`, durably: producers first. Raises DiskError.
+        """Durably install the producer state and the leader epochs that precede `offset`. Raises DiskError.
 
-        A log without epochs is one that knows nothing yet, and starts over again after a crash in between.
+        The producer state goes first. A crash in between leaves a log without epochs, which counts as uninitialized and is
+        reset again.
         """
         if not epochs:
             return
@@ -922,13 +919,13 @@ class Log:
         self.epochs.truncate_from_start(self.tier.log_start if self.tier is not None else offset)
         self.sync()
         if self.keeper is not None:
-            # Above the recorded recovery point the snapshot would count for nothing.
+            # Recovery ignores snapshots above the recorded recovery point.
             self.keeper.recovery_point_falls(self, offset)
 
     # -- the log start ---------------------------------------------------------------------------------------
 
     def advance_start(self, offset: int) -> None:
-        """Raise the log start (DeleteRecords); durable when it returns. Whole segments below go with the next retention.
+        """Durably advance the log start (DeleteRecords). The next retention check deletes the segments below it.
 
         Raises KafkaError OFFSET_OUT_OF_RANGE beyond the log end, KAFKA_STORAGE_ERROR.
         """
@@ -952,10 +949,7 @@ class Log:
         self.disk.write_atomic(f"{self.directory}/{LOG_START_CHECKPOINT}", encode_single_offset(offset))
 
     def start_tiering(self) -> LogTier:
-        """Let the log have a part in the bucket from now on; durable when it returns. Raises KafkaError.
-
-        Does nothing the second time.
-        """
+        """Durably mark the log as tiered, unless it already is. Raises KafkaError."""
         if self.tier is None:
             if self.failed:
                 self._refuse()
@@ -969,15 +963,15 @@ class Log:
 
     @property
     def wants_sync(self) -> bool:
-        """Whether something waits to be made durable."""
+        """Whether the log has unsynced changes."""
         return self._active_dirty or bool(self._dirty_files or self.dirty_directories) or self.epochs.dirty
 
     def sync_soon(self) -> None:
-        """Ask for a sync of everything that was written so far; `synced_end` tells when it is done."""
+        """Request a sync of everything written so far. `synced_end` advances when it completes."""
         self.request_sync(self)
 
     def begin_sync(self) -> SyncWork | None:
-        """Capture what is to be made durable; None if there is nothing, or if the log failed. Run it in a thread."""
+        """Capture the unsynced changes for a thread to sync. Return None if there are none or the log is offline."""
         if self.failed or not self.wants_sync:
             return None
         files = self._dirty_files
@@ -998,24 +992,24 @@ class Log:
         return work
 
     def finish_sync(self, work: SyncWork) -> bool:
-        """Draw the conclusion of a sync; return False if it failed, and with it this log."""
+        """Apply the result of a sync. If it failed, take the log offline and return False."""
         self._in_flight.remove(work)
         if work.error is not None:
             self.fail(f"sync failed: {work.error}")
             return False
-        # A truncation in between made its own sync, and what this one knew is void.
+        # A truncation since `begin_sync` ran its own sync and invalidated the captured end offset.
         if work.round == self.sync_round and work.end_offset > self.synced_end:
             self.synced_end = work.end_offset
         return True
 
     def sync(self) -> None:
-        """Make everything durable, here and now. Raises DiskError."""
-        # What another thread is about to sync may take it longer than this does.
+        """Make all changes durable on the calling thread. Raises DiskError."""
+        # Include the work of syncs in flight, because they may finish after this one.
         for earlier in self._in_flight:
             self._dirty_files.extend(earlier.files)
             self.dirty_directories.update(earlier.directories)
             self.epochs.dirty = self.epochs.dirty or bool(earlier.small_files)
-            earlier.small_files = ()  # older than what is written here
+            earlier.small_files = ()  # superseded by the files written here
         work = self.begin_sync()
         if work is not None:
             work.run(attempts=1)  # the event loop must not wait
@@ -1023,14 +1017,14 @@ class Log:
                 assert work.error is not None
                 raise work.error
 
-    # -- the end ---------------------------------------------------------------------------------------------
+    # -- closing ---------------------------------------------------------------------------------------------
 
     def close(self, *, clean: bool = True) -> None:
-        """Stop using the log. A clean close makes everything durable, so that the next opening need not check it.
+        """Close the log. A clean close syncs everything, so that the next open can skip recovery.
 
-        Raises KafkaError(KAFKA_STORAGE_ERROR) if that fails: then the stop was not clean.
+        Raises KafkaError(KAFKA_STORAGE_ERROR) if the sync fails, in which case the shutdown is unclean.
         """
-        # A log that never held anything is as a clean close leaves it; most internal logs are.
+        # A log that never held a record needs no work. This is true of most internal partitions.
         if clean and (self.failed or self.wants_sync or self.end_offset > 0):
             if self.failed:
                 self._forget_files()
@@ -1052,7 +1046,7 @@ class Log:
         self._forget_files()
 
     def reopen(self, now_ms: int) -> None:
-        """Take a failed log back into service, cut at its synced end: beyond it the disk may hold less than it shows.
+        """Bring a failed log back online, truncated to its synced end because later data may exist only in the page cache.
 
         Raises KafkaError(KAFKA_STORAGE_ERROR) if the disk still fails.
         """
@@ -1071,7 +1065,7 @@ class Log:
             self._refuse()
 
     def abandon(self, reason: str) -> None:
-        """Let go of all files without writing anything; the log is of no use afterwards."""
+        """Release all files without writing anything. The log is unusable afterwards."""
         with self.small_files_lock:
             self.failed = reason
         self._forget_files()
@@ -1099,9 +1093,9 @@ _ATTEMPT_INTERVAL_S: Final = 0.1
 
 
 class SyncWork:
-    """One sync of one log: files and directories to sync, small files to replace, and the log end durable afterwards.
+    """One sync of one log: the files and directories to sync, the small files to replace and the resulting synced end.
 
-    Captured on the event loop's thread, run on another. Running it changes nothing of the log itself.
+    It is captured on the event loop and run in another thread. Running it does not modify the `Log` object.
     """
 
     __slots__ = ("directories", "end_offset", "error", "files", "log", "round", "small_files")
@@ -1122,9 +1116,9 @@ class SyncWork:
         self.error: OSError | None = None
 
     def run(self, attempts: int = _ATTEMPTS) -> None:
-        """Do it; blocks. A failure is kept in `error`, never raised: the log decides what it means.
+        """Perform the sync. Blocks. A failure is stored in `error` for `finish_sync`, never raised.
 
-        Where no file can be opened because too many are open, nothing has failed yet: it waits, and tries again.
+        Running out of file descriptors loses no data, so that error is retried, for up to `attempts` attempts in total.
         """
         for left in reversed(range(attempts)):
             try:
@@ -1135,7 +1129,7 @@ class SyncWork:
                     continue
                 self.error = error
             except Exception as error:
-                # Whoever runs this must hear of its end, or nothing is ever synced again.
+                # The flusher must get a result, or it would never sync again.
                 logger.exception("%s: its sync failed in an unexpected way", self.log.directory)
                 self.error = OSError(f"{error!r}")
             return
@@ -1145,7 +1139,7 @@ class SyncWork:
             file.datasync()
         disk = self.log.disk
         with self.log.small_files_lock:
-            # Read only now: an inline sync takes them away, having written newer ones.
+            # Read `small_files` under the lock, because an inline sync clears it and writes newer contents.
             for path, data in self.small_files:
                 if self.log.failed:
                     return  # deleted or moved meanwhile: the path may belong to a new log of that name

@@ -1,9 +1,9 @@
-"""Searching segments by time: the first record at or after a time, and the first one with the largest timestamp.
+"""Searches segments by timestamp: for the first record at or after a time, and for the largest timestamp.
 
-A search may walk millions of batch headers, and everything here runs on the event loop's thread. So a search takes turns:
-one call looks at `_HEADERS_AT_ONE_GO` headers at most and returns the offset at which the next turn goes on. Between two
-turns the log may roll, be cut or lose old segments; an offset stays true through all of that, so each turn gets the
-segments anew and keeps nothing else but the batch found so far.
+A search may scan millions of batch headers on the event loop, so it runs in steps. Each call scans at most
+`_HEADERS_AT_ONE_GO` headers and returns the offset at which to resume. Between steps the log may roll, be truncated or lose
+old segments. An offset stays meaningful through these changes, so each step receives the current segments and carries over
+only the best batch so far.
 
 Source: Kafka `UnifiedLog.fetchOffsetByTimestamp`, `LogSegment.findOffsetByTimestamp`.
 """
@@ -31,14 +31,14 @@ _HEADERS_AT_ONE_GO = 2_000
 
 
 class BatchAt(NamedTuple):
-    """Where a batch lies; its file stays readable whatever becomes of the segment."""
+    """The location of a batch. Its file remains readable even if the segment is deleted."""
 
     file: File
     position: int
     header: BatchHeader
 
     async def first_record(self, timestamp_ms: int, floor: int) -> OffsetAt | None:
-        """Return the first record at or after a time and from offset `floor` on. Raises CorruptBatch."""
+        """Return the first record at or after both `timestamp_ms` and the offset `floor`. Raises CorruptBatch."""
         file, position, header = self
         try:
             found = await first_record(
@@ -52,9 +52,9 @@ class BatchAt(NamedTuple):
 def batch_from_time(
     segments: Iterable[Segment], timestamp_ms: int, floor: int, upper_offset: int
 ) -> tuple[BatchAt | None, int]:
-    """Take one turn: return the first batch that claims a record at or after a time, and the offset to go on from.
+    """Run one step. Return the first batch whose maximum timestamp reaches `timestamp_ms`, and the offset to resume at.
 
-    `segments` begin with the one that holds `floor`; the search ends below `upper_offset`. Raises CorruptBatch.
+    The first of `segments` must contain `floor`. The search stops at `upper_offset`. Raises CorruptBatch.
     """
     headers = 0
     for segment in segments:
@@ -78,9 +78,9 @@ def batch_from_time(
 def latest_batch(
     segments: Iterable[Segment], best: BatchAt | None, floor: int, start_offset: int, upper_offset: int
 ) -> tuple[BatchAt | None, int]:
-    """Take one turn: return the batch with the largest timestamp, `best` or a later one, and the offset to go on from.
+    """Run one step. Return the batch with the largest timestamp so far, and the offset to resume at.
 
-    `segments` begin with the one that holds `floor`; the log starts at `start_offset`. Raises CorruptBatch.
+    The first of `segments` must contain `floor`. `start_offset` is the log start. Raises CorruptBatch.
     """
     headers = 0
     for segment in segments:

@@ -1,15 +1,15 @@
-"""All logs of one broker: found and opened at start, created and deleted by name, checkpointed, swept, closed.
+"""Manages all logs of a broker: recovery at startup, creation, deletion, checkpoints, retention and shutdown.
 
-The data directory looks as Kafka's does: one directory per partition with `partition.metadata` (its topic id), checkpoint
-files for recovery points, log starts and high watermarks, and `.kafka_cleanshutdown`, which exists only between a clean
-stop and the next start.
+The data directory has Kafka's layout. Each partition has a directory whose `partition.metadata` holds the topic id.
+Checkpoint files hold the recovery points, log start offsets and high watermarks. `.kafka_cleanshutdown` exists only between
+a clean shutdown and the next start.
 
 A topic name can be reused, a topic id cannot, so a directory belongs to the topic id that is recorded in it. The log of a
 deleted topic moves to a `-stray` directory, where it has a `hidden_log_key`, and is deleted only when its id is purged.
 
 `open`, `create`, `open_or_create`, `purge`, `Checkpoint.write` and `close` block on the disk and may run in a thread, one
-of them at a time. With `open_or_create` and `close_logs`, several threads may open or close different logs. The rest is for
-the event loop's thread.
+call at a time. As an exception, several threads may call `open_or_create` or `close_logs` for different logs. All other
+methods belong to the event loop.
 """
 
 from __future__ import annotations
@@ -67,17 +67,17 @@ _CLOCK_STEP_MS = 1000
 
 @dataclass(frozen=True, slots=True)
 class NewLog:
-    """A log to be made."""
+    """A log to be created."""
 
     topic: str
     partition: int
     topic_id: UUID
     tiered: bool
-    """Whether it has a part in the bucket from the start."""
+    """Whether the log is tiered from its creation."""
 
 
 class LogManager:
-    """The logs by topic and partition; `offline` are those that could not be opened, with the reason."""
+    """The logs by (topic, partition). `offline` maps the logs that could not be opened to the reason."""
 
     def __init__(
         self,
@@ -89,9 +89,9 @@ class LogManager:
         producer_expiration_ms: int = DEFAULT_EXPIRATION_MS,
         in_background: Callable[[Callable[[], None]], object] | None = None,
     ) -> None:
-        """Prepare, touching nothing.
+        """Create the manager without accessing the disk.
 
-        `in_background` takes the removal of big files off the caller's thread (an executor's `submit`).
+        `in_background`, typically an executor's `submit`, moves the removal of large files off the caller's thread.
         """
         self._disk = disk
         self._clock = clock
@@ -105,27 +105,27 @@ class LogManager:
         self._high_watermarks: dict[TopicPartition, int] = {}
         self._written: dict[str, Mapping[TopicPartition, int]] = {}
         self._topic_ids: dict[TopicPartition, UUID] = {}
-        # Of logs that were closed: the last leader epoch in them.
+        # The last leader epoch of each closed log.
         self._last_epochs: dict[TopicPartition, int] = {}
         self._deleted_names = 0
         self.logs: dict[TopicPartition, Log] = {}
         self.offline: dict[TopicPartition, str] = {}
         self.cleaned: dict[TopicPartition, int] = {}
-        """Where the dirty part of each log begins that was cleaned."""
-        # Made by `create` and not opened yet: there is nothing to check.
+        """The first dirty offset of each log that has been cleaned."""
+        # Logs that `create` made and that have not been opened yet. They need no recovery.
         self._fresh: set[TopicPartition] = set()
         self._names_dirty = False
-        # Whether checkpoint files may still speak of logs that are gone.
+        # Whether the checkpoint files may still have entries for deleted or renamed logs.
         self._forgets = False
         self._stuck: set[str] = set()
         self.clean_start = False
-        """Whether the last stop was clean."""
+        """Whether the last shutdown was clean."""
         self.on_write_failed: Callable[[OSError], None] = _ignore
-        """Called when the disk did not take what was to be appended to a log."""
+        """Called when an append to any log fails with a disk error."""
         self.request_sync: Callable[[Log], object] = _ignore
-        """How logs that are opened from now on get their syncs: `Flusher.request`."""
+        """Schedules syncs for the logs that are opened from now on, normally `Flusher.request`."""
         self.checkpoint_lock = threading.Lock()
-        # Held while one of several threads that open logs looks whose data has a name.
+        # Serializes the threads that open logs while they check or change which topic id owns a directory name.
         self._renaming = threading.Lock()
         self.checkpoint_round = 0
         self.names_round = 0
@@ -136,22 +136,22 @@ class LogManager:
 
     def __iter__(self) -> Iterator[Log]:
         """Yield the logs that are open now; threads may open and close others meanwhile."""
-        # `copy` runs no Python code on the way, during which another thread could get its turn.
+        # `copy` runs no Python code, so no other thread can change the dict during the call.
         return iter(self.logs.copy().values())
 
     # -- start -----------------------------------------------------------------------------------------------
 
     def open(self, config_of: Callable[[str], LogConfig] | None = None) -> None:
-        """Open every log in the data directory, recovering them unless the last stop was clean.
+        """Open every log in the data directory, with recovery unless the last shutdown was clean.
 
-        A log that cannot be opened is put `offline` and harms no other. Raises DiskError if the directory
-        itself fails.
+        A log that cannot be opened is added to `offline` and does not affect the others. Raises DiskError if the data
+        directory itself fails.
         """
         if self._root:
             self._disk.makedirs(self._root)
         self.clean_start = self._take_clean_mark()
         names = self._disk.listdir(self._root)
-        # What a checkpoint says of a log that is gone must not reach a new log of the same name.
+        # A new log must not inherit the checkpoint entries of a deleted log with the same name.
         keys = {name: parse_log_directory(name) or parse_hidden_directory(name) for name in names}
         present = {key for key in keys.values() if key is not None}
         self._recovery_points = self._read_offsets(RECOVERY_POINTS, present)
@@ -174,9 +174,9 @@ class LogManager:
         path = self._path(CLEAN_SHUTDOWN)
         clean = self._disk.exists(path)
         if clean:
-            # Gone for good before anything is written: a crash from here on is not a clean stop.
+            # Remove the marker durably before any write, so that a later crash does not look like a clean shutdown.
             self._disk.remove(path)
-        # Otherwise a killed process may have left directories that a power failure would still take back.
+        # This also syncs directories that a killed process created, which a power failure could still lose.
         self._disk.sync_dir(self._root)
         return clean
 
@@ -185,7 +185,7 @@ class LogManager:
             offsets = read_offsets(self._disk, self._path(name))
             kept = {key: offset for key, offset in offsets.items() if key in present}
             if len(kept) < len(offsets):
-                # Now, not with the next checkpoint: a crash before that would find the file and the new log.
+                # Rewrite the file now. Otherwise a crash before the next checkpoint could apply it to a new log.
                 self.write_offsets(name, kept)
             return kept
         except CorruptCheckpoint as error:
@@ -230,10 +230,7 @@ class LogManager:
 
     @property
     def lost_synced(self) -> list[Log]:
-        """The logs that ended below a recorded synced point.
-
-        This volume needs a new generation (design 3.2).
-        """
+        """The logs that ended below their recovery point, which calls for a new volume generation (design 3.2)."""
         return [log for log in self if log.recovery.lost_synced]
 
     # -- logs by name ----------------------------------------------------------------------------------------
@@ -255,8 +252,8 @@ class LogManager:
     ) -> Log:
         """Return the log of a partition with this topic id, and create it if there is none.
 
-        The log is first moved to its hidden directory or back, as `hidden` says. A log of another topic id that occupies
-        the name is moved to its own hidden directory, never deleted. An offline log is retried. Raises DiskError,
+        The log is first moved to or from its hidden directory, according to `hidden`. A log of another topic id that
+        occupies the name is moved to its own hidden directory, never deleted. An offline log is retried. Raises DiskError,
         CorruptCheckpoint, and KafkaError(INCONSISTENT_TOPIC_ID) if there are records without any topic id.
         """
         visible_key, hidden_key = (topic, partition), hidden_log_key(topic, partition, topic_id)
@@ -281,7 +278,7 @@ class LogManager:
             try:
                 log = self._open(key, config, clean=key in self._fresh)
             except OSError:
-                self._names_dirty = True  # it may have got its name, and the next attempt finds it there
+                self._names_dirty = True  # the directory may exist now without being durable
                 raise
             self._fresh.discard(key)
             self.offline.pop(key, None)
@@ -300,17 +297,17 @@ class LogManager:
         return log
 
     def create(self, new: Iterable[NewLog]) -> list[NewLog]:
-        """Make the empty logs among these that are not there yet, and return them; `open_or_create` opens them.
+        """Create those logs in `new` that do not exist yet, and return them. `open_or_create` opens them later.
 
-        They are synced together: a journal writes once for all of them, where logs that are made one by one wait for the
-        disk a few times each. Raises DiskError: then some are not there, and a start removes what is left of them.
+        The logs are synced together, so one journal commit covers them all. Creating them one by one would take several
+        disk waits each. Raises DiskError, in which case some logs are missing and the next start removes their remains.
         """
         with self._renaming:
             absent = [log for log in new if self._is_absent(log)]
             if not absent:
                 return []
             self._write_what_is_forgotten()
-            # Under names that a start takes for logs to be deleted, until all in them is durable.
+            # Use `-delete` names until the contents are durable, so that a restart removes incomplete logs.
             doomed = [
                 self._path(renamed_directory(log.topic, log.partition, self._unique(), DELETE_DIR_SUFFIX))
                 for log in absent
@@ -347,20 +344,20 @@ class LogManager:
                 finally:
                     file.close()
                 files.append(ClosedFile(self._disk, file.path))
-        # The first sync makes the journal take all of them, the others find little left to do.
+        # The first sync commits the journal for all files, so the remaining syncs are cheap.
         for unsynced in files:
             unsynced.datasync()
         for directory in directories:
             self._disk.sync_dir(directory)
 
     def _sync_names(self) -> None:
-        """Make the names of logs durable, if some may not be."""
+        """Sync the data directory if it may have unsynced entries."""
         if self._names_dirty:
             self._disk.sync_dir(self._root)
             self._names_dirty = False
 
     def _is_absent(self, log: NewLog) -> bool:
-        """Say whether nothing has the name of this log, and nothing of it was moved aside."""
+        """Return whether the log's name is unused and the log has no hidden directory."""
         key = (log.topic, log.partition)
         return (
             key not in self.logs
@@ -414,7 +411,7 @@ class LogManager:
 
     @property
     def copy_count(self) -> int:
-        """How many partitions have a log here, open or not."""
+        """The number of partitions that have a log on this broker, open or not."""
         return len(self._topic_ids)
 
     def copies(self) -> Iterator[tuple[TopicPartition, UUID, int]]:
@@ -426,22 +423,19 @@ class LogManager:
                 yield key, topic_id, epoch
 
     def held(self, topic_ids: Iterable[UUID]) -> list[UUID]:
-        """Return those topics of which there is data."""
+        """Return the ids in `topic_ids` for which this broker has a log."""
         known = set(self._topic_ids.copy().values())
         return [topic_id for topic_id in topic_ids if topic_id in known]
 
     def purge(self, topic_id: UUID) -> bool:
-        """Delete all logs of a topic for good, strays too; return whether nothing of it is left.
+        """Permanently delete all logs of a topic, including hidden ones. Return whether all were deleted.
 
-        A log that cannot be deleted is logged, harms no other, and is tried again by the next call.
+        A log that cannot be deleted is reported and does not affect the others. The next call retries it.
         """
         return self.delete([key for key, held in self._topic_ids.copy().items() if held == topic_id])
 
     def delete(self, keys: Collection[TopicPartition]) -> bool:
-        """Delete logs permanently; return whether nothing of them is left.
-
-        Errors are logged as `purge` says.
-        """
+        """Permanently delete logs, and return whether all were deleted. Errors are handled as in `purge`."""
         for key in keys:
             log = self.logs.pop(key, None)
             if log is not None:
@@ -451,7 +445,7 @@ class LogManager:
         doomed = [name for name in renamed.values() if name]
         try:
             if doomed:
-                # First: a name that came back after a power failure must not stand for half a log.
+                # Sync the renames first, or a power failure could restore a half-deleted log under its old name.
                 self._disk.sync_dir(self._root)
         except OSError as error:
             logger.error("deleted logs stay until the next start: %s", error)
@@ -461,13 +455,13 @@ class LogManager:
         return len(doomed) == len(renamed)
 
     def _rename_to_delete(self, name: str) -> str:
-        """Rename a directory so that it is removed in any case; return its new name, "" if that failed."""
+        """Mark a directory for deletion by renaming it. Return the new name, or "" if the rename failed."""
         topic, partition = parse_renamed_directory(name) or parse_log_directory(name) or (name, 0)
         doomed = renamed_directory(topic, partition, self._unique(), DELETE_DIR_SUFFIX)
         try:
             self._disk.rename(self._path(name), self._path(doomed))
         except FileNotFoundError:
-            return doomed  # somebody removed it
+            return doomed  # already removed
         except OSError as error:
             if name not in self._stuck:
                 logger.error("%s cannot be deleted, it is tried again: %s", name, error)
@@ -481,10 +475,10 @@ class LogManager:
         return f"{self._clock.now_ms():016x}{self._deleted_names:016x}"
 
     def _forget(self, keys: list[TopicPartition]) -> None:
-        """Let no checkpoint speak of these logs any more.
+        """Remove these logs from all checkpoints.
 
-        A new log of the same name must start from nothing: it is not made before the files on disk say so, too. On a full
-        disk they cannot, and there deleted logs are what makes room.
+        A failed write is only logged, because deleting logs must work on a full disk. A new log must not inherit the stale
+        entries, so no log is created until the write has succeeded.
         """
         if not keys:
             return
@@ -507,7 +501,7 @@ class LogManager:
             logger.warning("checkpoints still speak of deleted logs: %s", error)
 
     def _write_what_is_forgotten(self) -> None:
-        """Write all checkpoints if files may still speak of logs that are gone. Raises DiskError."""
+        """Rewrite the checkpoints if they may have entries for deleted or renamed logs. Raises DiskError."""
         if self._forgets:
             with self.checkpoint_lock:
                 self.write_offsets(CLEANER_OFFSETS, dict(self.cleaned))
@@ -523,15 +517,15 @@ class LogManager:
 
         self._in_background(remove)
 
-    # -- upkeep ----------------------------------------------------------------------------------------------
+    # -- maintenance -----------------------------------------------------------------------------------------
 
     def sweep(
         self, now_ms: int, high_watermark_of: Callable[[Log], int], logs: Iterable[Log] | None = None
     ) -> list[Log]:
-        """Apply retention, roll old segments and forget idle producers; return the logs that want a sync now.
+        """Apply retention, roll old segments and expire idle producers. Return the logs that need a sync.
 
-        Meant for every `log.retention.check.interval.ms`; a log that fails is reported and skipped. `logs` are some of
-        them: each that rolls holds its files until it is synced.
+        Call it every `log.retention.check.interval.ms`. A log that fails is reported and skipped. `logs` restricts the call
+        to a subset, which is useful because each rolled log holds its files until it is synced.
         """
         unsynced: list[Log] = []
         for log in self if logs is None else logs:
@@ -562,7 +556,7 @@ class LogManager:
         return self._clock.now_ms() - round(1000 * self._clock.monotonic())
 
     def apply_retention(self, now_ms: int, high_watermark_of: Callable[[Log], int]) -> None:
-        """Delete what retention gives up, and nothing else: on a full disk a roll or a sync would fail."""
+        """Apply retention without the rest of `sweep`, whose rolls and syncs would fail on a full disk."""
         for log in self:
             try:
                 apply_retention(log, now_ms, high_watermark_of(log))
@@ -570,13 +564,13 @@ class LogManager:
                 logger.error("retention of %s: %s", log.directory, error)
 
     def set_producer_expiration(self, expiration_ms: int) -> None:
-        """Forget idle producers after another time from now on (`producer.id.expiration.ms`)."""
+        """Set `producer.id.expiration.ms` for all current and future logs."""
         self._producer_expiration_ms = expiration_ms
         for log in self:
             log.producers.expiration_ms = expiration_ms
 
     def bound_producers(self, most: int = MAX_ALL_PRODUCERS) -> None:
-        """Forget idempotent producers while there are more than `most` in all logs; call it every few seconds."""
+        """Evict idempotent producers until all logs together have at most `most`. Call it every few seconds."""
         bound_producers((log.producers for log in self), most)
 
     def checkpoint(self, high_watermarks: Mapping[TopicPartition, int] | None = None) -> Checkpoint:
@@ -586,19 +580,19 @@ class LogManager:
         return Checkpoint(self, self._high_watermarks)
 
     def offsets_of_closed(self) -> tuple[dict[TopicPartition, int], dict[TopicPartition, int]]:
-        """Return recovery points and log starts as known from before, which are those of all logs that are not open.
+        """Return the last known recovery points and log starts, which still apply to the logs that are not open.
 
-        They must not be forgotten: how much of such a log was durable is judged when it can be opened.
+        Checkpoints must keep these entries, because recovery needs them to detect lost data when such a log is opened.
         """
         return dict(self._recovery_points), dict(self._starts)
 
     def write_offsets(self, name: str, offsets: Mapping[TopicPartition, int]) -> None:
-        """Write one checkpoint file, unless it says just that already. Raises DiskError.
+        """Write a checkpoint file unless its contents are unchanged. Raises DiskError.
 
-        Offset 0 is what a log without an entry has, so logs that come and go empty write nothing.
+        Offset 0 is the default and is omitted, so creating and deleting empty logs causes no writes.
         """
         offsets = {key: offset for key, offset in offsets.items() if offset or name == CLEANER_OFFSETS}
-        # Taken out meanwhile: after a failure nobody knows what the file holds.
+        # The cached copy is removed during the write, because the file's contents are unknown after a failure.
         if self._written.pop(name, None) != offsets:
             self._disk.write_atomic(self._path(name), encode_offsets(offsets))
         self._written[name] = offsets
@@ -611,17 +605,17 @@ class LogManager:
                 key: offset if entry is log else entry.synced_end for key, entry in self.logs.copy().items()
             }
             self.write_offsets(RECOVERY_POINTS, points)
-            # What takes the place of what is cut off has not been cleaned.
+            # Records that are appended after the truncation will be dirty.
             for key, cleaned in self.cleaned.copy().items():
                 if self.logs.get(key) is log and offset < cleaned:
                     self._set_cleaned(key, offset)
 
     def write_failed(self, error: OSError) -> None:
-        """Pass it on (see `log.RecoveryPointKeeper`)."""
+        """Forward the error to `on_write_failed` (see `log.RecoveryPointKeeper`)."""
         self.on_write_failed(error)
 
     def note_cleaned(self, key: TopicPartition, log: Log, offset: int, sync_round: int) -> None:
-        """Record that `log` is cleaned up to `offset`, unless it went or was cut since `sync_round`. Raises DiskError."""
+        """Checkpoint `offset` as cleaned, unless `log` was closed or truncated since `sync_round`. Raises DiskError."""
         with self.checkpoint_lock:
             if self.logs.get(key) is log and not log.failed and log.sync_round == sync_round:
                 self._set_cleaned(key, offset)
@@ -632,7 +626,7 @@ class LogManager:
         self.write_offsets(CLEANER_OFFSETS, dict(self.cleaned))
 
     def close_logs(self, logs: Iterable[Log]) -> bool:
-        """Close logs and return whether all ended clean. Several threads may do so at once, each with others."""
+        """Close logs and return whether all closed cleanly. Several threads may call this for different logs."""
         clean = True
         for log in logs:
             try:
@@ -645,9 +639,9 @@ class LogManager:
     def close(
         self, high_watermarks: Mapping[TopicPartition, int] | None = None, *, closed: bool | None = None
     ) -> bool:
-        """Close all logs, write the checkpoints, and mark the stop as clean; return whether it was.
+        """Close all logs, write the checkpoints and the clean shutdown marker, and return whether the shutdown was clean.
 
-        `closed`: what `close_logs` returned, where it has closed them all before.
+        If the caller has already closed all logs with `close_logs`, it passes the result as `closed`.
         """
         clean = (self.close_logs(self) if closed is None else closed) and not self.offline
         try:
@@ -663,14 +657,11 @@ class LogManager:
 
 
 def _ignore(_: object) -> None:
-    """Stand in until somebody wants to know: whoever appended is told of errors anyway."""
+    """Do nothing. This is the default for callbacks."""
 
 
 class Checkpoint:
-    """The offsets of all logs at one moment, captured on the loop's thread.
-
-    `write` blocks and may run on another.
-    """
+    """A snapshot of the offsets of all logs, captured on the event loop. `write` blocks and may run in another thread."""
 
     __slots__ = ("_high_watermarks", "_manager", "_names_round", "_recovery_points", "_round", "_starts")
 
@@ -691,7 +682,7 @@ class Checkpoint:
         with manager.checkpoint_lock:
             if self._names_round != manager.names_round:
                 return  # a new log with a reused name must not inherit these offsets
-            # A truncation since then has written lower recovery points: these would undo it.
+            # Do not overwrite the lower recovery points that a later truncation has written.
             if self._round == manager.checkpoint_round:
                 manager.write_offsets(RECOVERY_POINTS, self._recovery_points)
             manager.write_offsets(LOG_STARTS, self._starts)

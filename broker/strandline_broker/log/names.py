@@ -1,4 +1,4 @@
-"""Names of files and directories, exactly Kafka's, in one place.
+"""The names of log files and directories. They match Kafka's, except where marked as Strandline's own.
 
 Source: Kafka `LogFileUtils`, `LocalLog.parseTopicPartitionName`.
 """
@@ -26,18 +26,18 @@ SEGMENT_SUFFIXES = (LOG_SUFFIX, INDEX_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFI
 LEADER_EPOCH_CHECKPOINT = "leader-epoch-checkpoint"
 PARTITION_METADATA = "partition.metadata"
 LOG_START_CHECKPOINT = "log-start-offset"
-"""Ours, beside Kafka's file of the same purpose in the data directory, so that one log alone is durable."""
+"""Strandline's own: a per-log complement to Kafka's shared checkpoint, so that one log start can be synced alone."""
 TIER_LOG_START = "tier-log-start"
-"""Ours: the log start across both tiers; only partitions that are tiered have it."""
+"""Strandline's own: the log start across both tiers. Only tiered partitions have this file."""
 APPEND_TIMES = "append-times"
-"""Ours: when records were appended, by the broker's clock."""
+"""Strandline's own: when records were appended, by the broker's clock."""
 COMPACTION_HISTORY = "compaction-history"
-"""Ours: what compaction has removed from the log; only compacted logs have it."""
+"""Strandline's own: what compaction has removed from the log. Only compacted logs have this file."""
 
 DELETE_DIR_SUFFIX = "-delete"
 STRAY_DIR_SUFFIX = "-stray"
 MAX_NAME_BYTES = 255
-"""What file systems allow."""
+"""The file name limit of common file systems."""
 _HIDDEN_PREFIX = "+"  # not legal in a topic name
 _OFFSET_DIGITS = 20
 _RENAMED = re.compile(
@@ -75,16 +75,16 @@ def parse_hidden_directory(name: str) -> tuple[str, int] | None:
 
 
 def renamed_directory(topic: str, partition: int, unique: str, suffix: str) -> str:
-    """Return the name of a log directory that waits aside or is being deleted; `unique` has 32 hexadecimal digits.
+    """Return the name of a hidden or deleted log directory. `unique` has 32 hexadecimal digits.
 
-    The end of the topic's name is left out where the whole would be too long, as in Kafka's `logDeleteDirName`.
+    The topic name is truncated if the result would be too long, as in Kafka's `logDeleteDirName`.
     """
     rest = f"-{partition}.{unique}{suffix}"
     return topic[: MAX_NAME_BYTES - len(rest)] + rest
 
 
 def parse_renamed_directory(name: str) -> tuple[str, int] | None:
-    """Return (beginning of the topic, partition) of such a name, or None for others."""
+    """Return (possibly truncated topic, partition) of a `renamed_directory` name, or None for other names."""
     match = _RENAMED.fullmatch(name)
     return (match["topic"], int(match["partition"])) if match is not None else None
 

@@ -1,39 +1,40 @@
-"""What a log remembers of idempotent producers, so that a batch that is sent again is not written again.
+"""The state of a log's idempotent producers, which prevents a retried batch from being written twice.
 
-Of each producer that is its epoch and its last five batches. As leader a log judges the batches of clients by them (Kafka
-`ProducerAppendInfo`); batches from a leader, or found in the log, are only noted.
+The log keeps each producer's epoch and last five batches. A leader validates client batches against this state (Kafka's
+`ProducerAppendInfo`). Batches from replication or recovery are recorded without validation.
 
 | known producer | batch | outcome |
 |----------------|-------|---------|
-| no | any | taken, whatever its sequence: the producer may have expired |
-| yes, same epoch | one of the last five batches again | duplicate: the original offsets are the answer |
-| yes, same epoch | continues the last sequence (2**31-1 is followed by 0) | taken |
+| no | any | accepted with any sequence, because the producer may have expired |
+| yes, same epoch | repeats one of the last five batches | duplicate; the response has the original offsets |
+| yes, same epoch | continues the last sequence (2**31-1 is followed by 0) | accepted |
 | yes, same epoch | anything else | OUT_OF_ORDER_SEQUENCE_NUMBER |
 | yes, older epoch | any | INVALID_PRODUCER_EPOCH |
-| yes, newer epoch | sequence 0 | taken, older batches are forgotten |
+| yes, newer epoch | sequence 0 | accepted; the earlier batches are dropped from the state |
 | yes, newer epoch | other sequence | OUT_OF_ORDER_SEQUENCE_NUMBER |
 
-Entries are immutable tuples, so a write that fails puts the old ones back.
+Entries are immutable tuples, so a failed write can restore the previous ones.
 
-A batch of a transaction needs more: the transaction is open here, or its coordinator has just confirmed that this partition
-belongs to it. `verify` begins such a question. A marker that comes before the batch ends it, and the batch is refused: the
-answer may have been about the transaction that is over (KIP-890). Markers are judged, too:
+A transactional batch is accepted only if its transaction is open in this log, or if the coordinator has just confirmed that
+the partition belongs to the transaction. `verify` starts this verification. A marker that arrives before the batch cancels
+the verification and the batch is rejected, because the confirmation may refer to the finished transaction (KIP-890).
+Markers are validated too:
 
 | marker | outcome |
 |--------|---------|
-| of a coordinator older than the last that this producer had | TRANSACTION_COORDINATOR_FENCED |
-| of an older epoch of the producer | INVALID_PRODUCER_EPOCH |
-| version 2, the epoch of the open transaction | INVALID_PRODUCER_EPOCH: it ends the transaction before |
-| any other, without an open transaction too | taken |
+| from an older coordinator epoch than the producer's last marker | TRANSACTION_COORDINATOR_FENCED |
+| with an older producer epoch | INVALID_PRODUCER_EPOCH |
+| version 2, with the epoch of the open transaction | INVALID_PRODUCER_EPOCH, because it ends the previous transaction |
+| any other, even without an open transaction | accepted |
 
-Snapshots on disk spare recovery the log from its start: `<offset, 20 digits>.snapshot` holds the producers of everything
-below that offset, and only the batches behind the newest one are replayed. The format is Kafka's
-(`ProducerSnapshot.json`, version 1, not flexible), big-endian:
+Snapshots save recovery from replaying the whole log. `<offset, 20 digits>.snapshot` holds the state below that offset, and
+only the batches after the newest snapshot are replayed. The format is Kafka's (`ProducerSnapshot.json`, version 1, not
+flexible), big-endian:
 
 | bytes | field |
 |-------|-------|
 | 2 | version = 1 |
-| 4 | CRC-32C of everything behind this field |
+| 4 | CRC-32C of everything after this field |
 | 4 | number of entries |
 | 46 each | an entry |
 
@@ -80,15 +81,15 @@ BATCHES_KEPT = 5
 DEFAULT_EXPIRATION_MS = 24 * 60 * 60 * 1000
 DEFAULT_MAX_PRODUCERS = 100_000
 MAX_ALL_PRODUCERS = 1_000_000
-"""Of all logs of a broker; each takes 400 to 1,100 bytes."""
+"""Limit across all logs of a broker. Each producer takes 400 to 1,100 bytes."""
 MAX_VERIFICATIONS = 10_000
-"""Of one log, that wait for their first batch. Beyond, the oldest is forgotten, and its batch refused."""
+"""Limit on a log's pending verifications. Beyond it, the oldest is dropped and its batch is rejected."""
 NO_OFFSET = -1
 _WHAT_FOLLOWS = "retries of those forgotten now may be duplicates"
 
 
 class ProducerBatch(NamedTuple):
-    """One of the last batches of a producer. `timestamp` is its largest, in milliseconds."""
+    """A recent batch of a producer. `timestamp` is the batch's largest timestamp, in milliseconds."""
 
     last_sequence: int
     last_offset: int
@@ -128,10 +129,10 @@ class ProducerEntry(NamedTuple):
 
 
 class Verification:
-    """A question to a transaction's coordinator, asked before the first batch, whether this partition belongs to it.
+    """A pending check with the coordinator that this partition belongs to a transaction, made before its first batch.
 
-    `lowest_sequence` is that of the first batch that asked. Those behind it are not taken before it. `bumps_epoch`: the
-    client raises its epoch with each transaction (version 2), so a producer that is not known here begins with 0.
+    `lowest_sequence` is the lowest sequence among the waiting batches, and that batch must be appended first. `bumps_epoch`
+    means that the client bumps its epoch for each transaction (version 2), so an unknown producer must start at sequence 0.
     """
 
     __slots__ = ("bumps_epoch", "epoch", "lowest_sequence")
@@ -143,15 +144,15 @@ class Verification:
 
 
 IS_OPEN = Verification(NO_PRODUCER_EPOCH, NO_SEQUENCE, bumps_epoch=False)
-"""The transaction is open in this partition: there is nothing to ask."""
+"""The transaction is already open in this partition and needs no verification."""
 
 
 class ProducerState:
-    """The producers of one log. What `judge` and `note` change can be undone until `settle`.
+    """The producers of one log. Changes can be rolled back with `undo` until `settle` is called.
 
-    `expiration_ms` is `producer.id.expiration.ms`. Beyond `max_producers` some are forgotten, as if they had expired: first
-    those that wrote a single batch, and of them those whose batch came first. So ids that somebody makes up push out each
-    other, not the producers that go on writing.
+    `expiration_ms` is `producer.id.expiration.ms`. Beyond `max_producers`, producers are evicted as if they had expired.
+    Those with a single batch go first, oldest first, so a flood of made-up producer ids evicts its own entries and not the
+    active producers.
     """
 
     __slots__ = (
@@ -174,11 +175,11 @@ class ProducerState:
         self.expiration_ms = expiration_ms
         self.max_producers = max_producers
         self.map_end_offset = 0
-        """The offset up to which the log has been taken note of, for snapshots."""
+        """The offset up to which this state reflects the log, for snapshots."""
         self.first_unstable_offset = ALL_SETTLED
         """First offset of the oldest transaction that is not settled; `ALL_SETTLED` if there is none."""
         self.committed_end = LONG_MAX
-        """What the log was told last of the high watermark; it may be higher by now."""
+        """The last high watermark reported to the log. The actual high watermark may be higher."""
         # Most logs never have a transaction.
         self._transactions: Transactions | None = None
         self._verifying: OrderedDict[int, Verification] = OrderedDict()
@@ -190,15 +191,15 @@ class ProducerState:
         return iter(self._entries.values())
 
     def get(self, producer_id: int) -> ProducerEntry | None:
-        """Return what is known of a producer."""
+        """Return the state of a producer, or None if it is unknown."""
         return self._entries.get(producer_id)
 
     def judge(
         self, producer_id: int, epoch: int, first_sequence: int, offset_delta: int
     ) -> ProducerBatch | None:
-        """Return the earlier batch that this one repeats, or None if it may be appended.
+        """Validate a batch. Return the earlier batch that it duplicates, or None if it may be appended.
 
-        Batches of coordinators have no sequence (-1), only an epoch. Raises KafkaError INVALID_PRODUCER_EPOCH or
+        Batches from coordinators have an epoch but no sequence (-1). Raises KafkaError with INVALID_PRODUCER_EPOCH or
         OUT_OF_ORDER_SEQUENCE_NUMBER.
         """
         entry = self._entries.get(producer_id)
@@ -233,9 +234,9 @@ class ProducerState:
     # -- transactions ------------------------------------------------------------------------------------------
 
     def verify(self, producer_id: int, epoch: int, sequence: int, *, bumps_epoch: bool) -> Verification:
-        """Begin to ask whether a transaction has this log, before its first batch; `IS_OPEN` where that is known.
+        """Start verifying that a transaction includes this partition, or return `IS_OPEN` if that is already known.
 
-        Bring what this returns with the batch.
+        The caller passes the result to `Log.stage` with the batch.
         """
         entry = self._entries.get(producer_id)
         if entry is not None and entry.txn_first_offset != NO_OFFSET and entry.epoch == epoch:
@@ -254,11 +255,11 @@ class ProducerState:
     def check_transactional(
         self, producer_id: int, epoch: int, sequence: int, verification: Verification
     ) -> None:
-        """Let a batch into a transaction that is open here, or that has been verified and saw no marker since.
+        """Check that a batch's transaction is open in this log, or was verified and has had no marker since.
 
-        The marker may be that of the transaction before, which the coordinator completed before it answered. So the
-        producer has to send the batch again, and the coordinator is asked again. Raises KafkaError NOT_ENOUGH_REPLICAS,
-        which producers retry, and OUT_OF_ORDER_SEQUENCE_NUMBER.
+        An intervening marker may belong to the previous transaction, which the coordinator completed before it responded.
+        The producer must then retry the batch, which is verified again. Raises KafkaError with NOT_ENOUGH_REPLICAS, which
+        producers retry, or OUT_OF_ORDER_SEQUENCE_NUMBER.
         """
         entry = self._entries.get(producer_id)
         if entry is not None and entry.txn_first_offset != NO_OFFSET and entry.epoch == epoch:
@@ -276,7 +277,7 @@ class ProducerState:
             )
 
     def check_not_transactional(self, producer_id: int) -> None:
-        """Refuse other batches of a producer while its transaction is open. Raises KafkaError(INVALID_TXN_STATE)."""
+        """Reject a non-transactional batch during its producer's transaction. Raises KafkaError(INVALID_TXN_STATE)."""
         entry = self._entries.get(producer_id)
         if entry is not None and entry.txn_first_offset != NO_OFFSET:
             raise KafkaError(
@@ -287,7 +288,7 @@ class ProducerState:
     def judge_marker(
         self, producer_id: int, epoch: int, coordinator_epoch: int, transaction_version: int
     ) -> None:
-        """Decide whether a coordinator may end a producer's transaction here.
+        """Validate the producer epoch and the coordinator epoch of a transaction marker.
 
         Raises KafkaError INVALID_PRODUCER_EPOCH, TRANSACTION_COORDINATOR_FENCED.
         """
@@ -300,7 +301,7 @@ class ProducerState:
                 f"producer {producer_id}: coordinator epoch {coordinator_epoch} is older than "
                 f"{entry.coordinator_epoch}, the last seen",
             )
-        # A marker of version 2 that is sent again finds its own epoch, but no transaction.
+        # A retried version 2 marker also matches the current epoch, but finds no open transaction.
         is_late = transaction_version >= 2 and epoch == entry.epoch and entry.txn_first_offset != NO_OFFSET
         if epoch < entry.epoch or is_late:
             raise KafkaError(
@@ -315,14 +316,14 @@ class ProducerState:
         self.first_unstable_offset = min(self.first_unstable_offset, first_offset)
 
     def settle_transactions(self, high_watermark: int) -> None:
-        """Take note that all markers below the high watermark are committed."""
+        """Settle the transactions whose markers are below the high watermark."""
         self.committed_end = high_watermark
         if self._transactions is not None:
             self._transactions.settle(high_watermark)
             self.first_unstable_offset = self._transactions.first_unstable_offset
 
     def take_aborted(self) -> list[AbortedTransaction]:
-        """Return the transactions whose abort was noted since the last call."""
+        """Return the transactions that were aborted since the last call."""
         transactions = self._transactions
         if transactions is None or not transactions.aborted:
             return []
@@ -335,7 +336,7 @@ class ProducerState:
         oldest = self._transactions.oldest_open if self._transactions is not None else None
         return self._entries.get(oldest[1]) if oldest is not None else None
 
-    # -- taking note -------------------------------------------------------------------------------------------
+    # -- recording batches -----------------------------------------------------------------------------------
 
     def note(
         self,
@@ -348,7 +349,7 @@ class ProducerState:
         *,
         transactional: bool = False,
     ) -> None:
-        """Take note of an appended (or staged) data batch."""
+        """Record an appended or staged data batch."""
         entry = self._entries.get(producer_id)
         if producer_id not in self._undo:
             self._undo[producer_id] = entry
@@ -375,10 +376,7 @@ class ProducerState:
         self._entries[producer_id] = ProducerEntry(producer_id, epoch, kept, timestamp, entry[4], first)
 
     def note_header(self, header: BatchHeader) -> None:
-        """Take note of a batch that is in the log (replication, recovery).
-
-        Control batches go to `note_marker`.
-        """
+        """Record a data batch from replication or recovery. Use `note_marker` for control batches."""
         if header.producer_id >= 0 and not header.is_control:
             self.note(
                 header.producer_id,
@@ -400,7 +398,7 @@ class ProducerState:
         *,
         committed: bool,
     ) -> None:
-        """Take note of a marker at `offset`, which ends the producer's transaction if one is open."""
+        """Record a marker at `offset`, which ends the producer's open transaction, if any."""
         entry = self._entries.get(producer_id)
         if producer_id not in self._undo:
             self._undo[producer_id] = entry
@@ -414,7 +412,7 @@ class ProducerState:
         )
 
     def settle(self) -> None:
-        """Make all changes final: the batches are written."""
+        """Make all changes final after the batches have been written."""
         if self._undo:
             if self._transactions is not None:
                 self._transactions.keep()
@@ -423,7 +421,7 @@ class ProducerState:
             self._undo.clear()
 
     def undo(self) -> None:
-        """Take back all changes since the last `settle`: the batches were not written."""
+        """Roll back all changes since the last `settle`, because the batches were not written."""
         for producer_id, entry in self._undo.items():
             if entry is None:
                 self._entries.pop(producer_id, None)
@@ -435,10 +433,7 @@ class ProducerState:
             self.first_unstable_offset = self._transactions.first_unstable_offset
 
     def expire(self, now_ms: int) -> int:
-        """Forget producers that were idle for `expiration_ms` and have no open transaction.
-
-        Return how many.
-        """
+        """Remove producers that were idle for `expiration_ms` and have no open transaction. Return their number."""
         limit = now_ms - self.expiration_ms
         expired = [
             entry.producer_id
@@ -451,8 +446,8 @@ class ProducerState:
         return len(expired)
 
     def forget(self, count: int) -> int:
-        """Forget up to so many producers without an open transaction, and return how many."""
-        # By offset, not by time: timestamps are the clients' to choose.
+        """Evict up to `count` producers without an open transaction, and return their number."""
+        # Sort by offset, because clients control the timestamps.
         idle = sorted(
             (entry for entry in self._entries.values() if entry.txn_first_offset == NO_OFFSET),
             key=lambda entry: (len(entry.batches) > 1, entry.last_offset),
@@ -463,7 +458,7 @@ class ProducerState:
         return len(forgotten)
 
     def load(self, entries: Iterable[ProducerEntry], map_end_offset: int, now_ms: int) -> None:
-        """Start over from a snapshot; expired producers are left out."""
+        """Replace the state with a snapshot's entries, omitting expired producers."""
         self._undo.clear()
         self._verifying.clear()
         self._entries = {entry.producer_id: entry for entry in entries}
@@ -478,7 +473,7 @@ class ProducerState:
 
 
 def bound_producers(states: Iterable[ProducerState], most: int) -> None:
-    """Let logs forget producers, those with the most first, while all together remember more than `most`."""
+    """Evict producers, from the largest states first, until all states together have at most `most`."""
     logs = tuple(states)
     total = sum(map(len, logs))
     if total <= most:
@@ -488,10 +483,10 @@ def bound_producers(states: Iterable[ProducerState], most: int) -> None:
     heapify(largest)
     while total > most:
         size, number, state = largest[0]
-        # Half of a log's at once: to find the oldest takes a look at all of them.
+        # Evict up to half of a log's producers at once, because each eviction sorts all of them.
         forgotten = state.forget(min(total - most, (1 - size) // 2))
         if not forgotten:
-            return  # open transactions
+            return  # the remaining producers have open transactions
         total -= forgotten
         heapreplace(largest, (size + forgotten, number, state))
 
@@ -507,7 +502,7 @@ def snapshot_path(directory: str, offset: int) -> str:
 def write_snapshot(
     disk: Disk, directory: str, offset: int, producers: ProducerState, snapshots: list[int]
 ) -> File | None:
-    """Write a snapshot and note it in `snapshots`, dropping the oldest; return its file for syncing, None if it failed."""
+    """Write a snapshot, add it to `snapshots` and delete the oldest. Return the file to sync, or None on failure."""
     path = snapshot_path(directory, offset)
     try:
         file = disk.open(path, create=True)
@@ -531,11 +526,11 @@ def load_producers(
     now_ms: int,
     remove_snapshot: Callable[[int], None],
 ) -> list[int]:
-    """Fill `producers` from the newest readable snapshot and the batches behind it; return the snapshots left.
+    """Load `producers` from the newest readable snapshot and the batches after it. Return the remaining snapshots.
 
-    Batches below the log start are noted too while they are there: a producer whose last ones were deleted
-    goes on where it was. A snapshot below the first segment misses batches that are gone, so it would refuse
-    producers that did nothing wrong: it is dropped, and they count as unknown.
+    Batches below the log start are replayed while they still exist, so a producer whose last batches were deleted keeps its
+    sequence. A snapshot below the first segment is dropped, and its producers become unknown. It misses deleted batches, so
+    it would cause valid sequences to be rejected.
     """
     left, above = list(snapshots), list[int]()
     directory = segments[0].directory
@@ -552,7 +547,8 @@ def load_producers(
             logger.warning("%s/%d: producer snapshot is dropped: %s", directory, offset, error)
             remove_snapshot(left.pop())
             continue
-        # Snapshots do not say which markers are above the high watermark, and whose transactions are not settled then.
+        # A snapshot does not record which markers are above the high watermark. Their transactions are not settled yet, so
+        # replay from an earlier snapshot.
         if (
             offset > producers.committed_end
             and any(entry.coordinator_epoch >= 0 for entry in entries)
@@ -571,10 +567,7 @@ def load_producers(
 
 
 def replay(producers: ProducerState, segments: list[Segment], start_offset: int, end_offset: int) -> None:
-    """Take note of every batch in `[start_offset, end_offset)`.
-
-    What is corrupt is passed over with a warning.
-    """
+    """Replay the batches in `[start_offset, end_offset)`. A corrupt batch skips the rest of its segment, with a warning."""
     first = max(0, bisect_right(segments, start_offset, key=lambda segment: segment.base_offset) - 1)
     for segment in segments[first:]:
         try:
@@ -588,7 +581,7 @@ def replay(producers: ProducerState, segments: list[Segment], start_offset: int,
 
 
 def note_batch(producers: ProducerState, segment: Segment, position: int, header: BatchHeader) -> None:
-    """Take note of one batch in a segment."""
+    """Record one batch of a segment in `producers`."""
     if header.producer_id < 0:
         return
     if header.is_control:
@@ -598,7 +591,7 @@ def note_batch(producers: ProducerState, segment: Segment, position: int, header
 
 
 def note_control_batch(producers: ProducerState, header: BatchHeader, batch: bytes | memoryview) -> None:
-    """Take note of the marker in a control batch; other control records do not concern producers."""
+    """Record the transaction marker in a control batch. Other control records are ignored."""
     try:
         record = next(iter_records(batch), None)
         marker = read_end_txn_marker(record) if record is not None else None
@@ -625,8 +618,8 @@ _ENTRIES_OFFSET = 6
 _COUNT = struct.Struct(">i")
 
 
-class CorruptSnapshot(ValueError):  # noqa: N818 # it names what was found, as Kafka's exception does
-    """The bytes are no snapshot, or their checksum is wrong."""
+class CorruptSnapshot(ValueError):  # noqa: N818 # named after Kafka's exception
+    """The data is not a producer snapshot, or its checksum is wrong."""
 
 
 def encode(entries: Iterable[ProducerEntry]) -> bytes:

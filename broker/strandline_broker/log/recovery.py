@@ -1,19 +1,20 @@
-"""Opening a log: which files are there, what of them can be trusted, and what has to be rebuilt.
+"""Log recovery: finds a log's files, decides which of them can be trusted and rebuilds the rest.
 
-After a clean stop files are taken at their word, and sealed segments are not even read. After any other stop every batch
-from the recovery point's segment on is checked; the log ends before the first one that is torn, corrupt or out of order,
-and what follows it is removed. What is accepted above the recovery point is written once more before it is synced: it was
-read from the page cache of a machine that may have gone on, and a sync that failed for the process before this one leaves
-pages there that no later sync writes. (Rebello et al., "Can Applications Recover from fsync Failures?", ATC 2020.)
+After a clean shutdown the files are trusted, and sealed segments are not even read. Otherwise every batch is validated,
+starting with the segment of the recovery point. The log is truncated at the first batch that is torn, corrupt or out of
+order.
 
-One rule is ours: a *gap* between two segments above the recovery point means that the end of the older one was lost, cut
-at a batch boundary, and ends the log too. (Kafka leaves such gaps by compaction; here a cleaned segment keeps its last
-batch, if need be empty, and with it its end.)
+Data that is accepted above the recovery point is rewritten before it is synced. If only the process restarted, the data may
+have come from the page cache, and a failed sync of the previous process leaves pages there that no later sync writes
+(Rebello et al., "Can Applications Recover from fsync Failures?", ATC 2020).
 
-Before all that, a replacement of segments that a crash interrupted is completed or undone. File names say which
-(`cleaner.py` has the whole table): a `.log.swap` was complete and synced before it got that name, and stands for
-everything from its base offset to its end; `.cleaned` files, and `.swap` indexes without their log file, stand for
-nothing.
+Unlike in Kafka, an offset gap between two segments above the recovery point also ends the log. It means that the tail of
+the older segment was lost at a batch boundary. Kafka's compaction leaves such gaps, but here a cleaned segment keeps its
+last batch, even if empty, and therefore its end offset.
+
+Recovery first completes or undoes any segment swap that a crash interrupted (`cleaner.py` lists the steps). A `.log.swap`
+file was synced before it got that name, and it replaces everything from its base offset to its end. `.cleaned` files, and
+`.swap` indexes without a log file, are removed.
 
 Source: Kafka `LogLoader` (`load`, `removeTempFilesAndCollectSwapFiles`), `LogSegment.recover`,
 `UnifiedLog.rebuildProducerState`.
@@ -67,10 +68,7 @@ _COPY_BYTES = 1 << 20
 
 @dataclass(slots=True)
 class RecoveryReport:
-    """What opening a log found.
-
-    `lost_synced` is the alarm: the log ends below a point that was recorded as durable.
-    """
+    """The findings of opening a log. `lost_synced` indicates data loss."""
 
     clean: bool
     recovery_point: int
@@ -82,7 +80,7 @@ class RecoveryReport:
 
     @property
     def lost_synced(self) -> bool:
-        """Whether bytes that had been synced are gone."""
+        """Whether the log ends below its recovery point, which means that synced data was lost."""
         return self.end_offset < self.recovery_point
 
 
@@ -97,7 +95,7 @@ class LoadedLog:
     tier: LogTier | None
     report: RecoveryReport
     names_dirty: bool
-    """Whether names in the directory may not be durable yet; the first flush sees to it."""
+    """Whether the directory may have unsynced entries. The first sync makes them durable."""
 
 
 def load_log(
@@ -111,9 +109,9 @@ def load_log(
     recovery_point: int,
     start_offset: int,
 ) -> LoadedLog:
-    """Open the log in `directory`, making it if there is none, and fill `producers`.
+    """Open or create the log in `directory`, and load its producer state into `producers`.
 
-    When it returns, all that was found is durable. Raises DiskError.
+    All recovered records are durable on return. Raises DiskError.
     """
     loader = _Loader(files, directory, config, now_ms, RecoveryReport(clean, recovery_point))
     return loader.load(producers, start_offset)
@@ -135,18 +133,18 @@ class _Loader:
         self.synced = False
         self.dirty: list[ClosedFile] = []
         self.unproven: list[tuple[str, int, int]] = []
-        """Paths of files, and which bytes [start, end) of them were accepted above the recovery point."""
+        """The (path, start, end) byte ranges that were accepted above the recovery point."""
         self.epoch_changes: list[tuple[int, int]] = []
         self.checked_from = LONG_MAX
-        """Base offset of the first segment that was checked; what lies before it was synced."""
+        """Base offset of the first validated segment. Earlier segments are known to be synced."""
         self.transaction_indexes: set[int] = set()
-        """Base offsets of the segments that have one."""
+        """Base offsets of the segments that have a transaction index."""
 
     def load(self, producers: ProducerState, start_offset: int) -> LoadedLog:
         is_new = not self.disk.exists(self.directory)
         self.disk.makedirs(self.directory)
         if not self.report.clean and not is_new:
-            # A killed process leaves names that a power failure would still take back; what follows relies on them.
+            # A killed process may have left unsynced directory entries, and recovery relies on them being durable.
             self.disk.sync_dir(self.directory)
         recorded_start = self._recorded_start()
         tier = LogTier.load(self.disk, self.directory)
@@ -154,7 +152,7 @@ class _Loader:
         self._list_files(start_offset)
         is_new = is_new or not self.segments
         if recorded_start is not None and self.segments and self.segments[0].base_offset > start_offset:
-            # The segment of the log start is gone, so it was never synced, nor anything behind it.
+            # The segment with the log start is missing, so neither it nor any later segment was ever synced.
             self.report.reason = f"nothing holds offset {start_offset}, where the log starts"
             logger.warning("%s: %s; starting over there", self.directory, self.report.reason)
             self._remove_segments(0)
@@ -175,12 +173,12 @@ class _Loader:
         epochs = self._load_epochs(tier.log_start if tier is not None else start_offset, end_offset)
         self._sync()
         if epochs.dirty:
-            # What is found counts as synced, so later recoveries may not look at these batches again.
+            # The recovered records count as synced, so a later recovery may not scan their epochs again.
             self.disk.write_atomic(
                 f"{self.directory}/{LEADER_EPOCH_CHECKPOINT}", encode_epochs(epochs.entries)
             )
             epochs.dirty = False
-        # Above the recovery point a snapshot may tell of batches that took the place of those found here.
+        # A snapshot above the recovery point may describe other batches than the recovered ones.
         known_end = end_offset if self.report.clean else min(end_offset, self.report.recovery_point)
         self._drop_snapshots_above(known_end)
         self.snapshots = load_producers(
@@ -245,7 +243,7 @@ class _Loader:
                 self._remove(f"{self.directory}/{name}")
         bases.sort()
         self.snapshots.sort()
-        # What retention or DeleteRecords had given up, and a crash brought back.
+        # Remove segments that retention or DeleteRecords deleted and that a crash brought back.
         while len(bases) > 1 and bases[1] <= start_offset:
             Segment(self.files, self.directory, bases.pop(0), self.config, self.now_ms).remove()
             self.names_changed = True
@@ -275,7 +273,7 @@ class _Loader:
             self._remove_snapshot(self.snapshots.pop())
 
     def _remove_segments(self, first: int) -> None:
-        """Remove segments from the newest down, so that a crash in between leaves no hole."""
+        """Remove the segments from index `first` on, newest first, so that a crash in between leaves no gap."""
         while len(self.segments) > first:
             self.segments.pop().remove()
             self.report.removed_segments += 1
@@ -286,8 +284,8 @@ class _Loader:
     def _load_transactions(self, replayed: list[AbortedTransaction]) -> None:
         """Load the indexes of aborted transactions. Raises DiskError.
 
-        `replayed` are those whose markers were found behind the newest snapshot of the producers. Before a snapshot, and
-        in segments that need no check, the files are complete. Behind both they count for nothing.
+        `replayed` are the transactions whose abort markers follow the newest producer snapshot. The index files are
+        complete below that snapshot and in segments that needed no validation. Later entries are discarded.
         """
         covered = max(self.snapshots[-1] if self.snapshots else 0, self.checked_from)
         for number, segment in enumerate(self.segments):
@@ -328,7 +326,7 @@ class _Loader:
         return producers.take_aborted()
 
     def _rebuild_transactions(self, number: int) -> None:
-        """Find the aborted transactions of a segment again, whose index is damaged."""
+        """Rebuild the corrupt transaction index of a segment by replaying its batches."""
         segment = self.segments[number]
         logger.warning("%s: its index of aborted transactions is damaged, rebuilding it", segment.path)
         producers = ProducerState()
@@ -363,8 +361,8 @@ class _Loader:
     def _recover(self, recovery_point: int) -> None:
         first = 0
         for index, segment in enumerate(self.segments):
-            # A segment that ends at the recovery point is checked too: what follows its last batch may be the
-            # rest of a failed append, whose removal the crash undid.
+            # Also validate a segment that ends exactly at the recovery point. Its last batch may be followed by the remains
+            # of a failed append, if the crash undid their removal.
             if segment.base_offset < recovery_point:
                 first = index
         self.checked_from = self.segments[first].base_offset
@@ -394,10 +392,7 @@ class _Loader:
         return False
 
     def _recover_segment(self, segment: Segment) -> bool:
-        """Check a segment, cut it before the first bad batch, rebuild its indexes.
-
-        Return whether it was whole.
-        """
+        """Validate a segment, truncate it at the first bad batch and rebuild its indexes. Return whether it was intact."""
         file = segment.hold()
         found = segment.size
         position = proven = 0
@@ -437,7 +432,7 @@ class _Loader:
             file.truncate(position)
         if proven < position:
             self.unproven.append((segment.path, proven, position))
-        segment.release()  # there may be thousands of them
+        segment.release()  # recovery may open thousands of segments
         return position == found
 
     def _load_epochs(self, start_offset: int, end_offset: int) -> LeaderEpochs:
@@ -446,7 +441,7 @@ class _Loader:
             epochs = LeaderEpochs(read_epochs(self.disk, path))
             changes = self.epoch_changes
         except (FileNotFoundError, CorruptCheckpoint) as error:
-            # The file is written with a log's first sync. Before that, nothing is amiss.
+            # The first sync of a log creates this file, so it may legitimately be missing before then.
             if (
                 isinstance(error, CorruptCheckpoint)
                 or self.report.recovery_point > self.segments[0].base_offset
@@ -473,7 +468,7 @@ class _Loader:
         return changes
 
     def _sync(self) -> None:
-        """Make durable what recovery accepted, unless it was known to be."""
+        """Sync the recovered data, unless it is already known to be durable."""
         report = self.report
         if self.dirty and (report.truncated_bytes or report.end_offset > report.recovery_point):
             for path, start, end in self.unproven:
@@ -490,11 +485,11 @@ class _Loader:
 
 
 def _write_again(disk: Disk, path: str, start: int, end: int) -> None:
-    """Write the bytes [start, end) of a file once more and sync them, whatever became of the last sync."""
+    """Rewrite and sync the bytes [start, end) of a file, in case an earlier sync of them failed."""
     try:
         file = disk.open(path)
     except FileNotFoundError:
-        return  # what came before it in the log was cut
+        return  # removed because an earlier segment was truncated
     try:
         while start < end:
             data = file.pread(min(_COPY_BYTES, end - start), start)
@@ -506,9 +501,9 @@ def _write_again(disk: Disk, path: str, start: int, end: int) -> None:
 
 
 def complete_swaps(files: FileCache, directory: str) -> bool:
-    """Put every `.swap` segment in its place; return whether names changed that are not synced. Raises DiskError.
+    """Complete all pending segment swaps, and return whether the directory needs a sync. Raises DiskError.
 
-    It can be interrupted anywhere and done again.
+    This is safe to repeat after a crash at any point.
     """
     disk = files.disk
     names = disk.listdir(directory)
@@ -538,7 +533,7 @@ def complete_swaps(files: FileCache, directory: str) -> bool:
     for name in doomed:
         files.forget(f"{directory}/{name}")
         disk.remove(f"{directory}/{name}")
-    # Before the new names: without the mark nothing tells old segments from valid ones.
+    # Sync the removals before the renames, because only the `.swap` suffix shows that the old segments are obsolete.
     disk.sync_dir(directory)
     for name in sorted(kept.intersection(swaps), key=lambda name: name.endswith(LOG_SUFFIX + SWAP_SUFFIX)):
         source = f"{directory}/{name}"
@@ -550,7 +545,7 @@ def complete_swaps(files: FileCache, directory: str) -> bool:
 
 
 def _end_of(files: FileCache, path: str, base_offset: int) -> tuple[bool, int]:
-    """Walk a segment; return whether all of it can be read, and the offset behind its last batch."""
+    """Scan a segment file. Return whether it is non-empty and fully readable, and the offset after its last batch."""
     file = files.disk.open(path)
     end = base_offset
     try:

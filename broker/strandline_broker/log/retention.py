@@ -1,24 +1,23 @@
-"""Which segments a log gives up: by age, by size, below its start, and of a tiered log what is in the bucket.
+"""Retention: deletes segments that are too old, exceed the size limit or lie below the log start.
 
-Segments go oldest first, and only while the next older one goes too. Nothing at or above the high watermark goes. The
-active segment goes only when all of it is obsolete, and then a new one takes its place. A segment without timestamps ages
-from the moment it was created or opened (Kafka looks at the file's modification time).
+Segments are deleted oldest first and without gaps, and never at or above the high watermark. The active segment is deleted
+only if all its records are obsolete, and a new one is rolled first. A segment without timestamps ages from the time it was
+created or opened, whereas Kafka uses the file's modification time.
 
-**Tiered logs** give up here only what is in the bucket, by `local.retention.ms` and `local.retention.bytes`, also where
-`cleanup.policy` is empty. Where such a log begins across both tiers is decided elsewhere, and what lies below that goes,
-too. While nothing is copied to the bucket (`remote.log.copy.disable`, or a bucket that is away) everything that is not
-there stays. Records dated ahead keep no segment here: it ages from its sealing at the latest. (In both tiers together,
-and in logs that are not tiered, they stay until their time has come, as in Kafka.)
+**Tiered logs** delete only local segments that are in the bucket. They use `local.retention.ms` and
+`local.retention.bytes`, even if `cleanup.policy` is empty. The log start across both tiers is decided elsewhere, and
+segments below it are deleted too. While uploads are stopped (`remote.log.copy.disable`, or an unavailable bucket), all
+segments that are not in the bucket are kept. Future timestamps do not keep a segment on the local disk, because it ages
+from its sealing at the latest. As in Kafka, they do delay total retention and the retention of untiered logs.
 
-**When.** The round of `log.retention.check.interval.ms` (five minutes, as in Kafka) looks at every log for every reason.
-Under load a broker writes gigabytes in that time, so `LocalRetention` looks at tiered logs once a second, too, and takes
-from those of which more was released (`tieredThrough` moved, which a leader decides and followers learn), or whose
-released segments are old enough by now. `may_take_released` tells at the price of two comparisons. So local disks stay at
-their bound. When a disk fills all the same, what is in the bucket for good need not wait for any limit:
-`LocalRetention.make_room`.
+**Schedule.** Every log is checked each `log.retention.check.interval.ms` (five minutes, as in Kafka). A busy broker writes
+gigabytes in that time, so `LocalRetention` also checks tiered logs once a second. It acts when more segments have been
+*released* for deletion (the leader advanced `tieredThrough`) or a released segment has expired. `may_take_released` detects
+both with two comparisons. If the disk still fills up, `LocalRetention.make_room` deletes released segments regardless of
+the retention settings.
 
-Each log that gives something up writes its new start durably, on the event loop. So the time that goes into it is
-bounded: after each a pause follows that is `PAUSE_FACTOR` times as long as it took.
+Each deletion syncs the new log start on the event loop. To limit the share of time that this takes, `LocalRetention` pauses
+after each log for `PAUSE_FACTOR` times the duration of the deletion.
 
 Source: Kafka `UnifiedLog.deletableSegments` and its predicates; KIP-405.
 """
@@ -69,7 +68,7 @@ def apply_retention(log: Log, now_ms: int, high_watermark: int) -> int:
 
 
 def obsolete_segments(log: Log, now_ms: int, high_watermark: int) -> int:
-    """Return how many of the oldest segments retention gives up."""
+    """Return how many of the oldest segments are due for deletion."""
     config, tier = log.config, log.tier
     expires, retention_ms, retention_bytes = config.delete, config.retention_ms, config.retention_bytes
     limit = high_watermark
@@ -106,7 +105,7 @@ def _ages_from(log: Log, index: int) -> int:
 def _remove_first(log: Log, count: int) -> int:
     """Remove the oldest `count` segments, never the active one; return the bytes freed.
 
-    The new log start is durable first, so a crash in between cannot bring back a part of them.
+    The new log start is synced first, so a crash cannot bring back some of the segments.
     """
     segments = log.segments
     assert 0 < count < len(segments)
@@ -127,7 +126,7 @@ def _remove_first(log: Log, count: int) -> int:
 
 
 def _remove_all(disk: Disk, paths: list[str]) -> None:
-    """Remove files that no log knows any more; what stays goes at the next start."""
+    """Remove the files of deleted segments. The next start removes any that remain."""
     for path in paths:
         try:
             disk.remove(path)
@@ -138,13 +137,13 @@ def _remove_all(disk: Disk, paths: list[str]) -> None:
 LOOK_INTERVAL_S: Final = 1.0
 PAUSE_FACTOR: Final = 9.0
 RETRY_MS: Final = 10_000
-"""Time until a log is tried again whose start could not be written."""
+"""Delay before retrying a log whose new start offset could not be written."""
 _LOOK_PAUSE_S: Final = 0.0005
-"""With thousands of logs the looks are rarer: this much for each."""
+"""Check interval per log. With thousands of logs it exceeds the minimum interval."""
 
 
 class LocalRetention:
-    """Takes from tiered logs what is in the bucket. `high_watermark_of` bounds what may go of a log, besides the bucket."""
+    """Deletes the local copies of tiered segments, never at or above the offset that `high_watermark_of` returns."""
 
     def __init__(self, logs: Iterable[Log], *, clock: Clock, high_watermark_of: Callable[[Log], int]) -> None:
         self._logs = logs
@@ -152,21 +151,21 @@ class LocalRetention:
         self._high_watermark_of = high_watermark_of
         self._looked_at = 0
         self.freed_bytes = 0
-        """What was deleted here because it is in the bucket, for metrics; what rounds of retention took is not in it."""
+        """Metric: the bytes that this object deleted, excluding those of the periodic retention check."""
 
     async def run(self) -> None:
-        """Look after all logs until cancelled."""
+        """Check all logs periodically until cancelled."""
         while True:
             await asyncio.sleep(max(LOOK_INTERVAL_S, self._looked_at * _LOOK_PAUSE_S))
             await self.look()
 
     async def look(self) -> None:
-        """Take what was released since the last look."""
+        """Apply local retention to the logs that have newly released or expired segments."""
         now_ms = self._clock.now_ms()
         logs = tuple(self._logs)
         self._looked_at = len(logs)
         for log in [log for log in logs if may_take_released(log, now_ms)]:
-            # Others may have closed it, or looked at it, while this waited.
+            # Another task may have closed or swept the log during the pause.
             if not may_take_released(log, now_ms):
                 continue
             began = self._clock.monotonic()
@@ -174,12 +173,12 @@ class LocalRetention:
                 await asyncio.sleep((self._clock.monotonic() - began) * PAUSE_FACTOR)
 
     async def make_room(self, wanted_bytes: int) -> int:
-        """Delete so much of what is in the bucket, whatever `local.retention.*` would keep; return the bytes freed."""
+        """Free `wanted_bytes` by deleting released segments, ignoring `local.retention.*`. Return the bytes freed."""
         freed = 0
         chosen = plan_room(self._logs, wanted_bytes, self._high_watermark_of)
         for log, count in chosen.items():
             began = self._clock.monotonic()
-            # Others may have closed it, or taken some of these, while this waited.
+            # Another task may have closed the log or deleted segments during the pause.
             count = min(count, plan_room([log], wanted_bytes, self._high_watermark_of).get(log, 0))
             if count:
                 try:
@@ -204,7 +203,7 @@ class LocalRetention:
 
 
 def may_take_released(log: Log, now_ms: int) -> bool:
-    """Whether local retention may take more of a tiered log than at the last `take_released`."""
+    """Return whether a tiered log may have become eligible for deletions since the last `take_released`."""
     tier = log.tier
     if tier is None or log.failed:
         return False
@@ -212,7 +211,7 @@ def may_take_released(log: Log, now_ms: int) -> bool:
 
 
 def take_released(log: Log, now_ms: int, high_watermark: int) -> int:
-    """Delete what a tiered log need not keep here any more; return the bytes freed.
+    """Apply local retention to a tiered log, schedule its next check, and return the bytes freed.
 
     Raises KafkaError(KAFKA_STORAGE_ERROR).
     """
@@ -225,7 +224,7 @@ def take_released(log: Log, now_ms: int, high_watermark: int) -> int:
 
 
 def _next_expiry_ms(log: Log, released_end: int) -> int:
-    """Return from when on the oldest segment is too old to stay here, if it is released; `LONG_MAX` for never."""
+    """Return when the oldest segment expires locally, or `LONG_MAX` if it is not released or never expires."""
     retention_ms, _ = log.config.local_retention
     if log.config.only_compact or retention_ms < 0 or len(log.segments) < 2:
         return LONG_MAX
@@ -237,9 +236,9 @@ def _next_expiry_ms(log: Log, released_end: int) -> int:
 def plan_room(
     logs: Iterable[Log], wanted_bytes: int, high_watermark_of: Callable[[Log], int]
 ) -> dict[Log, int]:
-    """Choose what to give up of tiered logs so that a disk has room: the oldest segments of all that are in the bucket.
+    """Choose the oldest released segments across all tiered logs, up to a total of `wanted_bytes`.
 
-    Returns how many of its first segments each log gives up, for `give_up`; together so many bytes, or all that may go.
+    Returns the number of segments to delete from the start of each log, for `give_up`.
     """
     oldest: list[tuple[int, int, Log, int]] = []
     for number, log in enumerate(logs):
@@ -259,7 +258,7 @@ def plan_room(
 
 
 def _is_released(log: Log, index: int, end: int) -> bool:
-    """Whether a segment, never the active one, ends at or below `end`."""
+    """Return whether the segment at `index` is sealed and ends at or below `end`."""
     return index + 1 < len(log.segments) and log.segments[index + 1].base_offset <= end
 
 

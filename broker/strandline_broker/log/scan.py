@@ -1,6 +1,6 @@
-"""Walking the batches of a segment file: headers only, or with every byte checked.
+"""Iterates over the batches of a segment file, reading only the headers or also verifying the checksums.
 
-Reads are chunked, so small batches cost no system call each and large ones are skipped over.
+The file is read in chunks, so small batches share a system call. A header scan skips the bodies of large batches.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ _VERIFY_CHUNK = 1 << 20
 _MIN_LENGTH = HEADER_SIZE - LOG_OVERHEAD
 
 
-class CorruptBatch(Exception):  # noqa: N818 # it names what was found, as Kafka's CorruptRecordException does
-    """What lies at a position of a segment is no batch, or its checksum is wrong."""
+class CorruptBatch(Exception):  # noqa: N818 # named after Kafka's CorruptRecordException
+    """The data at a position in a segment is not a valid batch, or its checksum is wrong."""
 
     def __init__(self, path: str, position: int, reason: str) -> None:
         super().__init__(f"{path} at byte {position}: {reason}")
@@ -29,7 +29,7 @@ class CorruptBatch(Exception):  # noqa: N818 # it names what was found, as Kafka
 
 
 def check_header(header: BatchHeader, path: str, position: int, end: int) -> None:
-    """Raise CorruptBatch unless this can be a batch that fits before `end`."""
+    """Raise CorruptBatch unless the header is plausible and its batch fits before `end`."""
     length = header.length
     if header.magic != MAGIC:
         raise CorruptBatch(path, position, f"magic {header.magic}, expected {MAGIC}")
@@ -44,7 +44,7 @@ def check_header(header: BatchHeader, path: str, position: int, end: int) -> Non
 def iter_headers(file: File, position: int, end: int) -> Iterator[tuple[int, BatchHeader]]:
     """Yield (position, header) of each batch in `[position, end)`.
 
-    Raises CorruptBatch; checksums are not looked at.
+    Checksums are not verified. Raises CorruptBatch.
     """
     chunk = b""
     chunk_start = position
@@ -63,7 +63,7 @@ def iter_headers(file: File, position: int, end: int) -> Iterator[tuple[int, Bat
 
 
 def iter_verified(file: File, position: int, end: int) -> Iterator[tuple[int, BatchHeader]]:
-    """Like `iter_headers`, with the checksum of every batch. Raises CorruptBatch."""
+    """Like `iter_headers`, but also verify the checksum of every batch. Raises CorruptBatch."""
     chunk = memoryview(b"")
     chunk_start = position
     while position < end:

@@ -1,25 +1,25 @@
-"""One segment of a log: a file of batches, its two sparse indexes, and what is known about positions in it.
+"""A log segment: a file of batches, its two sparse indexes, and caches of file positions.
 
-A segment is named after its first offset. Only the last one of a log grows; sealing it completes its indexes. A segment
-knows nothing of high watermarks, epochs or durability.
+A segment is named after its base offset. Only the last segment of a log grows, and sealing a segment completes its indexes.
+High watermarks, leader epochs and durability are handled by the layers above.
 
-To find an offset, two small bounded maps are asked first: `marks` (where appends ended) and `hints` (where readers
-stopped). So tail readers and sequential readers find their next batch without touching an index or the file. All others
-get from the offset index a batch that is not beyond theirs, and walk the headers from there.
+An offset lookup first tries two small bounded maps: `marks` (where appends ended) and `hints` (where readers stopped).
+Tailing and sequential readers therefore find their next batch without reading an index or the file. Other readers get the
+nearest preceding batch from the offset index and scan the headers from there.
 
-The indexes are Kafka's, byte for byte: sorted entries of fixed size, big-endian, one per `index.interval.bytes` of log.
+The indexes have exactly Kafka's format: sorted, fixed-size, big-endian entries, one per `index.interval.bytes` of log.
 
-| index | entry | says |
-|-------|-------|------|
+| index | entry | meaning |
+|-------|-------|---------|
 | `OffsetIndex` | offset (u32), position (u32) | the batch that ends with this offset starts at this position |
-| `TimeIndex` | timestamp in ms (i64), offset (u32) | up to this offset nothing is later than this timestamp |
+| `TimeIndex` | timestamp in ms (i64), offset (u32) | no record up to this offset has a later timestamp |
 
-Offsets are relative to the segment's first. Timestamps rise strictly, and the last entry of a sealed segment holds its
-largest timestamp, which retention by time reads.
+Offsets are relative to the base offset. Timestamps increase strictly, and the last entry of a sealed segment holds its
+largest timestamp, which time-based retention uses.
 
-New entries stay in memory and reach the file in blocks, at the latest when the segment is sealed or the log closed: an
-index can always be rebuilt from its segment, so nothing of it is synced before. Lookups search the part in memory first
-(that is where readers are), then the file with a few small reads; nothing is mapped or loaded whole.
+New entries are buffered in memory and written in blocks. They are synced only when the segment is sealed or the log is
+closed, because an index can always be rebuilt from its segment. Lookups search the buffer first, since most readers are
+near the log end, and then the file with a few small reads. An index is never memory-mapped or loaded whole.
 """
 
 from __future__ import annotations
@@ -58,22 +58,21 @@ MAX_OFFSET = (1 << 63) - 1
 _MAX_MARKS = 256
 _MAX_HINTS = 128
 LEAST_PAST_BYTES = 1 << 20
-"""Size from which on a segment of records from before its making ends by their time, too."""
+"""Minimum size at which a segment of backfilled records is rolled because of their timestamps."""
 _ALLOCATE_FROM_BYTES = 1 << 20
 _ALLOCATE_MOST_BYTES = 16 << 20
-# More than one commit adds to an index between two looks at it.
+# More entries than can be added to an index between two checks of its size.
 _INDEX_MARGIN = 4096
 Batch = tuple["Buffer", int, int, int, int]
-"""What an append needs of a batch: its bytes, base offset, last offset, largest timestamp, size."""
+"""A batch to append: (bytes, base offset, last offset, largest timestamp, size)."""
 
 
 class Segment:
-    """A segment. `next_offset` is exact for the active segment and an upper bound for sealed ones.
+    """One segment of a log. `next_offset` is exact for the active segment and an upper bound for sealed ones.
 
-    `max_timestamp` and `max_timestamp_offset` (the last offset of the batch that has it) are -1 until known
-    or if no record has a timestamp; sealed segments read theirs from the time index when first asked.
+    A sealed segment loads `max_timestamp` and `max_timestamp_offset` from its time index on first use.
 
-    An append that stays within `safe_size`, `max_next_offset` and `roll_timestamp` needs no `should_roll`.
+    An append that stays within `safe_size`, `max_next_offset` and `roll_timestamp` can skip `should_roll`.
     """
 
     __slots__ = (
@@ -114,7 +113,7 @@ class Segment:
         *,
         suffix: str = "",
     ) -> None:
-        """`suffix` (`.cleaned`, `.swap`) stands behind the file names of a segment that is to replace others."""
+        """`suffix` (`.cleaned` or `.swap`) is appended to the file names of a segment that will replace others."""
         self._files = files
         self._suffix = suffix
         self.directory = directory
@@ -127,7 +126,7 @@ class Segment:
         self._time_index = TimeIndex(files, self._sibling(TIME_INDEX_SUFFIX), base_offset, index_bytes)
         self._indexes_loaded = False
         self.transactions: TransactionIndex | None = None
-        """Aborted transactions; None as long as there are none."""
+        """The index of aborted transactions, or None if there are none."""
         self._file: File | None = None
         self._allocated = 0
         self.size = 0
@@ -140,7 +139,7 @@ class Segment:
         self._max_timestamp_offset = NO_TIMESTAMP
         self.marks: dict[int, int] = {}
         self.hints: dict[int, int] = {}
-        # Kafka draws the jitter at random; what matters is that partitions differ.
+        # Kafka's jitter is random. A hash of the path also spreads the partitions, and is deterministic.
         jitter = min(config.segment_jitter_ms, config.roll_ms)
         self._jitter_ms = zlib.crc32(self.path.encode()) % jitter if jitter > 0 else 0
         self.roll_timestamp = NO_TIMESTAMP - 1
@@ -155,26 +154,26 @@ class Segment:
 
     @property
     def disk(self) -> Disk:
-        """The disk below."""
+        """The disk that holds the segment."""
         return self._files.disk
 
     @property
     def file(self) -> File:
-        """The file of batches; a segment that is appended to holds it, any other borrows it from the cache."""
+        """The log file. A segment holds it while being appended to, and otherwise borrows it from the cache."""
         return self._file or self._files.open(self.path)
 
     @property
     def file_to_send(self) -> File:
-        """The same, for an answer that holds it until it is sent; see `FileCache.open_to_send`."""
+        """The log file, for a response that holds it until it is sent. See `FileCache.open_to_send`."""
         return self._file or self._files.open_to_send(self.path)
 
     @property
     def unsynced_file(self) -> File | ClosedFile:
-        """The file of batches, to be synced."""
+        """A handle for syncing the log file."""
         return self._file or ClosedFile(self._files.disk, self.path)
 
     def create(self) -> None:
-        """Make the file, empty. Raises DiskError."""
+        """Create an empty log file. Raises DiskError."""
         file = self._files.open(self.path, create=True)
         if file.size():
             file.truncate(0)
@@ -191,12 +190,12 @@ class Segment:
         return self._file
 
     def _hold_for_appends(self) -> File:
-        """Keep the file open for as long as there are appends, and room for as many open files."""
+        """Hold the file for appends, until the cache needs the descriptor for a busier segment."""
         self._files.lend(self)
         return self.hold()
 
     def release(self) -> None:
-        """Give reserved blocks back and stop holding the file. What was written may still have to be synced."""
+        """Free the preallocated blocks and stop holding the file. Written data may still need a sync."""
         file = self._file
         if file is not None:
             self._drop_file()
@@ -211,7 +210,7 @@ class Segment:
 
     @property
     def offset_index(self) -> OffsetIndex:
-        """The offset index, loaded or rebuilt when first asked for.
+        """The offset index, loaded or rebuilt on first use.
 
         Raises CorruptBatch if it cannot be rebuilt.
         """
@@ -221,7 +220,7 @@ class Segment:
 
     @property
     def time_index(self) -> TimeIndex:
-        """The time index; as `offset_index`."""
+        """The time index, loaded like `offset_index`."""
         if not self._indexes_loaded:
             self._load_indexes()
         return self._time_index
@@ -233,7 +232,7 @@ class Segment:
             relative, position = offsets.entry(len(offsets) - 1)
             sound = position + HEADER_SIZE <= self.size and relative < self.next_offset - self.base_offset
         if sound and self.size:
-            # The time index of whatever was closed or sealed ends with the largest timestamp.
+            # The time index of a sealed or cleanly closed segment always ends with the largest timestamp.
             sound = times.last_entry[1] < self.next_offset and (
                 len(times) > 0 or self.header_at(0).max_timestamp < 0
             )
@@ -246,9 +245,9 @@ class Segment:
                 logger.error("%s; what lies behind it cannot be read", error)
 
     def _build_indexes(self) -> None:
-        """Build both indexes again from the headers in the file.
+        """Rebuild both indexes from the batch headers.
 
-        Raises CorruptBatch with them complete up to it.
+        Raises CorruptBatch, after indexing everything before the corrupt batch.
         """
         self.start_indexing()
         try:
@@ -260,7 +259,7 @@ class Segment:
             self._time_index.flush()
 
     def _own_headers(self, start: int) -> Iterator[tuple[int, BatchHeader]]:
-        """Walk the headers as `headers` does, but take only offsets that can be in this segment."""
+        """Like `headers`, but raise CorruptBatch for an offset that cannot belong to this segment."""
         for position, header in iter_headers(self.file, start, self.size):
             relative = header.base_offset - self.base_offset
             if relative < 0 or relative + header.last_offset_delta > MAX_RELATIVE_OFFSET:
@@ -270,7 +269,7 @@ class Segment:
             yield position, header
 
     def load_transactions(self) -> bool:
-        """Take over the index of aborted transactions, if there is one; return False if it is damaged. Raises DiskError."""
+        """Load the index of aborted transactions, if there is one. Return False if it is corrupt. Raises DiskError."""
         index = TransactionIndex(self._files, self._sibling(TXN_INDEX_SUFFIX))
         try:
             sound = index.load(self.base_offset)
@@ -280,7 +279,7 @@ class Segment:
         return sound
 
     def index_for_transactions(self) -> TransactionIndex:
-        """Return the index of aborted transactions, beginning it if there is none."""
+        """Return the index of aborted transactions, creating it if necessary."""
         if self.transactions is None:
             self.transactions = TransactionIndex(self._files, self._sibling(TXN_INDEX_SUFFIX))
         return self.transactions
@@ -295,7 +294,7 @@ class Segment:
         self._max_timestamp_offset = self.base_offset
 
     def index_batch(self, position: int, last_offset: int, max_timestamp: int, size: int) -> None:
-        """Take note of the next batch (recovery and rebuilding; appends do the same inline)."""
+        """Index the next batch during recovery or a rebuild. `append` inlines the same logic."""
         if max_timestamp > self.max_timestamp:
             self._max_timestamp = max_timestamp
             self._max_timestamp_offset = last_offset
@@ -324,7 +323,7 @@ class Segment:
 
     @property
     def age_timestamp(self) -> int:
-        """The time that retention goes by: the largest timestamp, or when the segment was made or opened."""
+        """The timestamp that retention uses: the largest one, or else the time the segment was created or opened."""
         timestamp = self.max_timestamp
         return timestamp if timestamp >= 0 else self.created_ms
 
@@ -335,31 +334,32 @@ class Segment:
         return self.first_timestamp
 
     def watch_time(self) -> None:
-        """Set `roll_timestamp`: a batch later than this may have to go to a new segment."""
+        """Set `roll_timestamp`, above which a batch's timestamp may require a new segment."""
         first = self.load_first_timestamp() if self.size else NO_TIMESTAMP
-        # Without timestamps the wall clock decides, so every append has to look.
+        # Without timestamps the wall clock decides, so every append must call `should_roll`.
         self.roll_timestamp = (
             first + self.config.roll_ms - self._jitter_ms if first >= 0 else NO_TIMESTAMP - 1
         )
         self._watch_indexes()
 
     def _watch_indexes(self) -> None:
-        """Set `safe_size`; an index that is nearly full makes every append look."""
+        """Set `safe_size`. If an index is nearly full, every append must call `should_roll`."""
         room = self._time_index.max_entries - max(len(self._offset_index), len(self._time_index))
         self.safe_size = min(self.config.segment_bytes, MAX_POSITION) if room > _INDEX_MARGIN else 0
 
     def watch_time_later(self) -> None:
-        """Let the next append look at everything, without reading the file now."""
+        """Force a full roll check on the next append, without reading the file now."""
         self.roll_timestamp = NO_TIMESTAMP - 1
         self.safe_size = 0
 
     def should_roll(
         self, size: int, last_offset: int, max_timestamp: int, now_ms: int, pending_bytes: int
     ) -> bool:
-        """Say whether a batch has to go to a new segment, with `pending_bytes` to be written here before it.
+        """Return whether a batch needs a new segment, given that `pending_bytes` will be written before it.
 
-        Source: Kafka `LogSegment.shouldRoll`, but for records that are older than the segment: somebody fills in the past,
-        and a segment of each record would be a file, and an object in the bucket, of each. They share one up to a size.
+        This follows Kafka's `LogSegment.shouldRoll`, except for backfilled records that are older than the segment. Their
+        timestamps could otherwise create one file, and one object in the bucket, per record, so they share a segment until
+        it reaches a minimum size.
         """
         filled = self.size + pending_bytes
         if filled == 0:
@@ -380,9 +380,9 @@ class Segment:
     # -- writing ---------------------------------------------------------------------------------------------
 
     def append(self, batches: Sequence[Batch], byte_count: int) -> None:
-        """Write batches, `byte_count` bytes in all, with one system call and index them.
+        """Write and index batches with a total size of `byte_count`, using one system call.
 
-        Raises DiskError with the file as it was, or `TornAppend` if even that could not be restored.
+        Raises DiskError after restoring the file, or `TornAppend` if the file could not be restored.
         """
         file = self._file or self._hold_for_appends()
         position = self.size
@@ -430,7 +430,7 @@ class Segment:
         try:
             if file.size() > position:
                 file.truncate(position)
-                # Or a crash might bring refused batches back among those that are written over them.
+                # Otherwise a crash could bring back rejected batches among those that overwrite them.
                 file.datasync()
         except OSError as error:
             raise TornAppend(
@@ -439,7 +439,7 @@ class Segment:
         self._allocated = 0
 
     def seal(self) -> list[File]:
-        """End the segment: write the indexes; return the files that must be synced with it."""
+        """Complete and write the indexes, release the file, and return the files that need a sync."""
         self._time_index.maybe_append(self.max_timestamp, self.max_timestamp_offset)
         log_file = self.hold()
         files = [log_file]
@@ -468,7 +468,7 @@ class Segment:
         self._reread_tail()
 
     def _reread_tail(self) -> None:
-        """Find out again what only the batches behind the last index entry know."""
+        """Recompute the end offset and the largest timestamp by scanning the batches from the last index entry on."""
         self._max_timestamp, self._max_timestamp_offset = self._time_index.last_entry
         count = len(self._offset_index)
         start = self._offset_index.entry(count - 1)[1] if count else 0
@@ -484,7 +484,7 @@ class Segment:
         self.watch_time_later()
 
     def find_end(self) -> None:
-        """After a clean stop: learn `next_offset` and the tail from the last index entry on.
+        """Find `next_offset` after a clean shutdown by scanning from the last index entry.
 
         Raises CorruptBatch if the file does not end with a whole batch.
         """
@@ -510,11 +510,11 @@ class Segment:
         return header
 
     def headers(self, position: int = 0) -> Iterator[tuple[int, BatchHeader]]:
-        """Walk the batch headers from a position on. Raises CorruptBatch."""
+        """Iterate over the batch headers from `position` on. Raises CorruptBatch."""
         return iter_headers(self.file, position, self.size)
 
     def position_of(self, offset: int) -> int:
-        """Return where the first batch starts that ends at or above `offset`; `size` if there is none.
+        """Return the position of the first batch that ends at or above `offset`, or `size` if there is none.
 
         Raises CorruptBatch.
         """
@@ -531,8 +531,8 @@ class Segment:
     def _search(self, offset: int) -> int:
         indexed, start = self.offset_index.lookup(offset)
         if start and not self._agrees(indexed, start):
-            # Is it the index, or is it the segment? A corrupt batch must not cost the index what it knows
-            # behind it.
+            # Either the index or the segment is corrupt. Scan the segment first, because a rebuild would stop at a corrupt
+            # batch and lose the valid index entries after it.
             for _ in iter_headers(self.file, 0, self.size):
                 pass
             logger.warning("%s: the index is wrong about offset %d, rebuilding it", self.path, indexed)
@@ -544,23 +544,23 @@ class Segment:
         return self.size
 
     def _agrees(self, last_offset: int, position: int) -> bool:
-        """Whether a batch with this last offset lies where the index says."""
+        """Return whether the batch at `position` ends with `last_offset`."""
         try:
             return self.header_at(position).last_offset == last_offset
         except CorruptBatch:
             return False
 
     def remember(self, offset: int, position: int) -> None:
-        """Keep in mind that reading goes on at `position` for `offset`."""
+        """Cache `position` as the place where a read from `offset` starts."""
         hints = self.hints
         hints[offset] = position
         if len(hints) > _MAX_HINTS:
             del hints[next(iter(hints))]
 
     def cut(self, start: int, limit: int) -> int:
-        """Return a batch boundary in `(start, limit]`, as high as the index knows, or `start` if it knows none.
+        """Return the highest indexed batch boundary in `(start, limit]`, or `start` if there is none.
 
-        The reader that continues there is expected: its offset is remembered.
+        The boundary is cached, because the reader will continue there.
         """
         indexed, position = self.offset_index.entry_at_most(limit)
         if position <= start:
@@ -570,21 +570,18 @@ class Segment:
         except CorruptBatch:
             return start
         if header.last_offset != indexed:
-            return start  # a wrong index; `_search` repairs it, here it must only not cut a batch in two
+            return start  # the index is wrong; avoid splitting a batch and let `_search` rebuild it
         self.remember(header.base_offset, position)
         return position
 
     def offset_behind(self, position: int) -> int:
-        """Return an offset above all records that end at or below a position, as low as the index knows."""
+        """Return an upper bound, as tight as the index allows, for the offsets of the batches before `position`."""
         return min(self.offset_index.first_offset_from(position), self.next_offset)
 
-    # -- the end ---------------------------------------------------------------------------------------------
+    # -- removing and renaming -------------------------------------------------------------------------------
 
     def paths(self) -> list[str]:
-        """Return every file that belongs to this segment.
-
-        The log file last, so that a half-removed one is an orphan.
-        """
+        """Return the paths of all files of this segment, with the log file last."""
         return [
             self._sibling(TXN_INDEX_SUFFIX),
             self._time_index.path,
@@ -593,17 +590,14 @@ class Segment:
         ]
 
     def remove(self) -> None:
-        """Remove the files. Readers that still send from them are not disturbed."""
+        """Remove the files. Responses that are still sending from them are unaffected."""
         self._drop_file()
         for path in self.paths():
             self._files.forget(path)
             self._files.disk.remove(path)
 
     def retire(self) -> list[str]:
-        """Rename the files out of the way (quick, and a new segment may take their names).
-
-        Return what to remove.
-        """
+        """Rename the files to `.deleted`, which is fast and frees their names, and return the paths to remove."""
         self._drop_file()
         doomed = []
         for path in self.paths():
@@ -617,11 +611,11 @@ class Segment:
 
     @property
     def suffix(self) -> str:
-        """What stands behind the file names; nothing but while the segment is replacing others."""
+        """The suffix of the file names. It is empty unless the segment is replacing others."""
         return self._suffix
 
     def change_suffix(self, suffix: str) -> None:
-        """Rename the files, the log file last. Raises DiskError, FileNotFoundError; `paths` stays right."""
+        """Rename the files, the log file last. Raises DiskError, FileNotFoundError."""
         self._suffix = suffix
         for index, kind in ((self._time_index, TIME_INDEX_SUFFIX), (self._offset_index, INDEX_SUFFIX)):
             index.path = self._rename(index.path, self._sibling(kind))
@@ -641,14 +635,14 @@ class Segment:
         return target
 
     def forget_files(self) -> None:
-        """Let go of all descriptors without writing anything."""
+        """Release all file descriptors without writing anything."""
         self._drop_file()
         for path in self.paths():
             self._files.forget(path)
 
 
-class TornAppend(OSError):  # noqa: N818 # it names what was left behind
-    """An append failed and could not be undone: the log must be recovered before it is used again."""
+class TornAppend(OSError):  # noqa: N818 # named for the condition
+    """An append failed and could not be rolled back. The log must be recovered before it is used again."""
 
 
 _SPILL_AT_ENTRIES = 1024
@@ -657,10 +651,7 @@ IndexEntry = tuple[int, int]
 
 
 class SparseIndex:
-    """A sorted list of (first, second) pairs.
-
-    Both columns rise. Subclasses say how an entry looks on disk.
-    """
+    """A list of pairs that is sorted by both columns. Subclasses define the format of an entry."""
 
     __slots__ = (
         "_block",
@@ -683,7 +674,7 @@ class SparseIndex:
         self.max_entries = max_bytes // self.entry_format.size
         self._stored = 0
         self._tail: list[IndexEntry] = []
-        # The entries of the file that were read last, as bytes: sequential readers stay within them for long.
+        # The block that was last read from the file. It serves many lookups of a sequential reader.
         self._block = b""
         self._block_start = self._block_end = 0
 
@@ -691,10 +682,7 @@ class SparseIndex:
         return self._stored + len(self._tail)
 
     def load(self) -> bool:
-        """Take over what the file holds.
-
-        Return False if it is missing or no index (it must be rebuilt then).
-        """
+        """Load the size of the index file. Return False if the file is missing or corrupt and must be rebuilt."""
         try:
             size = self._files.open(self.path).size()
         except FileNotFoundError:
@@ -708,7 +696,7 @@ class SparseIndex:
         return self._plausible()
 
     def _plausible(self) -> bool:
-        """Look at both ends: preallocated zeros and garbage rarely rise."""
+        """Check that the first and last entries are in order, which preallocated zeros and garbage rarely are."""
         count = len(self)
         if count == 0:
             return True
@@ -742,7 +730,7 @@ class SparseIndex:
         )
 
     def to_bytes(self) -> bytes:
-        """Return all entries as the file holds them once it is complete. Raises DiskError."""
+        """Return the complete index in its file format, including buffered entries. Raises DiskError."""
         size = self._stored * self.entry_format.size
         stored = self._files.open(self.path).pread(size, 0) if size else b""
         if len(stored) != size:
@@ -765,10 +753,7 @@ class SparseIndex:
         return self._count_stored(column, limit) if self._stored else 0
 
     def _count_stored(self, column: int, limit: int) -> int:
-        """Search the file.
-
-        In the block at hand if the answer is there, else entry by entry until a block holds it.
-        """
+        """Binary-search the file, reading single entries until the range fits into one block."""
         size = self.entry_format.size
         unpack = self.entry_format.unpack_from
         start, end = self._block_start, self._block_end
@@ -790,7 +775,7 @@ class SparseIndex:
                 else:
                     high = middle
         if low < high and not start <= low < high <= end:
-            # With an entry on either side, so that the next search nearby knows that it can stay.
+            # Include one more entry on each side, so that a nearby search can tell that this block covers it.
             low_read, high_read = max(0, low - 1), min(self._stored, high + 1)
             self._load_block(low_read, high_read)
             start = low_read
@@ -809,10 +794,7 @@ class SparseIndex:
             self._spill(len(self._tail) // 2)
 
     def _spill(self, count: int) -> bool:
-        """Move the oldest entries in memory to the file.
-
-        On a full disk they stay here and nothing is lost.
-        """
+        """Write the oldest `count` buffered entries to the file. On a disk error, keep them and return False."""
         pack = self.entry_format.pack
         data = b"".join([pack(*entry) for entry in self._tail[:count]])
         expected = self._stored * self.entry_format.size
@@ -830,7 +812,7 @@ class SparseIndex:
         return True
 
     def flush(self) -> File | None:
-        """Write all entries to the file, and return it for syncing; None if the disk does not take them."""
+        """Write all buffered entries, and return the file to sync, or None if the write failed."""
         if not self._spill(len(self._tail)):
             return None
         return self._files.open(self.path, create=True)
@@ -846,7 +828,7 @@ class SparseIndex:
         self._files.open(self.path, create=True).truncate(count * self.entry_format.size)
 
     def clear(self) -> None:
-        """Drop all entries, in the file too."""
+        """Remove all entries from the buffer and the file."""
         self._stored = 0
         self._tail.clear()
         self._forget_block()
@@ -857,7 +839,7 @@ class SparseIndex:
 
 
 class OffsetIndex(SparseIndex):
-    """Offsets to positions."""
+    """Maps offsets to file positions."""
 
     __slots__ = ()
 
@@ -901,7 +883,7 @@ class OffsetIndex(SparseIndex):
         return self.base_offset + relative, position
 
     def first_offset_from(self, position: int) -> int:
-        """Return the last offset of the first indexed batch at or behind a position, `MAX_OFFSET` if there is none."""
+        """Return the last offset of the first indexed batch at or after `position`, or `MAX_OFFSET` if there is none."""
         count = self._count_at_most(1, position - 1)
         return self.base_offset + self.entry(count)[0] if count < len(self) else MAX_OFFSET
 
@@ -911,7 +893,7 @@ class OffsetIndex(SparseIndex):
 
 
 class TimeIndex(SparseIndex):
-    """Timestamps to offsets."""
+    """Maps timestamps to offsets."""
 
     __slots__ = ()
 
@@ -931,7 +913,7 @@ class TimeIndex(SparseIndex):
         return timestamp, self.base_offset + relative
 
     def maybe_append(self, timestamp: int, offset: int) -> None:
-        """Add an entry if its timestamp is later than all before."""
+        """Add an entry if its timestamp is later than that of the last entry."""
         if timestamp > (self._tail[-1][0] if self._tail else self.last_entry[0]):
             self._add((timestamp, offset - self.base_offset))
 

@@ -1,12 +1,14 @@
-"""What a log must know of its part in the bucket: where the log begins across both tiers, and what it may give up here.
+"""The tiering state of a log: where it begins across both tiers, and which local segments may be deleted.
 
     log start                 local start            tiered through         log end
         |-- only in the bucket --|-- in the bucket and here --|-- only here --|
 
-`Log.start_offset` is the local start. A log has a `LogTier` from the moment on that its partition is tiered; a file in
-the partition's directory, `tier-log-start`, says so and holds the log start. That offset never falls, and is on the disk
-before anybody is told of it (design section 6). How far segments may be deleted is not kept: only the leader of the
-moment authorises that, after it wrote and looked (design section 7.3), and followers learn it from their fetches.
+`Log.start_offset` is the local start. A log has a `LogTier` once its partition is tiered. The file `tier-log-start` in the
+partition's directory records that fact and holds the log start. This offset never decreases, and it is synced before it is
+reported (design section 6).
+
+`tiered_through` is not stored. Only the current leader authorizes local deletion, after it has written to the bucket and
+checked the result (design section 7.3). Followers learn the offset from Fetch responses.
 """
 
 from __future__ import annotations
@@ -22,7 +24,7 @@ if TYPE_CHECKING:
 
 
 class LogTier:
-    """The offsets that bound a log's two tiers; `tiered_through` is the first offset that must stay here."""
+    """The boundaries of a log's two tiers. `tiered_through` is the first offset that must stay on the local disk."""
 
     __slots__ = ("_disk", "_path", "log_start", "sweep_at_ms", "swept_through", "tiered_through")
 
@@ -31,13 +33,13 @@ class LogTier:
         self._path = f"{directory}/{TIER_LOG_START}"
         self.log_start = log_start
         self.tiered_through = 0
-        # What `retention.take_released` knows of its last look, and when the next one may find more.
+        # How far `retention.take_released` last checked, and when the next local segment expires.
         self.swept_through = 0
         self.sweep_at_ms = LONG_MAX
 
     @classmethod
     def load(cls, disk: Disk, directory: str) -> LogTier | None:
-        """Return what the directory of a tiered partition says, None for one that is not tiered.
+        """Load the tiering state of a partition, or return None if it is not tiered.
 
         Raises CorruptCheckpoint, DiskError.
         """
@@ -46,15 +48,15 @@ class LogTier:
 
     @classmethod
     def create(cls, disk: Disk, directory: str, log_start: int) -> LogTier:
-        """Make a log tiered that begins at `log_start`; durable when it returns. Raises DiskError."""
+        """Durably mark a log that begins at `log_start` as tiered. Raises DiskError."""
         tier = cls(disk, directory, log_start)
         tier._write(log_start)
         return tier
 
     def raise_log_start(self, offset: int) -> bool:
-        """Let the log begin at `offset`, unless it begins later; return whether it moved.
+        """Durably advance the log start to `offset`, and return whether it moved.
 
-        Durable when it returns. Raises DiskError: then nothing moved.
+        Raises DiskError, in which case `log_start` is unchanged.
         """
         if offset <= self.log_start:
             return False
@@ -63,12 +65,12 @@ class LogTier:
         return True
 
     def raise_tiered_through(self, offset: int) -> None:
-        """Let everything below `offset` be deleted here. What was authorised once stays so: it never falls."""
+        """Allow local deletion below `offset`. An authorization is permanent, so a lower offset is ignored."""
         self.tiered_through = max(self.tiered_through, offset)
 
     @property
     def deletable_end(self) -> int:
-        """The end of what local retention may take: in the bucket for good, or deleted in both tiers."""
+        """The offset below which local segments may be deleted, because they are tiered or below the log start."""
         return max(self.tiered_through, self.log_start)
 
     def _write(self, log_start: int) -> None:

@@ -1,24 +1,25 @@
-"""The transactions of one log: which are not settled, and which were aborted.
+"""Tracks the unsettled and the aborted transactions of one log.
 
-A transaction begins with its first batch and ends with its *marker*, a control batch that says whether it was committed.
-It is *settled* when its marker is below the high watermark:
+A transaction begins with its first batch and ends with its *marker*, a control batch that commits or aborts it. The
+transaction is *settled* when its marker is below the high watermark:
 
     begin ──▶ open ──marker appended──▶ ended ──marker committed──▶ settled
                ▲                          │
                └─── the append failed ────┘
 
-Readers who want only what is committed see records below the first one of the oldest transaction that is not settled. An
-appended marker alone must not let them go on: it may be gone after a failover, and that offset would fall.
+`read_committed` consumers see only the records below the first offset of the oldest unsettled transaction. Appending a
+marker is not enough to advance that offset. A failover could lose the marker, and the last stable offset would then move
+backward.
 
-Both steps happen in the order of offsets, so the oldest transaction is the first of an ordered dictionary.
+Transactions begin and end in offset order, so the oldest one is the first entry of an ordered dictionary.
 
-Aborted transactions are kept as Kafka keeps them: a segment has a `.txnindex` file if there are markers of such in it. An
-entry has 34 bytes, big-endian: version i16 (0), producer id, first offset, last offset (the marker's), last stable offset
-i64. That last one is where the log is stable once the marker is settled: every transaction that begins below it has its
-entry here or before, which ends a search. Entries are in the order of their markers.
+As in Kafka, a segment that contains abort markers has a `.txnindex` file, sorted by marker offset. An entry has 34 bytes,
+big-endian: the version (i16, 0), then the producer id, first offset, marker offset and last stable offset (i64 each). The
+last field is the log's last stable offset once the marker is settled. Every aborted transaction that begins below it has
+this entry or an earlier one, so a search can stop there.
 
-New entries stay in memory and reach the file in blocks, at the latest before a snapshot of the producers. What is missing
-after a crash is found again from that snapshot on (`recovery.py`).
+New entries are buffered in memory and written in blocks, at the latest before a producer snapshot. After a crash,
+`recovery.py` restores missing entries by replaying the log from that snapshot.
 
 Source: Kafka `ProducerStateManager` (`ongoingTxns`, `unreplicatedTxns`), `AbortedTxn`, `TransactionIndex`.
 """
@@ -44,14 +45,11 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 ALL_SETTLED: Final = (1 << 63) - 1
-"""The first unstable offset of a log without one."""
+"""The first unstable offset of a log that has no unsettled transaction."""
 
 
 class AbortedTransaction(NamedTuple):
-    """A transaction whose records nobody should read who wants only committed ones.
-
-    `last_offset` is that of its marker.
-    """
+    """A transaction whose records `read_committed` consumers must skip. `last_offset` is the offset of its marker."""
 
     producer_id: int
     first_offset: int
@@ -89,7 +87,7 @@ class TransactionIndex:
         self._files = files
         self.path = path
         self.is_dirty = False
-        """Whether anything changed since the last `flush`."""
+        """Whether the index has changed since the last `flush`."""
         self._stored = 0
         self._tail: list[AbortedTransaction] = []
 
@@ -97,7 +95,7 @@ class TransactionIndex:
         return self._stored + len(self._tail)
 
     def load(self, base_offset: int) -> bool:
-        """Take over what the file holds; return False if that cannot be the index of a segment that begins there."""
+        """Load the size of the index file. Return False if it is not a valid index for a segment at `base_offset`."""
         self._tail = []
         self._stored, torn = divmod(self._files.open(self.path).size(), _ENTRY.size)
         try:
@@ -128,7 +126,7 @@ class TransactionIndex:
         )
 
     def overlapping(self, start: int, end: int) -> tuple[list[AbortedTransaction], bool]:
-        """Return the transactions that overlap `[start, end)`, and whether later segments can have no others.
+        """Return the transactions that overlap `[start, end)`, and whether the search can skip later segments.
 
         Raises DiskError.
         """
@@ -144,14 +142,14 @@ class TransactionIndex:
         return found, False
 
     def add(self, transactions: Iterable[AbortedTransaction]) -> None:
-        """Take transactions whose markers are behind all others."""
+        """Append transactions whose markers follow all indexed ones."""
         self.is_dirty = True
         self._tail += transactions
         if len(self._tail) >= _BLOCK_ENTRIES:
             self._write()
 
     def merge(self, transactions: Sequence[AbortedTransaction]) -> None:
-        """Take transactions that may be here already. Raises DiskError."""
+        """Add the transactions that are not yet indexed, keeping the order. Raises DiskError."""
         known = {one.last_offset: one for one in self._read(0, len(self))}
         missing = [one for one in transactions if one.last_offset not in known]
         if missing and known and missing[0].last_offset < max(known):
@@ -162,7 +160,7 @@ class TransactionIndex:
             self._tail += missing
 
     def flush(self) -> File | None:
-        """Write all entries to the file, and return it for syncing; None if the disk does not take them."""
+        """Write all buffered entries, and return the file to sync, or None if the write failed."""
         file = self._write()
         self.is_dirty = file is None
         return file
@@ -189,28 +187,28 @@ class TransactionIndex:
         if count < self._stored:
             self._files.open(self.path).truncate(count * _ENTRY.size)
             self._stored = count
-            self.is_dirty = True  # or a power cut would bring them back
+            self.is_dirty = True  # without a sync, a power loss could bring the entries back
 
     def to_bytes(self) -> bytes:
-        """Return all entries as the file holds them once it is complete. Raises DiskError."""
+        """Return the complete index in its file format, including buffered entries. Raises DiskError."""
         return encode_aborted(self._read(0, len(self)))
 
 
 class Transactions:
-    """The transactions of one log that are not settled. What changes can be undone until `keep`."""
+    """The unsettled transactions of one log. Changes can be rolled back with `undo` until `keep` is called."""
 
     __slots__ = ("_changes", "_ended", "_open", "_unsettled", "aborted")
 
     def __init__(self) -> None:
         self._open: OrderedDict[int, int] = OrderedDict()
-        """First offset -> producer id of those without a marker, the oldest first."""
+        """First offset -> producer id of the transactions without a marker, oldest first."""
         self._ended: OrderedDict[int, int] = OrderedDict()
-        """Offset of the marker -> first offset of those whose marker is not committed, in the order of markers."""
+        """Marker offset -> first offset of the transactions whose marker is not yet committed, in marker order."""
         self._unsettled: OrderedDict[int, None] = OrderedDict()
-        """First offsets of both, the oldest first."""
+        """First offsets of the open and the ended transactions, oldest first."""
         self._changes: list[tuple[int, int, int]] = []
         self.aborted: list[AbortedTransaction] = []
-        """Those whose markers were noted and that nobody has taken from here yet."""
+        """Newly aborted transactions that the log has not yet collected for its indexes."""
 
     @property
     def first_unstable_offset(self) -> int:
@@ -223,13 +221,13 @@ class Transactions:
         return next(iter(self._open.items()), None)
 
     def begin(self, producer_id: int, first_offset: int) -> None:
-        """Take note of the first batch of a transaction."""
+        """Record the first batch of a transaction."""
         self._open[first_offset] = producer_id
         self._unsettled[first_offset] = None
         self._changes.append((producer_id, first_offset, -1))
 
     def end(self, producer_id: int, first_offset: int, marker_offset: int, *, committed: bool) -> None:
-        """Take note of the marker of an open transaction."""
+        """Record the marker of an open transaction."""
         del self._open[first_offset]
         self._ended[marker_offset] = first_offset
         self._changes.append((producer_id, first_offset, marker_offset))
@@ -238,7 +236,7 @@ class Transactions:
             self.aborted.append(AbortedTransaction(producer_id, first_offset, marker_offset, stable))
 
     def settle(self, high_watermark: int) -> None:
-        """Take note that markers below `high_watermark` are committed."""
+        """Settle the transactions whose markers are below `high_watermark`."""
         ended = self._ended
         while ended:
             marker_offset, first_offset = next(iter(ended.items()))
@@ -248,11 +246,11 @@ class Transactions:
             del self._unsettled[first_offset]
 
     def keep(self) -> None:
-        """Make all changes final: the batches are written."""
+        """Make all changes final after the batches have been written."""
         self._changes.clear()
 
     def undo(self) -> None:
-        """Take back all changes since the last `keep`."""
+        """Roll back all changes since the last `keep`."""
         reopened = False
         while self._changes:
             producer_id, first_offset, marker_offset = self._changes.pop()

@@ -1,12 +1,12 @@
-"""What a leader demands of a batch from a client, and what it changes in it. Pure.
+"""The leader's validation and conversion of client batches. This module does no I/O.
 
-Records stay opaque unless the topic's configuration makes the broker look inside: another codec than the batch's,
-compaction (every record needs a key), or a finite `message.timestamp.before.max.ms`. That takes a microsecond or two per
-record, and a small batch may unpack to much. So `validate_client_batch` looks into small ones only and raises
-`LongLookError` for others; the caller lets a thread `look_inside` and comes again.
+Records are opaque unless the topic requires a different codec, is compacted (every record needs a key) or has a finite
+`message.timestamp.before.max.ms`. Inspecting records takes a microsecond or two each, and a small batch may decompress to a
+large size. `validate_client_batch` therefore inspects only small batches and raises `LongLookError` for the others. The
+caller then runs `look_inside` in a thread and retries.
 
-Differences from Kafka: timestamps are judged by the batch header (its maximum, which clients compute) instead of record
-by record.
+Unlike Kafka, the broker checks the timestamps of an opaque batch by the maximum that the client put in the header, not
+record by record.
 
 Source: Kafka `LogValidator`, `UnifiedLog.analyzeAndValidateRecords`, `ProduceRequest.validateRecords`.
 """
@@ -50,7 +50,7 @@ _LAST_CODEC = int(Compression.ZSTD)
 _ATTRIBUTES = struct.Struct(">h")
 _LENGTH = struct.Struct(">i")
 _MAX_RECORD_ERRORS = 10_000
-"""Bad records that an answer names, as many as batches of the usual size can hold."""
+"""Maximum invalid records that a response lists. This covers every record in a batch of typical size."""
 
 _SHORT_CONVERSION_BYTES = 128 << 10
 
@@ -62,9 +62,9 @@ def _invalid(message: str) -> KafkaError:
 
 
 class LongLookError(Exception):
-    """A batch is good as far as its header says, but looking inside takes too long for the event loop.
+    """The batch header is valid, but inspecting the records would block the event loop for too long.
 
-    Let a thread `look_inside` by `config`, and bring what that returns with `checked=config`.
+    Run `look_inside` with `config` in a thread, then retry with its result and `checked=config`.
     """
 
     def __init__(self, config: LogConfig) -> None:
@@ -79,14 +79,15 @@ def validate_client_batch(
     checked: LogConfig | None = None,
     verification: Verification | None = None,
 ) -> tuple[memoryview, Header]:
-    """Check one batch of a client; return it as it is to be stored, and its header fields in wire order.
+    """Validate a client's batch. Return the batch to store and its header fields in wire order.
 
-    The batch returned is the one given, or a new one where the topic's codec differs. With
-    `message.timestamp.type=LogAppendTime` its timestamp is `now_ms` and its checksum is renewed. `checked` is the
-    configuration by which somebody looked inside already. With a `verification` it may belong to a transaction, and then
-    needs no sequence. Raises LongLookError if somebody has to look, and KafkaError INVALID_RECORD, CORRUPT_MESSAGE,
-    MESSAGE_TOO_LARGE, RECORD_LIST_TOO_LARGE, INVALID_TIMESTAMP, UNSUPPORTED_COMPRESSION_TYPE, or as `_check_flags` does.
-    Where single records are to blame, the error names them: a client then fails those, and may send the others again.
+    The result is the same buffer, unless the topic requires a different codec. With `message.timestamp.type=LogAppendTime`,
+    the timestamp is set to `now_ms` and the checksum is recomputed. `checked` is the configuration against which the
+    records have already been validated, if any. A transactional batch requires a `verification` and may omit the sequence.
+
+    Raises LongLookError if the records must be inspected in a thread. Raises KafkaError with INVALID_RECORD,
+    CORRUPT_MESSAGE, MESSAGE_TOO_LARGE, RECORD_LIST_TOO_LARGE, INVALID_TIMESTAMP, UNSUPPORTED_COMPRESSION_TYPE or a code of
+    `_check_flags`. The error lists any individual invalid records, so the client can fail those and resend the others.
     """
     size = len(batch)
     if size < HEADER_SIZE:
@@ -172,9 +173,9 @@ def _out_of_range(timestamp: int, earliest: int, latest: int) -> str:
 
 
 def look_inside(batch: memoryview, config: LogConfig, now_ms: int) -> memoryview:
-    """Check what is inside a batch whose header is good, in a thread; return it in the codec that the topic wants.
+    """Validate the records of a batch with a valid header, and return it in the topic's codec. Call it in a thread.
 
-    Raises KafkaError as `validate_client_batch` does.
+    Raises KafkaError like `validate_client_batch`.
     """
     try:
         return _look(batch, config, now_ms, config.max_unpacked_bytes, config.max_batch_records, breathe=True)
@@ -208,7 +209,7 @@ def _look(
     try:
         if late or config.looks_inside:
             _check_records(batch, config, now_ms, max_bytes, max_headers, breathe=breathe)
-        if late:  # as its header says, which its records do not
+        if late:  # only the header's timestamp is out of range
             text = _out_of_range(max_timestamp, *_timestamp_limits(config, now_ms))
             raise KafkaError(ErrorCode.INVALID_TIMESTAMP, text)
         if codec is not None and codec != batch[ATTRIBUTES_OFFSET + 1] & COMPRESSION_MASK:
@@ -246,7 +247,7 @@ def _check_records(
 
 
 def _convert(batch: memoryview, codec: Compression, config: LogConfig, max_bytes: int) -> memoryview:
-    """Return the batch compressed with another codec; the records themselves are the same bytes."""
+    """Return the batch recompressed with `codec`. The records themselves are unchanged."""
     (attributes,) = _ATTRIBUTES.unpack_from(batch, ATTRIBUTES_OFFSET)
     records = decompress(attributes & COMPRESSION_MASK, batch[HEADER_SIZE:], max_bytes)
     payload = compress(codec, bytes(records))
