@@ -1,6 +1,6 @@
-"""Errors that reach clients: Kafka's error codes, the exception that carries one, and what codecs may raise.
+"""Kafka's error codes, the exception that carries a code to the client, and the exceptions that codecs raise.
 
-Nothing but these comes out of a codec, whatever bytes go in. `quoted` shows in messages and logs what a client sent.
+A codec raises no other exceptions, whatever its input. `quoted` makes client input safe to show in messages and logs.
 
 Source: Apache Kafka 4.2, `org.apache.kafka.common.protocol.Errors`.
 """
@@ -12,7 +12,7 @@ from collections.abc import Collection
 from enum import IntEnum
 
 QUOTED_CHARACTERS = 255
-"""Most that a log line quotes of one text of a client."""
+"""Maximum length of one client-supplied string in a log line."""
 
 
 class ErrorCode(IntEnum):
@@ -156,10 +156,10 @@ class ErrorCode(IntEnum):
 
 
 class KafkaError(Exception):
-    """A request, or one partition of it, is refused with a Kafka error code.
+    """A request, or one of its partitions, is rejected with a Kafka error code.
 
-    `message` is shown to the user where the response has a field for it: say what is wrong and what to do next.
-    `record_errors` are (index in the batch, what is wrong) of the records because of which a batch is refused (KIP-467).
+    The user sees `message` if the response has a field for it, so it should state the problem and what to do next.
+    `record_errors` holds (index in the batch, reason) for each record that caused the batch to be rejected (KIP-467).
     """
 
     __slots__ = ("code", "message", "record_errors")
@@ -181,22 +181,22 @@ class IdentityError(Exception):
 
 
 class DecodeError(ValueError):
-    """Bytes from outside are not what the protocol says. The connection they came from is closed."""
+    """Received bytes violate the protocol. The connection that delivered them is closed."""
 
 
 class TooLargeError(DecodeError):
-    """A record batch is well-formed as far as it was looked at, but holds more than the reader allows."""
+    """A record batch exceeds the reader's limits, although the part that was read is well-formed."""
 
 
 class EncodeError(Exception):
-    """A message of ours does not fit its schema: a wrong field name, a null, an integer out of range.
+    """An outgoing message violates its schema, for example with an unknown field or an integer out of range.
 
-    Always a bug of ours, never the fault of a peer.
+    This is always a bug in the broker, never the fault of a peer.
     """
 
 
 class ResponseTooLarge(Exception):  # noqa: N818 - names what happened
-    """An answer of ours would be larger than clients take; its encoding ends where that shows."""
+    """A response would be larger than clients accept. Encoding stops as soon as the limit is exceeded."""
 
 
 class UnsupportedVersion(KafkaError):  # noqa: N818 - named as in Kafka
@@ -214,12 +214,12 @@ class UnsupportedVersion(KafkaError):  # noqa: N818 - named as in Kafka
 
 
 def quoted(text: object) -> str:
-    """Return what a client sent as a log line may show it: on one line, without control characters, and cut."""
+    """Return client input in a form that is safe to log: truncated, on one line and without control characters."""
     shown = repr(text if len(str(text)) <= QUOTED_CHARACTERS else str(text)[:QUOTED_CHARACTERS])
     return shown if len(shown) <= QUOTED_CHARACTERS else f"{shown[: QUOTED_CHARACTERS - 3]}..."
 
 
 def quoted_all(texts: Collection[str]) -> str:
-    """Return some of several such texts, and how many more there are."""
+    """Quote the first three strings and append the number of remaining ones."""
     shown = ", ".join(quoted(text) for text in itertools.islice(texts, 3))
     return f"{shown} and {len(texts) - 3} more" if len(texts) > 3 else shown

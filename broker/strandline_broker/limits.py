@@ -1,8 +1,8 @@
-"""What happens at a stated limit: the request gets a Kafka error, a counter goes up, and the log says so once in a while.
+"""Uniform handling of limits: the request gets a Kafka error, a counter is incremented and a warning is logged.
 
-The table "Limits" in `docs/operations.md` lists them; `/metrics` shows `reached` as `strandline_limits_reached_total`.
-Limits of connections and of bytes that arrive are the network part's own (`net`). Log lines have a limit, too: whatever a
-stranger can cause goes through a `RateLimitedLog`.
+The table "Limits" in `docs/operations.md` lists the limits, and `/metrics` exports `reached` as
+`strandline_limits_reached_total`. The `net` package enforces the limits on connections and incoming bytes. Every log line
+that an untrusted client can trigger goes through a `RateLimitedLog`.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from strandline_broker.errors import ErrorCode, KafkaError
 
 
 class RateLimitedLog:
-    """Lets `burst` lines of each kind through, then `lines_per_s`; the next line says how many were left out.
+    """Logs `burst` lines of each kind, then `lines_per_s`. The next logged line reports how many were suppressed.
 
-    A kind is a constant of the program, never text from outside, so their number is bounded.
+    A kind must be a constant, never client input, so that the number of kinds is bounded.
     """
 
     def __init__(
@@ -36,7 +36,7 @@ class RateLimitedLog:
         self._buckets: dict[str, tuple[float, float, int]] = {}
 
     def log(self, level: int, kind: str, message: str, *, error: BaseException | None = None) -> None:
-        """Log `message`, with the traceback of `error` if given, unless lines of this kind came too fast."""
+        """Log `message` with the traceback of `error`, unless this kind of line has exceeded its rate."""
         if not self._logger.isEnabledFor(level):
             return
         now = self._now()
@@ -52,12 +52,12 @@ class RateLimitedLog:
 
 
 reached: Counter[str] = Counter()
-"""How often each limit of this process was reached, by a name that is a constant of the program."""
+"""How often this process reached each limit. The keys are constants, never client input."""
 _log = RateLimitedLog(logging.getLogger(__name__), time.monotonic, burst=1, lines_per_s=1 / 60)
 
 
 class LimitReached(KafkaError):  # noqa: N818 - names what happened
-    """A request, or a part of it, is refused because it would go beyond `limit`."""
+    """A request, or part of a request, is rejected because it would exceed `limit`."""
 
     __slots__ = ()
 
@@ -67,9 +67,9 @@ class LimitReached(KafkaError):  # noqa: N818 - names what happened
 
 
 def note_reached(limit: str, message: str) -> None:
-    """Count that a limit was reached, and log it unless that was done within the last minute.
+    """Count that a limit was reached, and log it at most once a minute.
 
-    `message` is ours; what it quotes of a client went through `errors.quoted`.
+    Client input in `message` must have gone through `errors.quoted`.
     """
     reached[limit] += 1
     _log.log(logging.WARNING, limit, f"limit {limit}: {message}")

@@ -1,22 +1,26 @@
-"""What a coordinator's state machine takes and gives, so that it can be pure while somebody else does the work.
+"""The interface between a coordinator's pure state machine and the runtime that performs its I/O.
 
-A state machine (a *shard*) holds the state of one partition of an internal topic. It is rebuilt by replaying that
-partition, and then takes inputs: requests, timers that fire, the outcome of appends. It does nothing itself. Each input
-returns `Effects`, and the runtime carries them out in this order: append `records` (if any) as one batch, send `replies`,
-set `timers`, and once the batch is committed send `committed` and call `append_committed(token)`. If the append fails,
-the runtime drops `committed` and calls `append_failed(token, error)` instead, whose replies answer those tickets. Appends
-of one shard must commit in the order in which they were returned.
+A state machine (a *shard*) holds the state of one partition of an internal topic. It is rebuilt by replaying that partition
+and then processes inputs: requests, expired timers and append results. Each input returns `Effects`, which the runtime
+applies in this order:
 
-`append_failed` means that the records are not, and will not come to be, in the log. Where that is unknown (a write that
-timed out), the runtime keeps waiting or unloads the shard.
+1. Append `records`, if any, as one batch.
+2. Send `replies` and set `timers`.
+3. Once the batch is committed, send `committed` and call `append_committed(token)`.
 
-With `producer`, the batch belongs to the open transaction of that producer, and counts once its marker is committed:
-`replay_end_transaction` tells the shard, as it does while it is loaded. Each of `decided` goes to the leaders of its
-partitions, again and again until every one of them has confirmed it.
+If the append fails, the runtime drops `committed` and calls `append_failed(token, error)`, whose replies complete those
+tickets. The appends of one shard must commit in the order in which they were returned.
 
-Timers are many and move often: a heartbeat moves its member's deadline back, thousands of times per second in a large
-cluster. So a `TimerTable` only notes a later deadline, and sets the timer that fires too early once more; it announces at
-once only an earlier one.
+`append_failed` guarantees that the records are not in the log and never will be. If the outcome is unknown, as after a
+timeout, the runtime keeps waiting or unloads the shard.
+
+If `producer` is set, the batch belongs to that producer's open transaction. It takes effect when the marker is committed,
+which the runtime reports with `replay_end_transaction`, just as during loading. Each entry of `decided` is sent to the
+leaders of its partitions and retried until all of them have confirmed it.
+
+Every heartbeat postpones its member's deadline, thousands of times per second in a large cluster. `TimerTable` therefore
+only records a later deadline, and rearms the timer when it fires early. Only an earlier deadline is passed to the runtime
+immediately.
 """
 
 from __future__ import annotations
@@ -39,28 +43,28 @@ class Replayed(Protocol):
     def replay(
         self, key: bytes, value: bytes | None, *, offset: int, timestamp_ms: int, producer_id: int = -1
     ) -> None:
-        """Take one record. Raises ValueError."""
+        """Apply one record. Raises ValueError."""
         ...
 
     def replay_end_transaction(self, producer_id: int, *, committed: bool) -> None:
-        """Take the end of a transaction."""
+        """Apply a transaction marker."""
         ...
 
 
 class Ticket(Hashable, Protocol):
-    """Somebody who waits for an answer; made by the API handlers."""
+    """A request that is waiting for its response. The API handlers create tickets."""
 
     def answer(self, body: Mapping[str, Any], /) -> None:
-        """Send the response body; does nothing when an answer was given already or nobody waits any more."""
+        """Send the response body. Does nothing if a response was already sent or the client no longer waits."""
         ...
 
     def refuse(self, code: ErrorCode, /) -> None:
-        """Send the response that says `code`; does nothing when `answer` would not."""
+        """Send an error response with `code`, under the same conditions as `answer`."""
         ...
 
 
 class ProducerEpoch(NamedTuple):
-    """A producer at one time of its life."""
+    """A producer id and one of its epochs."""
 
     producer_id: int
     epoch: int
@@ -106,10 +110,10 @@ class TxnPartition(NamedTuple):
 
 
 class Decision(NamedTuple):
-    """A transaction whose outcome is committed, and the partitions that may not have its marker yet.
+    """A transaction whose outcome is committed, and the partitions that may still lack its marker.
 
-    `producer` is as the markers name it. `transaction_version` is the client's: from 2 on, markers have a newer epoch than
-    the records that they end.
+    `producer` holds the id and epoch for the markers. `transaction_version` is the client's version. From version 2 on, a
+    marker has a newer epoch than the transaction's records.
     """
 
     transactional_id: str
@@ -123,8 +127,8 @@ class Decision(NamedTuple):
 class Effects:
     """The outcome of one input.
 
-    `token` is not None exactly when there are records. A timer's deadline is in milliseconds of the clock that `now_ms`
-    comes from; None cancels. A timer that is set again replaces its former deadline. `notes` are sentences for the log.
+    `token` is set if and only if there are records. A timer's deadline is in milliseconds on the clock of `now_ms`, and
+    None cancels the timer. Setting a timer again replaces its deadline. `notes` are messages to log.
     """
 
     records: list[tuple[bytes, bytes | None]] = field(default_factory=list)
@@ -138,39 +142,39 @@ class Effects:
 
 
 class StateMachine(Replayed, Protocol):
-    """A shard: the state of one partition of an internal topic (`group.shard.GroupShard` is one).
+    """A shard: the state of one partition of an internal topic, such as `group.shard.GroupShard`.
 
-    Every input carries `now_ms`; what it wants done comes back as `Effects`.
+    Every input carries `now_ms` and returns the `Effects` for the runtime to apply.
     """
 
     def loaded(self, now_ms: int) -> Effects:
-        """End the replay."""
+        """Finish loading after the last record has been replayed."""
         ...
 
     def unload(self) -> Sequence[Ticket]:
-        """Forget everything; return the tickets without an answer."""
+        """Discard all state, and return the tickets that still need a response."""
         ...
 
     def on_timer(self, key: Any, now_ms: int) -> Effects:
-        """Take note that a timer fired."""
+        """Handle an expired timer."""
         ...
 
     def append_committed(self, token: object, now_ms: int) -> Effects:
-        """Take note that records are committed."""
+        """Handle the commit of the records that belong to `token`."""
         ...
 
     def append_failed(self, token: object, error: ErrorCode, now_ms: int) -> Effects:
-        """Take note that records were not appended."""
+        """Handle the failure to append the records that belong to `token`."""
         ...
 
 
 class TimerTable:
-    """Deadlines in milliseconds by key. Methods return the announcement to make, if any."""
+    """Deadlines in milliseconds, by key. Methods return the entry to add to `Effects.timers`, if any."""
 
     __slots__ = ("_timers",)
 
     def __init__(self) -> None:
-        # key -> [true deadline, announced deadline]
+        # key -> [actual deadline, deadline that the runtime knows]
         self._timers: dict[TimerKey, list[int]] = {}
 
     def __contains__(self, key: TimerKey) -> bool:
@@ -186,11 +190,11 @@ class TimerTable:
         return key, deadline_ms
 
     def cancel(self, key: TimerKey) -> tuple[TimerKey, int | None] | None:
-        """Forget a timer."""
+        """Cancel a timer."""
         return None if self._timers.pop(key, None) is None else (key, None)
 
     def fire(self, key: TimerKey, now_ms: int) -> tuple[bool, tuple[TimerKey, int | None] | None]:
-        """Return whether `key` is due (and forget it then), and the announcement of its true deadline if it is not."""
+        """Handle a fired timer. Return (True, None) and remove it if it is due, or else (False, the update to rearm it)."""
         timer = self._timers.get(key)
         if timer is None:
             return False, None
@@ -201,5 +205,5 @@ class TimerTable:
         return True, None
 
     def clear(self) -> None:
-        """Forget everything without announcements."""
+        """Remove all timers without notifying the runtime."""
         self._timers.clear()

@@ -1,11 +1,11 @@
-"""YAML and JSON that people wrote: read as they meant it, or refused with the line and the cause.
+"""Parses hand-written YAML and JSON, and reports errors with their line and cause.
 
-Manifests, a broker's configuration file and its users file are read here. A file that Windows or an editor saved in its own
-way (byte-order marks, UTF-16, any line ends) reads as the clean one does. What YAML would misread or refuse in its
-own words (tabs, no-break spaces, Markdown fences, Latin-1, templates) is named.
+This module reads manifests and a broker's configuration and users files. It accepts byte-order marks, UTF-16 and any line
+endings. It detects common mistakes that the YAML parser would misread or report obscurely: tabs, no-break spaces, Markdown
+fences, Latin-1 and unrendered templates.
 
-Values are what `kubectl` makes of them: a key twice in one mapping is an error, dates and times of day are text. Nesting
-and aliases have bounds. Pure; the parser is imported when it is needed, because a broker may start without it.
+Values are interpreted as in `kubectl`: a duplicate key is an error, and dates and times of day are strings. Nesting depth
+and alias expansion are limited. The YAML parser is imported on first use, because a broker may start without it.
 """
 
 from __future__ import annotations
@@ -18,22 +18,22 @@ from typing import Any, Final
 
 MAX_DEPTH: Final = 100
 MAX_ALIASED_NODES: Final = 1_000_000
-"""What all aliases of a text may stand for together: a few lines of them can mean billions of values."""
+"""Maximum nodes that all aliases together may expand to. A few lines of aliases can expand to billions of values."""
 
 _MARKS: Final = (
     (codecs.BOM_UTF8, "utf-8"),
-    (codecs.BOM_UTF32_LE, "utf-32-le"),  # begins as UTF-16's does
+    (codecs.BOM_UTF32_LE, "utf-32-le"),  # must precede UTF-16 LE, whose mark is a prefix of it
     (codecs.BOM_UTF32_BE, "utf-32-be"),
     (codecs.BOM_UTF16_LE, "utf-16-le"),
     (codecs.BOM_UTF16_BE, "utf-16-be"),
 )
 _BREAK: Final = re.compile("\r\n|[\r\n\x85\u2028\u2029]")
-# Spaces that YAML takes for letters, and characters that nobody sees.
+# Unicode spaces that YAML treats as ordinary characters, and invisible characters.
 _ODD: Final = "\u00a0\u00ad\u1680\u2000-\u200d\u202f\u205f\u2060\u3000\ufeff"
 _ODD_SCALAR: Final = re.compile(rf"[{_ODD}]|[^\s:]+:([{_ODD}])|.*([{_ODD}])\Z", re.DOTALL)
 _ODD_LINE: Final = re.compile(rf" *(?:- *)*([{_ODD}])| *(?:- *)*[^\s:'\"#]+:([{_ODD}])")
 _UNPRINTABLE: Final = re.compile("[^\t\n\r\x20-\x7e\x85\xa0-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
-# What a line that YAML refuses looks like, and what is wrong with it then.
+# Patterns of lines that the parser rejects, and the explanation for each.
 _CAUSES: Final = (
     (re.compile(r"\s*(```|~~~)"), "is the fence of a Markdown code block; delete it"),
     (re.compile(r"(<{7}|={7}|>{7}|\|{7})( |$)"), "is a mark of a merge conflict; resolve the conflict first"),
@@ -42,7 +42,7 @@ _CAUSES: Final = (
 )
 _NO_COLON: Final = 'needs a ":" and a space behind its key'
 _HAS_COLON: Final = re.compile(r"[^#]*:( |$)| *(#|-|$)")
-# Beginnings of the parser's own messages, and what they mean.
+# Prefixes of the parser's error messages, and the explanation for each.
 _MEANINGS: Final = (
     ("mapping values are not allowed", 'has a ": " too many, or is indented too far; text with ": " needs quotes'),
     ("did not find expected key", "is indented differently from the lines that it belongs to"),
@@ -59,7 +59,7 @@ _MEANINGS: Final = (
 
 
 class TextError(ValueError):
-    """A text cannot be read; the message names the line, if there is one, and quotes nothing but keys."""
+    """The text cannot be parsed. The message gives the line, if known, and quotes only keys, never values."""
 
     def __init__(self, reason: str, line: int = 0) -> None:
         self.reason = reason
@@ -75,7 +75,7 @@ def decode(data: bytes) -> str:
             data, encoding = data.removeprefix(mark), name
             break
     else:
-        # YAML and JSON begin with a character of ASCII: where the zero is tells what the others are.
+        # YAML and JSON begin with an ASCII character, so the position of a zero byte reveals the UTF-16 byte order.
         if len(data) % 2 == 0 and 0 in data[:2] and data[:2] != b"\0\0":
             encoding = "utf-16-be" if data[0] == 0 else "utf-16-le"
     try:
@@ -87,20 +87,20 @@ def decode(data: bytes) -> str:
         raise TextError(
             "has a byte that is not UTF-8, as files in Latin-1 and Windows-1252 have; save the file as UTF-8", line
         ) from None  # fmt: skip
-    # Files that were joined have the marks of all.
+    # Concatenated files contain the byte-order mark of each part.
     return re.sub("(^|[\r\n])\ufeff", r"\1", text) if "\ufeff" in text else text
 
 
 def load_documents(text: str, *, quote: bool = True) -> list[Any]:
     """Return every document of a YAML text, or of JSON. Raises TextError.
 
-    `quote` False keeps keys out of messages, too.
+    With `quote=False`, error messages do not quote keys either.
     """
     if text.lstrip()[:1] in ("{", "["):
         try:
             return _load_json(text, quote=quote)
         except json.JSONDecodeError:
-            pass  # YAML has such brackets, too
+            pass  # it may be YAML in flow style
     import yaml
 
     try:
@@ -117,7 +117,7 @@ def load_documents(text: str, *, quote: bool = True) -> list[Any]:
     except TextError:
         raise
     except (ValueError, TypeError, AttributeError, KeyError, RecursionError):
-        # Whatever the parser makes of `!!int x` or `!!bool y`.
+        # The parser raises these for values such as `!!int x` or `!!bool y`.
         raise TextError(
             "is not YAML of text, numbers, lists and mappings: a value does not fit its tag"
         ) from None
@@ -198,7 +198,7 @@ def _odd(match: re.Match[str]) -> str:
 
 
 def _refuse_odd_spaces(text: str) -> None:
-    """Refuse unquoted text that begins or ends with an odd space, or has one behind `key:`: it would count as a letter."""
+    """Reject a Unicode space at either end of an unquoted scalar or after `key:`, as it would become part of the value."""
     import yaml
 
     for token in yaml.scan(text, getattr(yaml, "CSafeLoader", yaml.SafeLoader)):
@@ -209,7 +209,7 @@ def _refuse_odd_spaces(text: str) -> None:
 
 
 def _check_size(text: str) -> None:
-    """Refuse what would be too deep for the parser, or too much for everybody else."""
+    """Reject nesting that is too deep for the parser, and aliases that are recursive or expand too far."""
     import yaml
 
     open_: list[tuple[str | None, int]] = []  # the anchor of each open collection, and the nodes before it
@@ -241,7 +241,7 @@ def _check_size(text: str) -> None:
 
 @cache
 def _loader(quote: bool) -> Any:
-    """Return a safe loader whose values are those that `kubectl` makes."""
+    """Return a safe loader that interprets values as `kubectl` does."""
     import yaml
 
     base: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
@@ -262,7 +262,7 @@ def _loader(quote: bool) -> Any:
             return super().construct_mapping(node, deep=deep)
 
     def integer(loader: Any, node: Any) -> Any:
-        # 12:30 is a time of day, and not 750 as in YAML 1.1.
+        # 12:30 is a time of day, not the base-60 number 750 as in YAML 1.1.
         return node.value if ":" in node.value else loader.construct_yaml_int(node)
 
     def text(loader: Any, node: Any) -> Any:
@@ -274,7 +274,7 @@ def _loader(quote: bool) -> Any:
 
 
 def _explained(text: str, error: Any) -> TextError:
-    """Return what is wrong, by the look of the line that the parser stopped at or of the one before it."""
+    """Explain a parser error, based on the line at which the parser stopped and the line before it."""
     mark = error.problem_mark or error.context_mark
     if mark is None:
         return TextError("is not YAML")

@@ -1,4 +1,4 @@
-"""The outside world as small interfaces: clock, randomness, disk and network.
+"""Small interfaces to the outside world: clock, randomness, threads, disk and network.
 
-Production and simulated implementations ship side by side, so that a simulator runs the production code.
+The simulator substitutes its own implementations, so it runs the production code unchanged.
 """

@@ -1,7 +1,7 @@
-"""Time as an argument: who needs the time takes a `Clock`, so that tests and the simulator can own it.
+"""The clock seam. Code that needs the time takes a `Clock`, so that tests and the simulator can control it.
 
-Timers go through the running asyncio loop (`loop.call_later`); a simulator brings a loop whose `time()` is the
-same virtual time as its clock.
+Timers use the running asyncio loop (`loop.call_later`). The simulator provides a loop whose `time()` is the same virtual
+time as its clock.
 """
 
 from __future__ import annotations
@@ -11,14 +11,14 @@ from typing import Protocol
 
 
 class Clock(Protocol):
-    """Two clocks: one that only measures distances, one that names moments."""
+    """A monotonic clock for durations and a wall clock for timestamps."""
 
     def monotonic(self) -> float:
-        """Return seconds since an arbitrary start; never goes back."""
+        """Return the seconds since an arbitrary start. The value never decreases."""
         ...
 
     def now_ms(self) -> int:
-        """Return wall-clock milliseconds since the Unix epoch; may jump."""
+        """Return the milliseconds since the Unix epoch. The value may jump in either direction."""
         ...
 
 
@@ -37,7 +37,7 @@ class SystemClock:
 
 
 class ManualClock:
-    """A clock that moves only when told to."""
+    """A clock that moves only when a test advances it."""
 
     __slots__ = ("_monotonic", "_wall_ms")
 
@@ -54,11 +54,11 @@ class ManualClock:
         return self._wall_ms
 
     def advance(self, seconds: float) -> None:
-        """Let `seconds` pass on both clocks."""
+        """Advance both clocks by `seconds`."""
         assert seconds >= 0, "time does not go back; use jump_wall for clock jumps"
         self._monotonic += seconds
         self._wall_ms += round(seconds * 1000)
 
     def jump_wall(self, delta_ms: int) -> None:
-        """Set the wall clock forward or back without letting time pass."""
+        """Step the wall clock forward or back, leaving the monotonic clock unchanged."""
         self._wall_ms += delta_ms

@@ -1,4 +1,4 @@
-"""When Python's garbage collector runs: its defaults are made for programs that keep few objects."""
+"""Tuning of Python's garbage collector, whose defaults suit programs with few long-lived objects."""
 
 from __future__ import annotations
 
@@ -6,18 +6,18 @@ import gc
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-# With Python's 700, the collector goes through thousands of partitions again and again while they are opened or elected.
+# With the default of 700, the collector repeatedly scans thousands of partitions while they are opened or elected.
 _OBJECTS_PER_COLLECTION = 10_000
 
 
 def collect_rarely() -> None:
-    """Suit the collector to a process that holds a whole cluster; call it once, at the start."""
+    """Raise the collection threshold for a process that holds a whole cluster's state. Call it once, at startup."""
     gc.set_threshold(_OBJECTS_PER_COLLECTION)
 
 
 @contextmanager
 def collector_at_rest() -> Iterator[None]:
-    """Let the collector do nothing within."""
+    """Disable the garbage collector inside the block."""
     enabled = gc.isenabled()
     gc.disable()
     try:

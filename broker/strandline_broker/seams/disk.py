@@ -1,12 +1,13 @@
-"""The disk seam: the few file operations that a broker needs, with their durability stated.
+"""The disk seam: the file operations that a broker needs, and their durability guarantees.
 
-`LocalDisk` is the real one; `SimDisk` (sim_disk.py) loses at a crash every write, creation, rename and deletion that was
-not synced, as a power failure may. Code that is right on `SimDisk` is right on a disk.
+`LocalDisk` is the production implementation. The simulator's `SimDisk` can lose any unsynced write, creation, rename or
+deletion in a crash, like a power failure.
 
-The durability contract, the weakest that POSIX allows:
-- bytes written are durable after `datasync` (or `sync`) of that file returned;
-- a created, renamed or removed *name* is durable after `sync_dir` of its directory returned;
-- nothing is ordered otherwise. A crash may keep any subset of what was not synced, and tear writes.
+The durability contract is the weakest that POSIX allows:
+
+- Written bytes are durable once `datasync` of their file has returned.
+- A created, renamed or removed *name* is durable once `sync_dir` of its directory has returned.
+- There is no other ordering. A crash may keep any subset of the unsynced changes, and may tear writes.
 """
 
 from __future__ import annotations
@@ -19,18 +20,19 @@ Buffer = bytes | bytearray | memoryview
 
 
 class DiskError(OSError):
-    """A disk operation failed; `errno` says how (ENOSPC for a full disk)."""
+    """A disk operation failed. `errno` gives the cause, such as ENOSPC for a full disk."""
 
 
 def lacks_descriptors(error: OSError) -> bool:
-    """Whether too many files and connections are open: nothing is wrong with the disk, and it passes."""
+    """Return whether the error is a shortage of file descriptors, which is temporary and not a disk failure."""
     return error.errno in (errno.EMFILE, errno.ENFILE)
 
 
 class File(Protocol):
-    """An open file. The descriptor is closed when the last reference is dropped, so a response that still sends from
-    a deleted segment stays valid.
-    """  # noqa: D205
+    """An open file.
+
+    The descriptor is closed when the last reference is dropped, so a response can finish sending from a deleted segment.
+    """
 
     path: str
 
@@ -43,9 +45,9 @@ class File(Protocol):
         ...
 
     def append(self, buffers: Sequence[Buffer]) -> int:
-        """Write `buffers` at the end with one system call where possible; return the bytes written (all of them).
+        """Append all `buffers`, with one system call if possible, and return the number of bytes written.
 
-        Raises DiskError; then any part may have been written, and `size()` tells how much.
+        Raises DiskError, in which case `size()` shows how much was written.
         """
         ...
 
@@ -62,7 +64,7 @@ class File(Protocol):
         ...
 
     def truncate(self, length: int) -> None:
-        """Cut the file to `length` bytes; durable after `sync`."""
+        """Truncate the file to `length` bytes. The change is durable after `datasync`."""
         ...
 
     def allocate(self, length: int) -> None:
@@ -79,11 +81,11 @@ class File(Protocol):
 
 
 class Disk(Protocol):
-    """A file system below one root; paths are `/`-separated and relative to it."""
+    """A file system under one root. Paths are `/`-separated and relative to the root."""
 
     @property
     def open_files(self) -> int:
-        """Return how many of its files are open now, whoever holds them."""
+        """Return the number of files that are currently open on this disk."""
         ...
 
     def open(self, path: str, *, create: bool = False) -> File:
@@ -91,7 +93,7 @@ class Disk(Protocol):
         ...
 
     def exists(self, path: str) -> bool:
-        """Say whether a file or directory has this name."""
+        """Return whether a file or directory exists at `path`."""
         ...
 
     def listdir(self, path: str) -> list[str]:
@@ -103,15 +105,15 @@ class Disk(Protocol):
         ...
 
     def rename(self, source: str, target: str) -> None:
-        """Atomically give a file or directory another name, replacing a file of that name."""
+        """Atomically rename a file or directory, replacing any file at `target`."""
         ...
 
     def remove(self, path: str) -> None:
-        """Remove a file; not an error if it is gone."""
+        """Remove a file if it exists."""
         ...
 
     def remove_tree(self, path: str) -> None:
-        """Remove a directory with all it holds; not an error if it is gone."""
+        """Remove a directory and its contents if it exists."""
         ...
 
     def sync_dir(self, path: str) -> None:
@@ -119,7 +121,7 @@ class Disk(Protocol):
         ...
 
     def read_bytes(self, path: str) -> bytes:
-        """Return a small file whole. Raises FileNotFoundError."""
+        """Return the contents of a small file. Raises FileNotFoundError."""
         ...
 
     def write_atomic(self, path: str, data: bytes) -> None:
@@ -127,7 +129,7 @@ class Disk(Protocol):
         ...
 
     def free_bytes(self) -> int:
-        """Return the bytes that may still be written."""
+        """Return the available space in bytes."""
         ...
 
     def total_bytes(self) -> int:

@@ -1,8 +1,7 @@
-"""The real disk: plain system calls below one directory.
+"""The production `Disk`: plain system calls under one root directory.
 
-Who uses it: the composition root gives one to the log manager. Paths are relative to the root and
-`/`-separated; the durability contract is that of `disk.py`. Appends go to the tracked end of the file with
-one `pwritev`, reads use `pread`, so no file position is shared between readers and the writer.
+`disk.py` defines the durability contract. Appends use `pwritev` at the tracked end of the file and reads use `pread`, so
+readers and the writer share no file position.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ class LocalFile:
     __slots__ = ("_fd", "_open", "_size", "path")
 
     def __init__(self, fd: int, path: str, open_descriptors: set[int]) -> None:
-        """`open_descriptors` has `fd` until it is closed. Adding and discarding need no lock: threads close files, too."""
+        """`fd` stays in `open_descriptors` until it is closed. Set updates are atomic, so any thread may close a file."""
         self._fd = fd
         self._open = open_descriptors
         open_descriptors.add(fd)
@@ -72,7 +71,7 @@ class LocalFile:
         return total
 
     def _append_rest(self, buffers: Sequence[Buffer], written: int) -> None:
-        """Write what one call left over: more buffers than a call takes, or a write cut short."""
+        """Write the remainder after a short write, or when there are more buffers than one system call accepts."""
         rest: list[memoryview] = []
         for buffer in buffers:
             if written >= len(buffer):
@@ -133,7 +132,7 @@ class LocalFile:
             self._size = max(self._size, offset)
 
     def truncate(self, length: int) -> None:
-        """Cut to `length` bytes; blocks reserved beyond are given back."""
+        """Truncate to `length` bytes, which also frees preallocated blocks beyond that length."""
         try:
             os.ftruncate(self._fd, length)
         except OSError as error:
@@ -141,10 +140,7 @@ class LocalFile:
         self._size = length
 
     def allocate(self, length: int) -> None:
-        """Reserve blocks up to `length` without changing the size.
-
-        File systems that cannot are left alone.
-        """
+        """Preallocate blocks up to `length` without changing the size, if the file system supports it."""
         if _fallocate is not None and length > self._size:
             _fallocate(self._fd, _FALLOC_FL_KEEP_SIZE, self._size, length - self._size)
 
@@ -200,13 +196,13 @@ class LocalDisk:
             raise _disk_error(error, path) from error
 
     def exists(self, path: str) -> bool:
-        """Say whether a file or directory has this name."""
+        """Return whether a file or directory exists at `path`."""
         return os.path.lexists(self._path(path))
 
     def listdir(self, path: str) -> list[str]:
         """Return the sorted names in a directory. Raises FileNotFoundError."""
         try:
-            return sorted(os.listdir(self._path(path)))  # noqa: PTH208 # names are all that is wanted
+            return sorted(os.listdir(self._path(path)))  # noqa: PTH208 # only the names are needed
         except FileNotFoundError:
             raise
         except OSError as error:
@@ -220,7 +216,7 @@ class LocalDisk:
             raise _disk_error(error, path) from error
 
     def rename(self, source: str, target: str) -> None:
-        """Atomically give a file or directory another name."""
+        """Atomically rename a file or directory."""
         try:
             Path(self._path(source)).rename(self._path(target))
         except FileNotFoundError:
@@ -229,7 +225,7 @@ class LocalDisk:
             raise _disk_error(error, source) from error
 
     def remove(self, path: str) -> None:
-        """Remove a file; not an error if it is gone."""
+        """Remove a file if it exists."""
         try:
             Path(self._path(path)).unlink()
         except FileNotFoundError:
@@ -238,7 +234,7 @@ class LocalDisk:
             raise _disk_error(error, path) from error
 
     def remove_tree(self, path: str) -> None:
-        """Remove a directory with all it holds; not an error if it is gone."""
+        """Remove a directory and its contents if it exists."""
         try:
             shutil.rmtree(self._path(path))
         except FileNotFoundError:
@@ -258,7 +254,7 @@ class LocalDisk:
             raise _disk_error(error, path) from error
 
     def read_bytes(self, path: str) -> bytes:
-        """Return a small file whole. Raises FileNotFoundError."""
+        """Return the contents of a small file. Raises FileNotFoundError."""
         try:
             with open(self._path(path), "rb") as file:
                 return file.read()
@@ -281,7 +277,7 @@ class LocalDisk:
         self.sync_dir(path.rpartition("/")[0])
 
     def free_bytes(self) -> int:
-        """Return the bytes that may still be written."""
+        """Return the available space in bytes."""
         status = os.statvfs(self._root)
         return status.f_bavail * status.f_frsize
 

@@ -1,6 +1,6 @@
-"""The real network: non-blocking sockets on asyncio's `add_reader` and `add_writer`.
+"""The production `Network`: non-blocking sockets on asyncio's `add_reader` and `add_writer`.
 
-Composition roots and tests create `LocalNetwork`; everybody else sees the protocols of `seams.network`.
+Only composition roots and tests create a `LocalNetwork`. All other code uses the protocols in `seams.network`.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ _log = logging.getLogger(__name__)
 _ACCEPTS_PER_WAKEUP = 64
 _COPY_CHUNK_BYTES = 256 * 1024
 _MSG_MORE: int = getattr(socket, "MSG_MORE", 0)
-# The process or the machine is out of something that comes back: wait, then go on (accept(2)).
+# Temporary resource shortages of accept(2). Accepting pauses and then resumes.
 _OUT_OF_RESOURCES = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
 _ACCEPT_PAUSE_S = 0.1
 _ACCEPT_PAUSE_MAX_S = 2.0
-# Probe a silent peer after a minute and give it another: half-open connections end after two minutes.
+# Probe an idle peer after a minute and for another minute, so half-open connections close after two minutes.
 _KEEPALIVE_OPTIONS = (("TCP_KEEPIDLE", 60), ("TCP_KEEPINTVL", 10), ("TCP_KEEPCNT", 6))
 
 
@@ -48,7 +48,7 @@ def _plain_address(address: Any) -> Address:
 
 
 class LocalStream:
-    """A connected TCP socket. `recv_into` is the socket's own method: no Python frame on the way in."""
+    """A connected TCP socket. `recv_into` is the socket's own method, which saves a Python call on every read."""
 
     __slots__ = ("_fd", "_loop", "_reading", "_sock", "_writing", "peer", "recv_into", "unsent")
 
@@ -105,7 +105,7 @@ class LocalStream:
         try:
             self._sock.shutdown(socket.SHUT_WR)
         except OSError:
-            pass  # the other side was faster: the reader sees it
+            pass  # the peer has already disconnected, which the reader will see
 
     def close(self) -> None:
         """See `Stream.close`."""
@@ -121,7 +121,7 @@ class LocalStream:
 
 
 class _Acceptor:
-    """One listening socket. Errors of accept(2) pause it at most; nothing that happens here ends it."""
+    """One listening socket. Errors of accept(2) may pause it but never close it."""
 
     def __init__(
         self,
@@ -153,7 +153,7 @@ class _Acceptor:
                 if error.errno in _OUT_OF_RESOURCES:
                     self._pause()
                     return
-                continue  # the client was gone again (ECONNABORTED and the network errors of accept(2))
+                continue  # the client has already disconnected (ECONNABORTED or a network error)
             self._pause_s = _ACCEPT_PAUSE_S
             self._take(sock, address)
 
@@ -163,7 +163,7 @@ class _Acceptor:
             self._accepted(LocalStream(sock, _plain_address(address), self._loop))
         except OSError:
             sock.close()  # reset between accept and setsockopt
-        except Exception:  # noqa: BLE001  # logged; one connection must not end accepting
+        except Exception:  # noqa: BLE001  # one connection must not stop the listener
             _log.exception("could not take over a connection")
             sock.close()
 
@@ -204,7 +204,7 @@ class LocalListenSocket:
 async def _bind_addresses(host: str, port: int) -> list[tuple[int, Any]]:
     """Resolve to (family, socket address) pairs; "" is one dual-stack socket where there is IPv6."""
     if not host:
-        host = "::" if socket.has_dualstack_ipv6() else "0.0.0.0"  # noqa: S104  # the empty host asks for all
+        host = "::" if socket.has_dualstack_ipv6() else "0.0.0.0"  # noqa: S104  # an empty host means all addresses
     loop = asyncio.get_running_loop()
     found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     return list(dict.fromkeys((int(family), address) for family, _, _, _, address in found))
@@ -239,7 +239,7 @@ class LocalNetwork:
         backlog: int = 1024,
         failed: Callable[[OSError], None] | None = None,
     ) -> LocalListenSocket:
-        """See `Network.listen`. With port 0 all addresses are bound to the port that the first one got."""
+        """See `Network.listen`. With port 0, all addresses use the port that was assigned to the first."""
         addresses = await _bind_addresses(host, port)
         sockets: list[socket.socket] = []
         try:

@@ -1,8 +1,8 @@
 """The network seam: non-blocking byte streams with readiness callbacks.
 
-`LocalNetwork` (local_network.py) is the real one, on asyncio's readers and writers; a simulator brings its
-own. The shape is that of a non-blocking socket rather than that of a transport, because a broker decides for
-itself into which memory it reads, when it stops reading, and how it coalesces what it writes.
+`LocalNetwork` is the production implementation, and the simulator provides its own. The interface resembles a non-blocking
+socket rather than an asyncio transport, because the broker must control which buffer it reads into, when it stops reading
+and how it coalesces writes.
 """
 
 from __future__ import annotations
@@ -16,58 +16,58 @@ Address = tuple[str, int]
 
 
 class Stream(Protocol):
-    """One connected byte stream, used by one thread, the loop's.
+    """A connected byte stream, used only on the event loop.
 
-    Readiness is level-triggered: a reader callback comes again as long as there is something to read (end of
-    stream and errors included), a writer callback as long as something could be sent.
+    Readiness is level-triggered. The reader callback repeats while the stream is readable, which includes end of stream and
+    errors. The writer callback repeats while the stream is writable.
     """
 
     @property
     def peer(self) -> Address:
-        """Return the address and port of the other side; IPv4-mapped IPv6 addresses are given as IPv4."""
+        """Return the peer's address and port. IPv4-mapped IPv6 addresses are returned as IPv4."""
         ...
 
     @property
     def unsent(self) -> int:
-        """Return the bytes that were accepted for sending and still wait inside this object (TLS records).
+        """Return the number of accepted bytes that this object still buffers, such as TLS records.
 
-        The stream sends them on its own; a set writer is called when they are gone.
+        The stream sends them on its own and then calls the writer callback, if one is set.
         """
         ...
 
     def peek(self) -> bytes:
-        """Return the next byte without taking it, nothing at the end of the stream. Errors as `recv_into`."""
+        """Return the next byte without consuming it, or no bytes at the end of the stream. Raises like `recv_into`."""
         ...
 
     def recv_into(self, buffer: memoryview, /) -> int:
-        """Read what is there into `buffer` (never empty); 0 is the end of the stream.
+        """Read available bytes into the non-empty `buffer`, and return their number, or 0 at the end of the stream.
 
         Raises BlockingIOError when there is nothing to read, another OSError when the connection broke.
         """
         ...
 
     def send(self, parts: Sequence[Buffer], /, *, more: bool = False) -> int:
-        """Send the start of the concatenated `parts` (at least one, at most 1,024) and return how many bytes.
+        """Send a prefix of the concatenated `parts` (1 to 1,024 buffers), and return the number of bytes sent.
 
-        `more` says that bytes follow at once, so that no small packet is sent before them. Raises
-        BlockingIOError when nothing can be sent now, another OSError when the connection broke.
+        `more` means that further bytes follow immediately, which avoids sending a small packet. Raises BlockingIOError when
+        nothing can be sent now, and another OSError when the connection is broken.
         """
         ...
 
     def sendfile(self, file: File, offset: int, count: int, /) -> int:
-        """Send up to `count` bytes of `file` from `offset`; 0: the file ends there. Errors as `send`."""
+        """Send up to `count` bytes of `file` from `offset`. Returns 0 at the end of the file. Raises like `send`."""
         ...
 
     def set_reader(self, callback: Callable[[], None] | None, /) -> None:
-        """Call `callback` whenever there is something to read; None stops that."""
+        """Call `callback` whenever the stream is readable. None removes the callback."""
         ...
 
     def set_writer(self, callback: Callable[[], None] | None, /) -> None:
-        """Call `callback` whenever something can be sent; None stops that."""
+        """Call `callback` whenever the stream is writable. None removes the callback."""
         ...
 
     def shutdown_write(self) -> None:
-        """Tell the other side that nothing more comes; reading goes on. Never raises."""
+        """Close the sending direction, while reading continues. Never raises."""
         ...
 
     def close(self) -> None:
@@ -80,21 +80,21 @@ class ListenSocket(Protocol):
 
     @property
     def host(self) -> str:
-        """Return the address that is bound."""
+        """Return the bound address."""
         ...
 
     @property
     def port(self) -> int:
-        """Return the port that is bound: the one asked for, or the one chosen for 0."""
+        """Return the bound port, which the system chooses if port 0 was requested."""
         ...
 
     def close(self) -> None:
-        """Stop accepting; established streams live on. Idempotent."""
+        """Stop accepting connections. Established streams stay open. Idempotent."""
         ...
 
 
 class Network(Protocol):
-    """Where streams come from."""
+    """Creates streams by listening or connecting."""
 
     async def listen(
         self,
@@ -105,14 +105,13 @@ class Network(Protocol):
         backlog: int = 1024,
         failed: Callable[[OSError], None] | None = None,
     ) -> ListenSocket:
-        """Bind and call `accepted` for every new connection, in the loop's thread.
+        """Bind, and call `accepted` on the event loop for every new connection.
 
-        `host` is an address, a name, or "" for all addresses; `port` 0 picks a free one. `failed` is told of
-        errors while accepting (such as EMFILE), after which accepting goes on by itself. Raises OSError when
-        the address cannot be bound.
+        `host` is an address, a name, or "" for all addresses. Port 0 picks a free port. `failed` is called for accept
+        errors such as EMFILE, after which accepting resumes automatically. Raises OSError if the address cannot be bound.
         """
         ...
 
     async def connect(self, host: str, port: int) -> Stream:
-        """Connect to the first address of `host` that answers. Raises OSError; cancel it to limit time."""
+        """Connect to the first reachable address of `host`. Raises OSError. There is no timeout, so cancel it if needed."""
         ...

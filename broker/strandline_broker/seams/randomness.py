@@ -1,11 +1,11 @@
-"""Randomness as an argument: a `random.Random`, seeded in tests, from the operating system in production."""
+"""The randomness seam: a `random.Random` that is seeded in tests and backed by the operating system in production."""
 
 from __future__ import annotations
 
 import random
 import uuid
 
-# 53 bits survive every JSON reader, JavaScript's and jq's included.
+# Every JSON parser, including JavaScript's and jq's, represents 53-bit integers exactly.
 _ID_BITS = 53
 
 

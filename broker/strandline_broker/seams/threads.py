@@ -1,7 +1,7 @@
-"""Threads as an argument: who has blocking work takes a `Threads`, so that the simulator can own when it is done.
+"""The thread seam. Code with blocking work takes a `Threads`, so that the simulator controls when the work completes.
 
-`SystemThreads` makes real pools. A simulator's pools run the same jobs on the loop's thread after a virtual delay,
-which is why jobs must not wait for each other.
+`SystemThreads` creates real thread pools. The simulator runs the same jobs on the event loop after a virtual delay, so jobs
+must not wait for each other.
 """
 
 from __future__ import annotations
@@ -14,15 +14,15 @@ from typing import Protocol
 
 _QUICK_SWITCH_S = 0.0005
 _quick: list[float] = []
-"""What the interval was, once for each `quick_switches` that is open."""
+"""The original switch interval, repeated for each active `quick_switches` block."""
 
 
 @contextmanager
 def quick_switches() -> Iterator[None]:
-    """Let the event loop have the interpreter back after 0.5 instead of 5 ms while threads compute beside it.
+    """Lower the GIL switch interval from 5 ms to 0.5 ms while CPU-bound threads run beside the event loop.
 
-    The loop gives the interpreter away with each system call, and then waits so long for each thread that wants it. For the
-    loop's thread.
+    The event loop releases the GIL on every system call and may then wait one interval for each competing thread. Use this
+    only on the event loop's thread.
     """
     _quick.append(_quick[0] if _quick else sys.getswitchinterval())
     sys.setswitchinterval(_QUICK_SWITCH_S)
@@ -35,12 +35,12 @@ def quick_switches() -> Iterator[None]:
 
 
 class Threads(Protocol):
-    """Where blocking work is done."""
+    """A factory of thread pools for blocking work."""
 
     def pool(self, name: str, threads: int = 1) -> Executor:
-        """Return a new pool of at most `threads` threads; with one thread jobs run in the order of their submission.
+        """Return a new pool of at most `threads` threads. With one thread, jobs run in submission order.
 
-        Who made it shuts it down.
+        The caller must shut the pool down.
         """
         ...
 

@@ -1,8 +1,8 @@
-"""ApiVersions, versions 0 to 4: the first request of a connection, so it must not wait for the generic codec.
+"""The codec for ApiVersions 0 to 4. It is hand-written so that a first request need not wait for the generic codec.
 
-It is always answered. A version that the broker does not know gets the body of version 0 with
-UNSUPPORTED_VERSION and the full list, from which the client picks a version and asks again; and the header
-of every answer is version 0, since the client cannot know better yet (KIP-511).
+The broker always responds. For an unknown version it sends a version 0 body with UNSUPPORTED_VERSION and the full list,
+from which the client picks a version to retry with. The response header is always version 0, because the client does not
+yet know which versions the broker supports (KIP-511).
 
 Source: Apache Kafka, `ApiVersionsRequest`, `ApiVersionsResponse`.
 """
@@ -36,22 +36,22 @@ _LEVELS = struct.Struct(">hhB").pack
 
 
 class Features(NamedTuple):
-    """Cluster features as versions 3 and 4 show them (KIP-584).
+    """The cluster features that versions 3 and 4 report (KIP-584).
 
-    Clients switch behaviour on these: with `transaction.version` finalized at 2, Java uses transactions v2.
-    Claim nothing here that the broker does not do.
+    Clients change their behavior accordingly. For example, the Java client uses transactions v2 if `transaction.version` is
+    finalized at 2. List only features that the broker implements.
     """
 
     supported: Sequence[tuple[str, int, int]] = ()
-    """(name, lowest level, highest level) that this broker could run."""
+    """(name, lowest level, highest level) that this broker supports."""
     finalized: Sequence[tuple[str, int]] = ()
     """(name, level) that the cluster runs; level 0 means off and is not sent."""
     finalized_epoch: int = UNKNOWN_EPOCH
-    """Rises with every change of `finalized`; below 0 clients ignore `finalized`."""
+    """Increases with every change of `finalized`. Clients ignore `finalized` if it is negative."""
 
 
 class ClientSoftware(NamedTuple):
-    """What a client calls itself; empty for clients that ask with version 0 to 2."""
+    """The client's software name and version. Both are empty for request versions 0 to 2."""
 
     name: str
     version: str
@@ -62,7 +62,7 @@ UNKNOWN_SOFTWARE: Final = ClientSoftware("", "")
 
 
 def decode_api_versions(frame: memoryview, body_offset: int, version: int) -> ClientSoftware:
-    """Decode the body of a request of version 0 to 4; of any other version the body means nothing.
+    """Decode the body of a request. Only versions 3 and 4 have fields, so other bodies are ignored.
 
     Raises DecodeError.
     """
@@ -78,9 +78,9 @@ def decode_api_versions(frame: memoryview, body_offset: int, version: int) -> Cl
 
 
 def is_valid_software(software: ClientSoftware) -> bool:
-    """Say whether name and version consist of letters, digits, dots and dashes, as from version 3 on.
+    """Return whether the name and version contain only letters, digits, dots and dashes.
 
-    If not, the answer is INVALID_REQUEST.
+    From version 3 on, other values cause INVALID_REQUEST.
     """
     return all(_SOFTWARE.fullmatch(text) is not None for text in software)
 
@@ -92,7 +92,7 @@ def answer_api_versions(
     ranges: Iterable[ApiRange],
     features: Features = NO_FEATURES,
 ) -> bytes:
-    """Answer a request of any version as Kafka does: the one function that a request handler needs."""
+    """Validate a request of any version as Kafka does, and return the encoded response."""
     if not 0 <= version <= MAX_VERSION:
         return encode_api_versions_response(version, correlation_id, ErrorCode.UNSUPPORTED_VERSION, ranges)
     if version >= FIRST_FLEXIBLE and not is_valid_software(software):
@@ -110,8 +110,8 @@ def encode_api_versions_response(
 ) -> bytes:
     """Encode a whole response frame, length prefix and header included.
 
-    Versions that do not exist are encoded as version 0. In version 3 supported features with a lowest level
-    of 0 are left out: older clients cannot read them (KAFKA-17492).
+    Unknown versions are encoded as version 0. Version 3 omits supported features whose lowest level is 0, because older
+    clients cannot read them (KAFKA-17492).
     """
     entries = [(entry.key, entry.advertised_min, entry.max_version) for entry in ranges]
     try:

@@ -1,15 +1,15 @@
-"""Kafka's APIs: their keys, their versions, and the header that every request begins with.
+"""Kafka's API keys and version ranges, and the request header.
 
-One table holds the versions, so that what ApiVersions advertises and what the dispatcher accepts cannot drift apart. The
-table says what the protocol allows; a `Registry` narrows it to what this broker really serves. A minimum is never raised
-and a single version is never advertised alone, because client libraries derive features from the ranges.
+One table holds the versions, so the ranges that ApiVersions advertises cannot drift from those that the dispatcher accepts.
+The table lists what the protocol allows, and a `Registry` narrows it to what this broker serves. A minimum is never raised
+and a range is never reduced to a single version, because client libraries infer features from the ranges.
 
-A request's header is the same for all APIs: int16 api key, int16 version, int32 correlation id, nullable string client id;
-from header version 2 on tagged fields. The client id keeps its int16 length in every header version, so that a broker can
-read the header of an ApiVersions request whose version it does not know (KIP-511).
+All APIs share one request header: int16 API key, int16 version, int32 correlation id, nullable client id and, from header
+version 2 on, tagged fields. The client id has an int16 length in every header version, so a broker can read the header of
+an ApiVersions request of an unknown version (KIP-511).
 
-Source: Apache Kafka 4.2, `org.apache.kafka.common.protocol.ApiKeys` (the keys of its broker listener; this broker is no
-quorum member, so those of the KRaft controller are left out), `RequestHeader.json` and the other message schemas
+Source: Apache Kafka 4.2, `org.apache.kafka.common.protocol.ApiKeys` (only the keys of the broker listener, not those of the
+KRaft controller), `RequestHeader.json` and the other message schemas
 (`clients/src/main/resources/common/message`).
 """
 
@@ -24,7 +24,7 @@ from strandline_broker.errors import DecodeError, UnsupportedVersion
 from strandline_broker.wire.primitives import MALFORMED, skip_tagged_fields
 
 NEVER_FLEXIBLE: Final = 1 << 15
-"""First flexible version of an API that has none: above every int16."""
+"""The first flexible version of an API that has none. It exceeds every int16."""
 _FIXED_HEADER_BYTES: Final = 10
 _unpack_header = struct.Struct(">hhih").unpack_from
 _new = tuple.__new__
@@ -123,13 +123,12 @@ class ApiRange(NamedTuple):
     """Lowest version that is accepted."""
     max_version: int
     first_flexible_version: int
-    """From here on compact types and tagged fields are used (KIP-482)."""
+    """The first version that uses compact types and tagged fields (KIP-482)."""
     advertised_min_version: int = -1
-    """Lowest version shown in ApiVersions where it differs from the accepted one, else -1.
+    """The lowest version that ApiVersions advertises, or -1 if it equals `min_version`.
 
-    Only Produce differs: older librdkafka looks for Produce v0 in the range before it enables gzip, snappy
-    or lz4, and would silently send uncompressed data otherwise (KAFKA-18659). Versions 0 to 2 themselves
-    are refused.
+    Only Produce differs. Older librdkafka silently sends uncompressed data instead of gzip, snappy or lz4 unless the range
+    includes Produce v0 (KAFKA-18659). Requests of versions 0 to 2 are still rejected.
     """
 
     @property
@@ -138,8 +137,8 @@ class ApiRange(NamedTuple):
         return self.min_version if self.advertised_min_version < 0 else self.advertised_min_version
 
 
-# Differences from the schemas, on purpose: InitProducerId 6 is marked unstable there and stays
-# unadvertised; of ShareFetch and their kin version 0 was an early-access format that 4.1 dropped.
+# Deliberate differences from the schemas: InitProducerId 6 is marked unstable and is not advertised. Version 0 of
+# ShareFetch and related APIs was an early-access format that Kafka 4.1 dropped.
 KAFKA_RANGES: Final[tuple[ApiRange, ...]] = (
     ApiRange(ApiKey.PRODUCE, 3, 13, 9, advertised_min_version=0),
     ApiRange(ApiKey.FETCH, 4, 18, 12),
@@ -224,7 +223,7 @@ FIRST_FLEXIBLE: Final[dict[int, int]] = {key: entry.first_flexible_version for k
 def first_flexible_version(api_key: int) -> int:
     """Return the first version of an API that uses compact types and tagged fields.
 
-    An unknown API counts as never flexible: its requests are refused anyway.
+    An unknown API counts as never flexible, because its requests are rejected anyway.
     """
     return FIRST_FLEXIBLE.get(api_key, NEVER_FLEXIBLE)
 
@@ -232,7 +231,7 @@ def first_flexible_version(api_key: int) -> int:
 def request_header_version(api_key: int, api_version: int) -> int:
     """Return 2 (with tagged fields) for flexible versions, else 1.
 
-    Valid for versions beyond our maximum, too.
+    This also holds for versions above the supported maximum.
     """
     return 2 if api_version >= first_flexible_version(api_key) else 1
 
@@ -240,8 +239,8 @@ def request_header_version(api_key: int, api_version: int) -> int:
 def response_header_version(api_key: int, api_version: int) -> int:
     """Return 1 (with tagged fields) for flexible versions, else 0.
 
-    ApiVersions is always answered with header 0, because a client that does not know the broker's versions
-    must be able to read the answer (KIP-511).
+    ApiVersions always uses header version 0, because a client that does not know the broker's versions must be able to read
+    the response (KIP-511).
     """
     if api_key == ApiKey.API_VERSIONS:
         return 0
@@ -251,8 +250,8 @@ def response_header_version(api_key: int, api_version: int) -> int:
 class Registry:
     """The APIs that one broker serves.
 
-    `implemented` names them; `limits` may lower the maximum of an API (a version whose meaning is not there
-    yet must not be offered). Minimums cannot be changed.
+    `implemented` lists the APIs. `limits` may lower an API's maximum version, so that the broker does not advertise
+    semantics that it lacks. Minimum versions cannot be changed.
     """
 
     __slots__ = ("_accepted", "ranges")
@@ -274,7 +273,7 @@ class Registry:
                 )
             ranges.append(entry._replace(max_version=max_version))
         self.ranges: tuple[ApiRange, ...] = tuple(ranges)
-        """What ApiVersions shows, in the order of the keys."""
+        """The ranges that ApiVersions advertises, sorted by key."""
         self._accepted = frozenset(
             (int(entry.key), version)
             for entry in ranges
@@ -285,17 +284,13 @@ class Registry:
         return any(entry.key == api_key for entry in self.ranges)
 
     def accepts(self, api_key: int, api_version: int) -> bool:
-        """Say whether a request of this API and version is served.
-
-        One set lookup: it runs for every request.
-        """
+        """Return whether this API version is served. This runs for every request, so it is a single set lookup."""
         return (api_key, api_version) in self._accepted
 
     def check(self, api_key: int, api_version: int) -> None:
-        """Do nothing if a request of this API and version is served.
+        """Raise UnsupportedVersion unless this API version is served.
 
-        Raises UnsupportedVersion: then ApiVersions answers in its version 0, and for every other API the
-        connection is closed.
+        The caller then responds with version 0 to an ApiVersions request, and closes the connection for any other API.
         """
         if (api_key, api_version) not in self._accepted:
             raise UnsupportedVersion(api_key, api_version)
@@ -309,7 +304,7 @@ _first_flexible = FIRST_FLEXIBLE.get
 
 
 class RequestHeader(NamedTuple):
-    """What every request starts with; `body_offset` is where its body begins in the frame."""
+    """The header of a request. `body_offset` is the position of the body in the frame."""
 
     api_key: int
     api_version: int
@@ -321,8 +316,8 @@ class RequestHeader(NamedTuple):
 def decode_request_header(frame: memoryview) -> RequestHeader:
     """Decode the header of a request; `frame` is the request without its length prefix.
 
-    Any key and version is accepted here; the registry decides what is served. A client id that is not UTF-8
-    is kept with replacement characters, as Kafka does: it is a label. Raises DecodeError.
+    Any key and version is accepted here, because the registry decides what is served. The client id is only a label, so
+    invalid UTF-8 in it becomes replacement characters, as in Kafka. Raises DecodeError.
     """
     try:
         api_key, api_version, correlation_id, length = _unpack_header(frame, 0)

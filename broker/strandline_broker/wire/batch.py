@@ -1,11 +1,11 @@
 """Record batches (message format v2): the header that every batch has, and the records inside.
 
-The broker stores batches as they come. Of a produced batch it overwrites the base offset and the partition leader epoch,
-which the checksum deliberately does not cover, and with `message.timestamp.type=LogAppendTime` the timestamp, which it
-does. So the hot path needs only the header: read it, check it, patch it.
+The broker stores batches as it receives them. It overwrites the base offset and the partition leader epoch, which the
+checksum deliberately excludes. With `message.timestamp.type=LogAppendTime` it also overwrites the timestamp and recomputes
+the checksum. The hot path therefore touches only the header.
 
-Few things look into a batch or build one: compaction, recompression, timestamp lookups, internal topics, tests. The second
-half of this module is for them. It is plain Python, about a microsecond per record.
+The second half of this module builds batches and reads their records, for compaction, recompression, timestamp lookups,
+internal topics and tests. It is plain Python and takes about a microsecond per record.
 
 Source: Apache Kafka, `DefaultRecordBatch`, `DefaultRecord`, `EndTransactionMarker`, `ControlRecordType`.
 """
@@ -67,7 +67,7 @@ _unpack_header = HEADER.unpack_from
 _unpack_crc = _UINT32.unpack_from
 _new = tuple.__new__
 NEXT_OFFSET: Final = -1
-"""As the offset of a Record to be built: one above the record before it."""
+"""A `Record.offset` that makes `build_batch` use the previous record's offset plus one."""
 _ABORT_MARKER, _COMMIT_MARKER = 0, 1
 _CONTROL_KEY = struct.Struct(">hh")
 _CONTROL_VALUE = struct.Struct(">hi")
@@ -78,7 +78,7 @@ class BatchHeader(NamedTuple):
 
     base_offset: int
     length: int
-    """Bytes behind the length field; see `size`."""
+    """The number of bytes after the length field. See `size`."""
     leader_epoch: int
     magic: int
     crc: int
@@ -93,7 +93,7 @@ class BatchHeader(NamedTuple):
 
     @property
     def size(self) -> int:
-        """Bytes of the whole batch."""
+        """Size of the whole batch in bytes."""
         return self.length + LOG_OVERHEAD
 
     @property
@@ -103,7 +103,7 @@ class BatchHeader(NamedTuple):
 
     @property
     def next_offset(self) -> int:
-        """Offset behind the batch."""
+        """The first offset after the batch."""
         return self.base_offset + self.last_offset_delta + 1
 
     @property
@@ -120,7 +120,7 @@ class BatchHeader(NamedTuple):
 
     @property
     def is_log_append_time(self) -> bool:
-        """Whether `max_timestamp` was set by the broker and holds for every record."""
+        """Whether `max_timestamp` was set by the broker and applies to every record."""
         return self.attributes & LOG_APPEND_TIME_FLAG != 0
 
     @property
@@ -130,7 +130,7 @@ class BatchHeader(NamedTuple):
 
     @property
     def is_control(self) -> bool:
-        """Whether the batch holds markers for the protocol and no user records."""
+        """Whether the batch holds control records, such as transaction markers, instead of user records."""
         return self.attributes & CONTROL_FLAG != 0
 
     @property
@@ -140,7 +140,7 @@ class BatchHeader(NamedTuple):
 
 
 def read_header(buf: Buffer, pos: int = 0) -> BatchHeader:
-    """Read the header at `pos`, without judging it. Raises DecodeError if fewer than 61 bytes are left."""
+    """Read the header at `pos` without validating it. Raises DecodeError if fewer than 61 bytes are left."""
     try:
         return _new(BatchHeader, _unpack_header(buf, pos))
     except struct.error as error:
@@ -150,8 +150,8 @@ def read_header(buf: Buffer, pos: int = 0) -> BatchHeader:
 def iter_batches(buf: Buffer, pos: int = 0) -> Iterator[tuple[int, BatchHeader]]:
     """Yield (position, header) of each complete batch from `pos` on; an incomplete last one is left out.
 
-    Fetch answers may end within a batch, so a short tail is no error. Raises DecodeError for a length that
-    cannot be, after which nothing behind it can be trusted.
+    A Fetch response may end in the middle of a batch, so a short tail is not an error. Raises DecodeError for an impossible
+    length, because the following batches cannot be located.
     """
     end = len(buf)
     while pos + HEADER_SIZE <= end:
@@ -166,7 +166,7 @@ def iter_batches(buf: Buffer, pos: int = 0) -> Iterator[tuple[int, BatchHeader]]
 
 
 def crc_ok(batch: memoryview) -> bool:
-    """Say whether the CRC-32C of a batch, exactly as long as its header says, is right. Nothing is copied."""
+    """Return whether the CRC-32C is correct, without copying. The buffer must hold exactly one batch."""
     if len(batch) < HEADER_SIZE:
         return False
     stored: int = _unpack_crc(batch, CRC_OFFSET)[0]
@@ -186,9 +186,9 @@ def set_leader_epoch(batch: memoryview | bytearray, epoch: int) -> None:
 def set_max_timestamp_and_crc(
     batch: memoryview | bytearray, max_timestamp: int, *, log_append_time: bool = True
 ) -> None:
-    """Overwrite timestamp type and maximum timestamp in place and compute the checksum again.
+    """Overwrite the timestamp type and the maximum timestamp in place, and recompute the checksum.
 
-    For `message.timestamp.type=LogAppendTime`: readers then give every record of the batch this timestamp.
+    With `message.timestamp.type=LogAppendTime`, consumers apply this timestamp to every record of the batch.
     """
     (attributes,) = _INT16.unpack_from(batch, ATTRIBUTES_OFFSET)
     if log_append_time:
@@ -232,9 +232,9 @@ def build_batch(
 ) -> bytes:
     """Build one batch with its checksum.
 
-    Offsets of records are absolute and must rise from `base_offset` on; `NEXT_OFFSET` counts up.
-    `last_offset` keeps the end of a batch whose last records compaction removed (it may remove all).
-    `delete_horizon_ms` becomes the base timestamp (KIP-534). Raises ValueError for offsets out of order.
+    Record offsets are absolute and must increase from `base_offset`. `NEXT_OFFSET` assigns the next offset. `last_offset`
+    preserves the end of a batch that lost its last records, or all of them, to compaction. `delete_horizon_ms` becomes the
+    base timestamp (KIP-534). Raises ValueError for offsets that are out of order.
     """
     entries = list(records)
     first_timestamp = entries[0].timestamp if entries else NO_TIMESTAMP
@@ -301,8 +301,8 @@ def iter_heads(
 ) -> Iterator[tuple[int, int, bool]]:
     """Yield (offset, timestamp, whether it has a key) of each record of one batch, without copying anything.
 
-    With `max_headers` the rest of each record is checked, too, and the batch may have so many record headers. Raises
-    DecodeError as `iter_records` does, and for more headers.
+    With `max_headers`, the rest of each record is validated too. Raises DecodeError like `iter_records`, and TooLargeError
+    if the batch has more than `max_headers` record headers in total.
     """
     header, data = _open_batch(batch, max_decompressed_bytes)
     base_offset, base_timestamp = header.base_offset, header.base_timestamp
@@ -330,7 +330,7 @@ def iter_heads(
 
 
 def _check_rest(data: Buffer, pos: int, end: int, headers_left: int) -> int:
-    """Check a record from its value on; return how many headers the records behind it may have."""
+    """Validate the value and headers of a record, and return how many headers the later records may have."""
     size, pos = read_varint(data, pos)
     count, pos = read_varint(data, pos + max(size, 0))
     if count < 0 or count > end - pos:
@@ -349,11 +349,10 @@ def _check_rest(data: Buffer, pos: int, end: int, headers_left: int) -> int:
 
 
 def iter_records(batch: Buffer, max_decompressed_bytes: int = MAX_DECOMPRESSED_BYTES) -> Iterator[Record]:
-    """Yield the records of one batch, exactly as long as its header says.
+    """Yield the records of a batch. The buffer must hold exactly one batch.
 
-    Keys and values are copies. The checksum is not looked at (`crc_ok`). Raises DecodeError while iterating
-    if the batch is broken, expands beyond `max_decompressed_bytes`, or holds more or less than its header
-    says.
+    Keys and values are copies. The checksum is not verified (see `crc_ok`). Iteration raises DecodeError if the batch is
+    malformed, expands beyond `max_decompressed_bytes` or does not match its header.
     """
     header, data = _open_batch(batch, max_decompressed_bytes)
     fixed_timestamp = header.max_timestamp if header.is_log_append_time else None
@@ -400,7 +399,7 @@ def build_end_txn_marker(
 def read_end_txn_marker(record: Record) -> tuple[bool, int] | None:
     """Return (commit, coordinator epoch) of a record of a control batch, None for other control records.
 
-    Newer versions of key and value may be longer, never different at the start. Raises DecodeError.
+    Newer versions of the key and value may only add trailing fields. Raises DecodeError.
     """
     try:
         version, kind = _CONTROL_KEY.unpack_from(record.key or b"")
@@ -436,7 +435,7 @@ def _append_bytes(parts: list[bytes], data: bytes | None) -> None:
 
 
 def _decode_record(data: Buffer, pos: int, end: int, base_offset: int, base_timestamp: int) -> Record:
-    """Decode the record in `data[pos:end]`; `pos` is behind its length."""
+    """Decode the record in `data[pos:end]`. `pos` points just after the record's length field."""
     timestamp_delta, pos = read_varlong(data, pos + 1)
     offset_delta, pos = read_varint(data, pos)
     key, pos = _read_bytes(data, pos, end)

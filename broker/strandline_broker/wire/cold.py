@@ -1,11 +1,11 @@
-"""Codec of every API that is not hot: schemas from kio, loaded when first needed.
+"""The generic codec for APIs outside the hot path. It uses kio's schemas, which are loaded on first use.
 
-Loading kio takes a tenth of a second and each version of a message a few milliseconds, so a broker starts
-without it and calls `warm_up` from a thread once it is up. Requests decode into kio's frozen dataclasses;
-responses are plain nested dicts and lists with kio's field names (snake_case, durations and times without
-`_ms`), so handlers import nothing of kio.
+Importing kio takes a tenth of a second, and each message version takes a few milliseconds more. A broker therefore starts
+without kio and then calls `warm_up` in a thread. Requests are decoded into kio's frozen dataclasses. Responses are plain
+nested dicts and lists with kio's field names (snake_case, durations and times without `_ms`), so handlers do not import
+kio.
 
-The hot and the first APIs have hand-written codecs: produce, fetch, api_versions, metadata.
+Produce, Fetch, ApiVersions, Metadata and the SASL APIs have hand-written codecs.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ def _response(api_key: int, version: int) -> Struct:
 def warm_up(ranges: Iterable[ApiRange]) -> None:
     """Load and compile the newest schemas of these APIs.
 
-    Blocks for about a second in all: call it from a thread.
+    This blocks for about a second, so call it in a thread.
     """
     for entry in ranges:
         _request(entry.key, entry.max_version)
@@ -58,8 +58,8 @@ def warm_up(ranges: Iterable[ApiRange]) -> None:
 def decode_request(api_key: int, version: int, frame: memoryview, body_offset: int) -> Any:
     """Decode the body of a request into a kio entity such as `kio.schema.list_offsets.v7.ListOffsetsRequest`.
 
-    Durations are `timedelta`, missing or zero UUIDs None, arrays tuples, records and bytes copies. Raises
-    DecodeError, and UnsupportedVersion where no such message exists.
+    Durations become `timedelta`, missing or zero UUIDs become None, and arrays become tuples. Records and bytes are copied.
+    Raises DecodeError, and UnsupportedVersion if the message version does not exist.
     """
     from strandline_broker.wire.schema import Cursor, read_message
 
@@ -69,9 +69,9 @@ def decode_request(api_key: int, version: int, frame: memoryview, body_offset: i
 def encode_response(api_key: int, version: int, correlation_id: int, body: Mapping[str, Any]) -> bytes:
     """Encode a whole response frame, length prefix and header included.
 
-    `body` has the field names of any version: what this version lacks is dropped, what is missing takes the
-    schema's default. A field that no version has, null where none may be, or a value out of range raises
-    EncodeError with the path of the field.
+    `body` may use the field names of any version. Fields that this version lacks are dropped, and missing fields get the
+    schema's default. Raises EncodeError with the field's path for a field that no version has, an illegal null or a value
+    out of range.
     """
     out = bytearray(4)
     out += INT32.pack(correlation_id)
@@ -83,7 +83,7 @@ def encode_response(api_key: int, version: int, correlation_id: int, body: Mappi
 
 
 def encode_row(api_key: int, version: int, path: str, row: Mapping[str, Any]) -> EncodedRow:
-    """Encode one element of the array at `path` of a response, to stand there in place of `row`. Raises EncodeError."""
+    """Pre-encode one element of the response array at `path`, for use in place of `row`. Raises EncodeError."""
     out = bytearray()
     _row_struct(api_key, version, path).write(out, row)
     return EncodedRow(out)
@@ -117,14 +117,14 @@ def encode_request(
 
 
 def encode_request_body(api_key: int, version: int, body: Mapping[str, Any]) -> bytes:
-    """Encode what follows the header of a request, as `PeerConnection.request` takes it."""
+    """Encode a request body without the header, as `PeerConnection.request` expects it."""
     out = bytearray()
     _request(api_key, version).write(out, body)
     return bytes(out)
 
 
 def decode_response_body(api_key: int, version: int, body: Buffer) -> Any:
-    """Decode what follows the header of a response into a kio entity. Raises DecodeError."""
+    """Decode a response body, without the header, into a kio entity. Raises DecodeError."""
     from strandline_broker.wire.schema import Cursor, read_message
 
     return read_message(_response(api_key, version), Cursor(body, 0))
@@ -133,8 +133,7 @@ def decode_response_body(api_key: int, version: int, body: Buffer) -> Any:
 def decode_response(api_key: int, version: int, frame: Buffer) -> tuple[int, Any]:
     """Decode a response without its length prefix into (correlation id, kio entity). Raises DecodeError.
 
-    Error codes are this package's ErrorCode; numbers it does not know become UNKNOWN_SERVER_ERROR, as in
-    Kafka's clients.
+    Error codes become `ErrorCode` values. Unknown codes become UNKNOWN_SERVER_ERROR, as in Kafka's clients.
     """
     from strandline_broker.wire.schema import Cursor, read_message
 

@@ -1,12 +1,11 @@
-"""Compression of record batches, with a bound on what a batch may expand to.
+"""Compression of record batches, with a limit on their decompressed size.
 
-The broker stores batches compressed as they came; it looks inside only for compaction, recompression,
-timestamp lookups and internal topics. A few bytes can claim to expand to gigabytes, so every path knows its
-limit before it allocates.
+The broker stores batches as the producer compressed them. It decompresses them only for compaction, recompression,
+timestamp lookups and internal topics. A few bytes can claim to expand to gigabytes, so every codec checks the limit before
+it allocates.
 
-Framing that differs from the codecs' own: snappy is framed as the Java library does it (magic, then blocks
-with an int32 length); lz4 frames must have independent blocks, which Java insists on and most libraries do
-not write by default.
+Two codecs need special framing. Snappy uses the framing of the Java library: a magic number, then blocks with an int32
+length. LZ4 frames must have independent blocks, which the Java client requires and most libraries do not write by default.
 
 Source: Apache Kafka, `CompressionType`, `Lz4BlockOutputStream`; snappy-java `SnappyCodec`; the LZ4 frame
 format.
@@ -26,13 +25,13 @@ from strandline_broker.errors import DecodeError, TooLargeError
 from strandline_broker.wire.primitives import Buffer
 
 MAX_DECOMPRESSED_BYTES: Final = 256 << 20
-"""Default limit for one batch: well above any sensible `max.message.bytes`, well below what hurts."""
+"""Default limit for one batch. It is well above any sensible `max.message.bytes` but still protects memory."""
 _GZIP_WBITS: Final = 31
 _XERIAL_MAGIC: Final = b"\x82SNAPPY\x00"
 _XERIAL_HEADER: Final = _XERIAL_MAGIC + struct.pack(">ii", 1, 1)
 _XERIAL_BLOCK: Final = 32 << 10
 _SNAPPY_MAX_RATIO: Final = 64
-# Magic, version 1 with independent blocks, 64 KiB blocks, and the checksum byte of exactly these two.
+# Magic number, version 1 with independent blocks, 64 KiB block size, and the checksum of those two bytes.
 _LZ4_HEADER: Final = b"\x04\x22\x4d\x18\x60\x40\x82"
 _LZ4_BLOCK: Final = 64 << 10
 _LZ4_STORED: Final = 0x80000000
@@ -159,14 +158,14 @@ def _compress_lz4(data: bytes) -> bytes:
 
 
 def _decompress_growing(decompress_into: Callable[..., int], data: Buffer, limit: int) -> Buffer:
-    """Decompress into buffers of growing size: neither format has to say how long its content is."""
+    """Decompress into successively larger buffers, because LZ4 and zstd frames need not state their content size."""
     size = min(limit, max(_FIRST_GUESS, len(data) * 4))
     while True:
         target = bytearray(size)
         try:
             written = decompress_into(data, target)
         except cramjam.DecompressionError as error:
-            # The one error that more room can cure; there is no other way to tell it apart.
+            # Only the message distinguishes a buffer that is too small from corrupt input.
             if "whole buffer" not in str(error):
                 raise
             if size >= limit:

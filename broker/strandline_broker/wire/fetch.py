@@ -1,14 +1,14 @@
-"""Fetch, versions 4 to 18, written out by hand: what consumers and followers ask, and what leaders answer.
+"""The hand-written codec for Fetch, versions 4 to 18.
 
-The broker is on both sides. As a leader it decodes the requests of every version and encodes their answers; as a follower
-it sends requests of versions 15 to 18 and decodes what another broker answers. The two halves share their layouts.
+A leader decodes requests and encodes responses in every version. A follower encodes requests and decodes responses in
+versions 15 to 18. Both sides share the struct layouts.
 
-Records are never read or copied here. An answer to be sent is a list of parts in sending order: bytes of ours, records,
-bytes of ours, ... Records may be anything with a length, such as a range of a file that goes out through sendfile. Records
-that were received are slices of the response, and as writable and as short-lived as it is.
+Records are never read or copied here. An outgoing response is a list of parts that alternates between encoded fields and
+records. Records may be any object with a length, such as a file range for sendfile. Received records are slices of the
+response buffer and share its lifetime and writability.
 
-A follower sends what only consumers or KRaft need (isolation level, aborted transactions, preferred replicas, snapshots,
-endpoints) as the schema's default, and skips it in answers.
+Some fields matter only to consumers or KRaft: isolation level, aborted transactions, preferred replicas, snapshots and
+endpoints. A follower sends the schema's default for them and skips them in responses.
 
 Versions: 5 adds the log start offset, 7 fetch sessions (KIP-227), 9 the leader epoch, 11 the rack (KIP-392), 12 is flexible
 and reports divergence (KIP-595), 13 carries topic ids (KIP-516), 15 moves the replica id into a tagged field (KIP-903), 16
@@ -47,7 +47,7 @@ FIRST_WITH_REPLICA_STATE: Final = 15
 FIRST_FOLLOWER_VERSION: Final = 15
 LAST_FOLLOWER_VERSION: Final = 18
 TIER_TAG: Final = 10_000
-"""Far above what Kafka may ever use; only the listener between brokers carries it."""
+"""Far above Kafka's own tag numbers. The tag is sent only on the inter-broker listener."""
 COMPACTION_TAG: Final = 10_001
 FetchPartition = tuple[int, int, int, int, int, int]
 """(index, current leader epoch, fetch offset, last fetched epoch, log start offset, max bytes)"""
@@ -61,8 +61,8 @@ _INT32_AT = INT32.unpack_from
 _pack_int32 = INT32.pack
 _new = tuple.__new__
 
-# Requests. Limits: the replica id up to version 14, maximal wait, minimal bytes, maximal bytes, isolation level, and from
-# version 7 on session id and session epoch.
+# Requests. The limits are the replica id (up to version 14), max wait, min bytes, max bytes and isolation level, followed
+# from version 7 on by the session id and session epoch.
 _LIMITS_V4 = struct.Struct(">iiiib").unpack_from
 _LIMITS_V7 = struct.Struct(">iiiibii").unpack_from
 _LIMITS_V15 = struct.Struct(">iiibii").unpack_from
@@ -72,15 +72,15 @@ _PARTITION_V9 = struct.Struct(">iiqqi")
 _PARTITION_V12 = struct.Struct(">iiqiqi").unpack_from
 _REPLICA_STATE_TAG: Final = 1
 _unpack_replica_state = struct.Struct(">iq").unpack_from
-# The same from a follower: partitions end with their (empty) tagged fields, and the replica state is one tagged field,
-# number 1, of 13 bytes: replica id, replica epoch, no tagged fields.
+# Requests from a follower. Each partition ends with an empty block of tagged fields. The replica state is tagged field 1
+# and has 13 bytes: replica id, replica epoch and an empty block of tagged fields.
 _pack_limits = struct.Struct(">iiiBii").pack
 _pack_partition = struct.Struct(">iiqiqiB").pack
 _pack_replica_state = struct.Struct(">BBBiqB").pack
 
-# Responses. Before the records: index, error, high watermark, last stable offset, log start offset, aborted transactions,
-# preferred replica, length of the records. In flexible versions both lengths are varints; the records' has its own struct
-# for each size.
+# Responses. The records are preceded by the index, error, high watermark, last stable offset, log start offset, aborted
+# transactions, preferred replica and records length. In flexible versions both lengths are varints, and there is one struct
+# for each varint size of the records length.
 _FIXED_V12 = struct.Struct(">ihqqq").pack
 _ONE_BYTE_V12 = struct.Struct(">ihqqqBiB").pack
 _TWO_BYTES_V12 = struct.Struct(">ihqqqBiBB").pack
@@ -91,13 +91,13 @@ _ABORTED_LEGACY = struct.Struct(">qq").pack
 _PREFIX_FLEXIBLE = struct.Struct(">iiBihi").pack
 _PREFIX_V7 = struct.Struct(">iiihi").pack
 _PREFIX_V4 = struct.Struct(">iii").pack
-# The same to a follower: throttle time, error, session id; then a partition up to the first byte of the records' length.
+# Responses to a follower: throttle time, error and session id, then a partition up to the first byte of its records length.
 _unpack_response = struct.Struct(">ihi").unpack_from
 _unpack_fetched = struct.Struct(">ihqqqBiB").unpack_from
 _PREFERRED_BYTES: Final = 4
 
-# Tagged fields of a partition in a response. Kafka's are packed with their number, their size and no tagged fields of their
-# own.
+# Tagged fields of a partition in a response. The structs for Kafka's fields include the tag, the size and a trailing empty
+# block of tagged fields.
 _DIVERGING_TAG: Final = 0
 _LEADER_TAG: Final = 1
 _SNAPSHOT_TAG: Final = 2
@@ -120,11 +120,11 @@ _unpack_tier_offsets = struct.Struct(">qq").unpack_from
 
 
 class TierStart(NamedTuple):
-    """Where a new replica of a tiered partition begins, and the state there."""
+    """The offset at which a new replica of a tiered partition starts, and the log's state at that offset."""
 
     offset: int
     epochs: tuple[tuple[int, int], ...]
-    """(leader epoch, start offset), ascending, of what came before."""
+    """The earlier (leader epoch, start offset) pairs, in ascending order."""
     producers: bytes
     """A producer snapshot; empty for no producers."""
 
@@ -138,7 +138,7 @@ class AppendAge(NamedTuple):
 
 
 class TierNews(NamedTuple):
-    """What a leader tells a follower of a tiered partition, in a tagged field of our own (docs/formats.md)."""
+    """The tiering state that a leader sends to its followers, in a Strandline-specific tagged field (docs/formats.md)."""
 
     tiered_through: int
     """Below this offset local segments may be deleted; a new replica begins here."""
@@ -147,7 +147,7 @@ class TierNews(NamedTuple):
     segment_key: str
     """The segment object that ends at `tiered_through`; empty for none."""
     start: TierStart | None = None
-    """Where to begin without asking the bucket, for followers that have to begin elsewhere."""
+    """The starting state for a follower that must reset its log, so that it need not read the bucket."""
     ages: tuple[AppendAge, ...] = ()
     """The ages of the records that are not in the bucket, ascending by offset."""
 
@@ -160,7 +160,7 @@ class CompactionOffsets(NamedTuple):
     removed_below: int
     """Tombstones and transaction markers below this offset may be missing."""
     removals: int
-    """Rises whenever the log loses tombstones or markers."""
+    """Increases whenever the log loses tombstones or markers."""
 
 
 NEVER_COMPACTED: Final = CompactionOffsets(0, 0, 0)
@@ -245,8 +245,7 @@ def _decode_flexible_request(frame: memoryview, pos: int, version: int) -> Fetch
         for _ in range(count - 1):
             partitions.append(_PARTITION_V12(frame, pos))
             pos += 32
-            # From version 17 on a partition may carry a directory id and a high watermark, of use to KRaft
-            # only.
+            # From version 17 on, a partition may carry a directory id and a high watermark, which only KRaft uses.
             pos = pos + 1 if frame[pos] == 0 else skip_tagged_fields(frame, pos)
         topics.append((key, partitions))
         pos = pos + 1 if frame[pos] == 0 else skip_tagged_fields(frame, pos)
@@ -259,7 +258,7 @@ def _decode_flexible_request(frame: memoryview, pos: int, version: int) -> Fetch
     if frame[pos] != 0:
         tags, pos = read_tagged_fields(frame, pos)
         if 0 in tags:
-            read_compact_nullable_string(tags[0], 0)  # the cluster id, of use to KRaft only
+            read_compact_nullable_string(tags[0], 0)  # the cluster id, which only KRaft uses
         if version >= FIRST_WITH_REPLICA_STATE and _REPLICA_STATE_TAG in tags:
             replica_id, replica_epoch = _unpack_replica_state(tags[_REPLICA_STATE_TAG])
             skip_tagged_fields(tags[_REPLICA_STATE_TAG], 12)
@@ -388,11 +387,12 @@ def encode_fetch_response(
 ) -> list[Part]:
     """Encode a whole response frame as parts in sending order; the first begins with the length prefix.
 
-    A partition is `(index, error code, high watermark, last stable offset, log start offset, [(producer id,
-    first offset), ...] | None, preferred read replica or -1, records | None)`, optionally followed by
-    `(epoch, end offset) | None` where logs diverge, `(leader id, leader epoch) | None`, a snapshot `(end
-    offset, epoch) | None`, `TierNews | None` and `CompactionOffsets | None`. Records that are None are sent as
-    empty, never as null, as Kafka does; records with a length of 0 are no part of the result.
+    A partition is `(index, error code, high watermark, last stable offset, log start offset, [(producer id, first offset),
+    ...] | None, preferred read replica or -1, records | None)`. It may be followed by the diverging `(epoch, end offset)`,
+    the `(leader id, leader epoch)`, a snapshot's `(end offset, epoch)`, `TierNews` and `CompactionOffsets`, each of which
+    may be None.
+
+    As in Kafka, records that are None are sent as empty, never as null. Empty records get no part of their own.
     """
     try:
         if version >= FIRST_FLEXIBLE:
@@ -420,7 +420,7 @@ def _encode_flexible_response(
     """Return the parts, alternating between bytes and records, and the total length of the records."""
     parts: list[Part] = []
     records_size = 0
-    small: list[bytes] = []  # what was encoded since the last records, without `tail`
+    small: list[bytes] = []  # the bytes encoded since the last records, excluding `tail`
     tail = encode_uvarint(len(topics) + 1)
     for key, partitions in topics:
         if version < FIRST_WITH_TOPIC_IDS:
@@ -485,7 +485,7 @@ def _encode_aborted_flexible(aborted: Sequence[tuple[int, int]]) -> bytes:
 
 
 def _encode_partition_tags(partition: tuple[Any, ...]) -> bytes:
-    """Encode the tagged fields of a partition; what equals the schema's default is left out."""
+    """Encode the tagged fields of a partition, omitting those that equal the schema's default."""
     diverging, leader, snapshot, tier, compaction = (partition + _NO_DETAILS[len(partition) - 8 :])[8:]
     parts = []
     if diverging is not None and diverging != _DEFAULT_PAIR:
@@ -552,20 +552,20 @@ def _encode_legacy_response(
 
 
 class FetchedPartition(NamedTuple):
-    """What a leader answers for one partition."""
+    """One partition of a Fetch response, as a follower sees it."""
 
-    index: int  # type: ignore[assignment]  # hides tuple.index, which nobody needs here
+    index: int  # type: ignore[assignment]  # shadows tuple.index, which is unused
     error_code: int
     high_watermark: int
     log_start_offset: int
     diverging: tuple[int, int] | None
-    """(epoch, end offset) of the last epoch that leader and follower may have in common, where their logs part."""
+    """If the logs diverge, the (epoch, end offset) of the last epoch that the leader and the follower may share."""
     leader: tuple[int, int] | None
-    """(broker id, epoch) of the leader, where the one that answers is not."""
+    """The (broker id, epoch) of the current leader, if the responding broker is not the leader."""
     records: memoryview
-    """Whole batches, perhaps followed by the start of another one; empty where there are none."""
+    """Whole batches, possibly followed by a partial one. Empty if there are no records."""
     tier: TierNews | None = None
-    """What the leader of a tiered partition says of the bucket, where that is news."""
+    """The tiering state of a tiered partition, if the leader has an update for this follower."""
     compaction: CompactionOffsets | None = None
     """Present if the leader's offsets changed, and always with records from the compacted part of its log."""
 
@@ -638,7 +638,7 @@ def _check_follower_version(version: int, error: type[EncodeError] | type[Decode
 
 
 def decode_fetch_response(body: memoryview, version: int) -> FetchResponse:
-    """Decode the body of a Fetch response of version 15 to 18; bytes behind it are refused. Raises DecodeError."""
+    """Decode the body of a Fetch response of version 15 to 18. Raises DecodeError, also for trailing bytes."""
     _check_follower_version(version, DecodeError)
     try:
         return _decode_response(body)
@@ -671,7 +671,7 @@ def _decode_response(body: memoryview) -> FetchResponse:
                 length, pos = _skip_aborted(body, pos - 6)
             elif length > 0x7F:
                 length, pos = read_uvarint(body, pos - 1)
-            end = pos + length - 1 if length else pos  # null records are none
+            end = pos + length - 1 if length else pos  # treat null records as empty
             if end > size:
                 raise DecodeError(f"records of {length - 1} bytes where {size - pos} are left")
             records = body[pos:end]
@@ -705,7 +705,7 @@ def _skip_aborted(body: memoryview, pos: int) -> tuple[int, int]:
 def _read_partition_tags(
     body: memoryview, pos: int
 ) -> tuple[tuple[int, int] | None, tuple[int, int] | None, TierNews | None, CompactionOffsets | None, int]:
-    """Return (diverging, leader, tier, compaction, position after the tagged fields); pairs that say nothing are None."""
+    """Return (diverging, leader, tier, compaction, position after the tagged fields). Default pairs become None."""
     tags, pos = read_tagged_fields(body, pos)
     pairs: list[tuple[int, int] | None] = []
     for tag, unpack, fixed in ((_DIVERGING_TAG, _unpack_diverging, 12), (_LEADER_TAG, _unpack_leader, 8)):

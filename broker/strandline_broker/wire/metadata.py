@@ -1,13 +1,13 @@
-"""Metadata, versions 0 to 13: what clients ask right after ApiVersions, and the largest answer without data.
+"""The hand-written codec for Metadata, versions 0 to 13, which clients request right after ApiVersions.
 
-Encoding thousands of partitions takes milliseconds, so callers cache: the bytes of a topic (`encode_topic`)
-for as long as the topic does not change, and whole frames, which fit another request once the correlation
-id is replaced (`with_correlation_id`).
+Encoding thousands of partitions takes milliseconds, so callers cache the results. An encoded topic (`encode_topic`) is
+valid until the topic changes. A whole frame can be reused for another request with `with_correlation_id`.
 
-Versions: 0 asks for all topics with an empty list, later ones with null; 1 adds rack, controller and
-internal topics, 2 the cluster id, 4 whether a missing topic may be created, 5 offline replicas, 7 leader
-epochs, 8 authorized operations, 9 is flexible, 10 adds topic ids, 12 lets clients ask by id, 13 has an
-error for the whole response. Source: Apache Kafka, `MetadataRequest.json`, `MetadataResponse.json`.
+Version 0 requests all topics with an empty list, and later versions with null. Version 1 adds the rack, controller and
+internal flag, 2 the cluster id, 4 the auto-creation flag, 5 offline replicas, 7 leader epochs and 8 authorized operations.
+Version 9 is flexible, 10 adds topic ids, 12 allows requests by id, and 13 adds a top-level error.
+
+Source: Apache Kafka, `MetadataRequest.json`, `MetadataResponse.json`.
 """
 
 from __future__ import annotations
@@ -38,9 +38,9 @@ from strandline_broker.wire.primitives import (
 FIRST_FLEXIBLE: Final = 9
 FIRST_WITH_TOPIC_IDS: Final = 10
 MAX_TOPICS: Final = 200_000
-"""Topics accepted in one request; a frame of tiny entries would otherwise expand many times in memory."""
+"""Maximum topics in one request. A frame of tiny entries would otherwise expand many times in memory."""
 OPERATIONS_NOT_ASKED: Final = -(1 << 31)
-"""Authorized operations where the client did not ask for them."""
+"""The value of the authorized operations if the client did not request them."""
 _ID_SIZE: Final = 16
 _FLAG = struct.Struct(">?").pack
 _PARTITION_V7 = struct.Struct(">hiii").pack
@@ -52,9 +52,9 @@ class MetadataRequest(NamedTuple):
     """A decoded request."""
 
     topics: list[tuple[bytes, str | None]] | None
-    """(topic id, name) of each topic asked for, or None for all.
+    """The (topic id, name) of each requested topic, or None for all topics.
 
-    The id is zero bytes unless version 10 or later sent one; the name is None only where an id is given.
+    The id is all zeros unless the client sent one (version 10 and later). The name is None in a request by id.
     """
     allow_auto_topic_creation: bool
     include_cluster_authorized_operations: bool
@@ -62,7 +62,7 @@ class MetadataRequest(NamedTuple):
 
 
 class MetadataBroker(NamedTuple):
-    """A broker as clients reach it through the listener they asked on."""
+    """A broker's endpoint for the listener on which the request arrived."""
 
     node_id: int
     host: str
@@ -83,10 +83,7 @@ class MetadataPartition(NamedTuple):
 
 
 class MetadataTopic(NamedTuple):
-    """A topic.
-
-    `name` is None only for an id that is not known, `topic_id` zero bytes only for a name that is not.
-    """
+    """A topic. `name` is None only for an unknown id, and `topic_id` is all zeros only for an unknown name."""
 
     error_code: int
     name: str | None
@@ -168,7 +165,7 @@ def encode_metadata_response(
 ) -> bytes:
     """Encode a whole response frame, length prefix and header included.
 
-    `topics` may hold what `encode_topic` returned for the same version. Raises EncodeError.
+    `topics` may contain results of `encode_topic` for the same version. Raises EncodeError.
     """
     try:
         broker_list = [_encode_broker(version, broker) for broker in brokers]
@@ -208,7 +205,7 @@ def encode_topic(version: int, topic: MetadataTopic) -> bytes:
         if version >= 12:
             parts.append(encode_compact_nullable_string(topic.name))
         else:
-            # Before version 12 the name cannot be null, nor can a client ask by id.
+            # Before version 12, the name cannot be null and clients cannot request a topic by id.
             name = topic.name or ""
             parts.append(encode_compact_string(name) if flexible else encode_string(name))
         if version >= FIRST_WITH_TOPIC_IDS:

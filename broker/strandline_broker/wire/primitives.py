@@ -1,9 +1,8 @@
 """Kafka's primitive types, for the hand-written codecs of this package.
 
-Readers take `(buffer, position)` and return `(value, next position)`. They raise DecodeError or, where a
-codec catches it for the whole message, IndexError, `struct.error` or UnicodeDecodeError (see `MALFORMED`).
-A length is compared with what is left before anything is sliced or allocated. The hot codecs inline the
-one-byte cases and call these only for the rest.
+Readers take `(buffer, position)` and return `(value, next position)`. They raise DecodeError or one of the `MALFORMED`
+exceptions, which each codec catches once for the whole message. Every length is checked against the remaining bytes before
+anything is sliced or allocated. The hot codecs inline the one-byte cases and call these functions for the rest.
 
 Source: https://kafka.apache.org/protocol#protocol_types, KIP-482 (compact types and tagged fields).
 """
@@ -17,7 +16,7 @@ from typing import Final
 from strandline_broker.errors import DecodeError, EncodeError
 
 MALFORMED: Final = (struct.error, IndexError, UnicodeDecodeError)
-"""What reading beyond the end or a bad string raises; every codec turns these into DecodeError."""
+"""The exceptions raised by reading past the end or by invalid UTF-8. Every codec converts them to DecodeError."""
 INT16: Final = struct.Struct(">h")
 INT32: Final = struct.Struct(">i")
 INT64: Final = struct.Struct(">q")
@@ -138,7 +137,7 @@ def read_string(buf: Buffer, pos: int) -> tuple[str, int]:
 
 
 def skip_tagged_fields(buf: Buffer, pos: int) -> int:
-    """Skip a block of tagged fields; return the position behind it."""
+    """Skip a block of tagged fields, and return the position after it."""
     count, pos = read_uvarint(buf, pos)
     if count > len(buf) - pos:
         raise DecodeError(f"{count} tagged fields in {len(buf) - pos} bytes")
@@ -246,6 +245,6 @@ def with_correlation_id(frame: bytes, correlation_id: int) -> bytes:
 
 
 class EncodedRow(bytes):
-    """An element of an array of a response, ready to be sent; see `encode_row`."""
+    """A pre-encoded element of a response array. See `cold.encode_row`."""
 
     __slots__ = ()

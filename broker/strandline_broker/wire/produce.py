@@ -1,11 +1,12 @@
-"""Produce requests and responses, versions 3 to 13: the hottest codec, written out by hand.
+"""The hand-written codec for Produce, versions 3 to 13, which is on the hottest path.
 
-Records are never copied: the decoded request holds slices of the frame, which stay writable so that the log
-can patch offsets in place. They are valid as long as the frame is.
+Records are never copied. The decoded request holds writable slices of the frame, so the log can patch offsets in place. The
+slices are valid as long as the frame is.
 
-Versions: 5 adds the log start offset to answers, 8 record errors and a message, 9 is flexible, 10 names the
-current leader (KIP-951), 13 carries topic ids instead of names (KIP-516). Source: Apache Kafka,
-`ProduceRequest.json`, `ProduceResponse.json`.
+Version 5 adds the log start offset to responses, and 8 adds record errors and an error message. Version 9 is flexible, 10
+reports the current leader (KIP-951), and 13 replaces topic names with ids (KIP-516).
+
+Source: Apache Kafka, `ProduceRequest.json`, `ProduceResponse.json`.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ from strandline_broker.wire.primitives import (
 FIRST_FLEXIBLE: Final = 9
 FIRST_WITH_TOPIC_IDS: Final = 13
 MAX_PARTITIONS: Final = 200_000
-"""Partitions accepted in one request. A frame of tiny entries would otherwise expand twentyfold in memory."""
+"""Maximum partitions in one request. A frame of tiny entries would otherwise expand twentyfold in memory."""
 TopicKey = str | bytes
 """A topic name, or from version 13 on a topic id of 16 bytes."""
 ProducePartition = tuple[int, memoryview | None]
@@ -195,10 +196,9 @@ def encode_produce_response(
 ) -> bytes:
     """Encode a whole response frame, length prefix and header included.
 
-    A partition is `(index, error code, base offset, log append time in ms or -1, log start offset)`,
-    optionally followed by `error message | None, ((batch index, message | None), ...), (leader id, leader
-    epoch) | None`. What a version cannot carry is left out. `topics` has names up to version 12, ids of 16
-    bytes from 13 on.
+    A partition is `(index, error code, base offset, log append time in ms or -1, log start offset)`, optionally followed by
+    `error message | None, ((batch index, message | None), ...), (leader id, leader epoch) | None`. Fields that the version
+    lacks are omitted. `topics` has names up to version 12 and 16-byte ids from version 13 on.
     """
     try:
         if version >= FIRST_FLEXIBLE:

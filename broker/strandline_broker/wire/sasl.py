@@ -1,10 +1,10 @@
-"""SaslHandshake and SaslAuthenticate from both sides: a broker lets clients log in, and logs in to other brokers.
+"""The codecs for SaslHandshake and SaslAuthenticate. A broker is a server to its clients and a client to its peers.
 
-As a server it understands SaslHandshake 0-1 and SaslAuthenticate 0-2, and encodes whole frames. As a client it sends
-SaslHandshake 1 and SaslAuthenticate 2, and handles bodies only: `net.peers` adds the headers.
+The server side supports SaslHandshake 0-1 and SaslAuthenticate 0-2, and encodes whole frames. The client side sends
+SaslHandshake 1 and SaslAuthenticate 2. It handles only bodies, because `net.peers` adds the headers.
 
-Whoever is on the other side has not proven anything yet, so the codec is small and checks every length. No error quotes
-what was sent: it could be a password.
+The peer is not yet authenticated, so the codec is small and checks every length. Errors never quote the input, because it
+could contain a password.
 
 Source: Apache Kafka, `SaslHandshake*.json`, `SaslAuthenticate*.json`; KIP-43, KIP-152, KIP-368.
 """
@@ -40,7 +40,7 @@ _PREFIX = struct.Struct(">ii").pack
 
 
 def decode_sasl_handshake(frame: memoryview, body_offset: int) -> str:
-    """Return the mechanism that a client wants, of any version. Raises DecodeError."""
+    """Return the mechanism that the client requests, for any version. Raises DecodeError."""
     try:
         return read_string(frame, body_offset)[0]
     except (struct.error, IndexError, UnicodeDecodeError):
@@ -91,13 +91,13 @@ def encode_sasl_authenticate_response(
 
 
 class AuthenticateResponse(NamedTuple):
-    """What came back for a token; the token could be a secret and is a copy."""
+    """A decoded SaslAuthenticate response. `token` is a copy and may be a secret."""
 
     error_code: int
     error_message: str | None
     token: bytes
     session_lifetime_ms: int = 0
-    """0: the session does not end."""
+    """0 means that the session does not expire."""
 
 
 def encode_sasl_handshake_request(mechanism: str) -> bytes:
@@ -106,7 +106,7 @@ def encode_sasl_handshake_request(mechanism: str) -> bytes:
 
 
 def decode_sasl_handshake_response(body: memoryview) -> tuple[int, list[str]]:
-    """Return (error code, the mechanisms that the server has). Raises DecodeError."""
+    """Return (error code, the server's enabled mechanisms). Raises DecodeError."""
     try:
         (error_code,) = INT16.unpack_from(body, 0)
         count, pos = read_array_length(body, 2, 2)

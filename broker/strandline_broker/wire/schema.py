@@ -1,17 +1,19 @@
-"""Kafka's message schemas, compiled into readers and writers, for every API without a codec by hand.
+"""Compiles Kafka's message schemas into readers and writers, for the APIs without a hand-written codec.
 
-kio brings the schemas: one frozen dataclass per message and version, generated from Kafka's definitions. Its own reader is
-not used on bytes from the network, because it allocates what a length field claims before it looks at what is left (twenty
-bytes end the process); its own writer wants finished entities of exact types. So both directions are compiled here from the
-dataclasses, and kio's codec serves the tests as an independent oracle.
+kio provides the schemas as one frozen dataclass per message and version, generated from Kafka's definitions. kio's reader
+is unsafe for network input because it allocates whatever a length field claims, so twenty bytes can kill the process. Its
+writer requires complete entities of exact types. Both directions are therefore compiled here from the dataclasses, and the
+tests use kio's codec as an independent oracle.
 
-A `Struct` is a message, or a structure within one, in one version: a list of fields, each with a reader and a writer of its
-type. A reader takes a `Cursor` and advances it; a writer appends to a bytearray and leaves it to `Struct.write` to turn
-what it raises into an EncodeError that names the field. Values are those of kio: `timedelta` for durations, aware
-`datetime` or None (-1 on the wire) for points in time, UUID or None (zero on the wire), our own ErrorCode. Writers also
-take plain integers (milliseconds) and 16 bytes for a UUID.
+A `Struct` is one version of a message or nested structure: a list of fields, each with a reader and a writer. A reader
+advances a `Cursor`. A writer appends to a bytearray, and `Struct.write` converts its exceptions into an EncodeError that
+names the field.
 
-kio takes a tenth of a second to load, so only `wire.cold` imports this module, when it is first needed.
+Values have kio's types: `timedelta` for durations, an aware `datetime` or None (-1 on the wire) for timestamps, and UUID or
+None (zero on the wire). Error codes use this package's `ErrorCode`. Writers also accept integers for milliseconds and 16
+bytes for a UUID.
+
+Importing kio takes a tenth of a second, so only `wire.cold` imports this module, on first use.
 
 Source: the protocol guide, KIP-482 (flexible versions), KIP-893 (nullable structs).
 """
@@ -49,7 +51,7 @@ from strandline_broker.wire.primitives import (
     skip_tagged_fields,
 )
 
-# kio prepares data for tests wherever Hypothesis is installed: a third of what a broker's start costs there.
+# Hide Hypothesis while importing kio. If it is installed, kio sets up test data, which takes a third of a broker's startup.
 _HYPOTHESIS = "hypothesis"
 sys.modules.setdefault(_HYPOTHESIS, typing.cast("types.ModuleType", None))
 from kio.index import load_request_schema, load_response_schema  # noqa: E402
@@ -59,14 +61,14 @@ if sys.modules[_HYPOTHESIS] is None:
     del sys.modules[_HYPOTHESIS]
 
 MAX_ELEMENTS: Final = 200_000
-"""Array elements accepted in one message; many tiny ones would take far more memory than the frame."""
+"""Maximum array elements in one message. Many tiny elements would need far more memory than the frame."""
 EPOCH: Final = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
 MILLISECOND: Final = datetime.timedelta(milliseconds=1)
 _MIN_DURATION_MS: Final = datetime.timedelta.min // MILLISECOND
 _MAX_DURATION_MS: Final = datetime.timedelta.max // MILLISECOND
 _ERRORS: Final = {int(code): code for code in ErrorCode}
 MAX_MESSAGE_BYTES: Final = 128 << 20
-"""Size of a whole message. Handlers whose answers may come near it refuse parts of them earlier."""
+"""Maximum size of an encoded message. Handlers whose responses may approach it reject parts of the request earlier."""
 Writer = Callable[[bytearray, Any], None]
 _NULL_STRING: Final = INT16.pack(-1)
 _NULL_BYTES: Final = INT32.pack(-1)
@@ -87,7 +89,7 @@ NEVER_NULL: Final = frozenset(
         (ApiKey.DESCRIBE_TOPIC_PARTITIONS, "topics.partitions.last_known_elr"),
     }
 )
-"""Arrays of responses that the schema lets be null but clients iterate over: sent as empty."""
+"""Response arrays that are sent as empty instead of null, because clients iterate over them although they are nullable."""
 _ENCODING_FAULTS: Final = (struct.error, TypeError, AttributeError, ValueError, OverflowError)
 
 
@@ -111,7 +113,7 @@ class Cursor:
         return self.buf[start:end]
 
     def read_within(self, data: Buffer, read: Reader) -> Any:
-        """Read the content of a tagged field; its array elements count like those outside."""
+        """Read the contents of a tagged field. Its array elements count against the same budget."""
         inner = Cursor(data, 0)
         inner.budget = self.budget
         value = read(inner)
@@ -119,9 +121,9 @@ class Cursor:
         return value
 
     def spend(self, count: int) -> None:
-        """Account for the elements of an array before any is read.
+        """Charge the elements of an array to the budget before reading them.
 
-        Raises DecodeError if they cannot be there.
+        Raises DecodeError if they exceed the budget or cannot fit into the remaining bytes.
         """
         self.budget -= count
         if count > len(self.buf) - self.pos or self.budget < 0:
@@ -158,7 +160,7 @@ def _converted(read_number: Reader, convert: Callable[[int], object]) -> Reader:
 
 
 def _to_duration(milliseconds: int) -> datetime.timedelta:
-    # An int64 can exceed what a timedelta holds; a longer wait than three million years is the same wait.
+    # An int64 can exceed the range of a timedelta, which is nearly three million years, so clamp it.
     return datetime.timedelta(milliseconds=max(_MIN_DURATION_MS, min(milliseconds, _MAX_DURATION_MS)))
 
 
@@ -250,7 +252,7 @@ READERS: Final = _make_readers()
 
 
 def array_reader(read_element: Reader, *, flexible: bool, nullable: bool) -> Reader:
-    """Return a reader of arrays; it yields tuples."""
+    """Return a reader that decodes an array into a tuple."""
 
     def read(cursor: Cursor) -> tuple[Any, ...] | None:
         if flexible:
@@ -270,7 +272,7 @@ def array_reader(read_element: Reader, *, flexible: bool, nullable: bool) -> Rea
 
 
 def nullable_struct_reader(read_struct: Reader) -> Reader:
-    """Return a reader of a structure behind a byte that says whether it is there (KIP-893)."""
+    """Return a reader for a nullable structure, which is preceded by a presence byte (KIP-893)."""
 
     def read(cursor: Cursor) -> Any:
         marker = cursor.buf[cursor.pos]
@@ -367,7 +369,7 @@ _SIZED_WRITERS: Final[dict[tuple[str, bool], tuple[Writer, bytes]]] = {
 
 
 def writer_of(kafka_type: str, *, flexible: bool, nullable: bool) -> Writer:
-    """Return the writer of a field type that is no structure."""
+    """Return the writer for a primitive field type."""
     fixed = _FIXED_WRITERS.get(kafka_type)
     if fixed is not None:
         return fixed
@@ -376,7 +378,7 @@ def writer_of(kafka_type: str, *, flexible: bool, nullable: bool) -> Writer:
 
 
 def array_writer(write_element: Writer, *, flexible: bool, nullable: bool, name: str) -> Writer:
-    """Return a writer of arrays; it takes any sized collection."""
+    """Return a writer that encodes any sized collection as an array."""
 
     def write(out: bytearray, value: Any) -> None:
         if value is None:
@@ -396,7 +398,7 @@ def array_writer(write_element: Writer, *, flexible: bool, nullable: bool, name:
 
 
 def nullable_struct_writer(write_struct: Writer) -> Writer:
-    """Return a writer of a structure behind a byte that says whether it is there (KIP-893)."""
+    """Return a writer for a nullable structure, which is preceded by a presence byte (KIP-893)."""
 
     def write(out: bytearray, value: Any) -> None:
         if value is None:
@@ -458,7 +460,7 @@ class Struct:
         self.fields: list[Field] = []
         self.tagged: dict[int, Field] = {}
         self.dropped: set[str] = set()
-        """Names that other versions have: ignored in this one."""
+        """Field names that exist only in other versions and are ignored in this one."""
         for declared in dataclasses.fields(cls):
             field = self._compile(declared)
             tag = declared.metadata.get("tag")
@@ -511,7 +513,7 @@ class Struct:
         return self.cls(**{field.name: field.default for field in (*self.fields, *self.tagged.values())})
 
     def read(self, cursor: Cursor) -> Any:
-        """Read one entity; leaves the cursor behind it."""
+        """Read one entity and advance the cursor past it."""
         values = {field.name: field.read(cursor) for field in self.fields}
         if self.flexible:
             if self.tagged:
@@ -526,7 +528,7 @@ class Struct:
         return self.cls(**values)
 
     def write(self, out: bytearray, body: Any) -> None:
-        """Append one structure given as a mapping, or encoded before. Raises EncodeError, which names the field."""
+        """Append a structure, given as a mapping or an `EncodedRow`. Raises EncodeError, which names the field."""
         if type(body) is EncodedRow:
             out += body
             return
@@ -563,10 +565,7 @@ class Struct:
         out += encode_uvarint(count) + block
 
     def _drop(self, name: str) -> None:
-        """Note a field that another version of the message has.
-
-        Raises EncodeError if none has: it is misspelt.
-        """
+        """Ignore a field that only other versions have. Raises EncodeError if no version has it."""
         for version in sorted(_versions(self.api_key), reverse=True):
             if version == self.version:
                 continue
@@ -621,7 +620,7 @@ def _without_none(kind: Any) -> tuple[Any, bool]:
 
 
 def _as_mapping(value: Any) -> Any:
-    """Turn an entity, a default of the schema, into what a writer takes."""
+    """Convert a schema default from a kio entity to the form that writers accept."""
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         return {field.name: _as_mapping(getattr(value, field.name)) for field in dataclasses.fields(value)}
     if isinstance(value, tuple):
