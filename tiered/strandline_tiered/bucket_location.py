@@ -35,7 +35,7 @@ class BucketLocation:
 
     @property
     def name(self) -> str:
-        """The bucket as `open_bucket` and `--bucket` take it."""
+        """The bucket in the form that `open_bucket` and `--bucket` accept."""
         return self.bucket.removeprefix(DIRECTORY_SCHEME)
 
     @property

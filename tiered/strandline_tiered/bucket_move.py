@@ -25,7 +25,7 @@ from strandline_tiered.topic_manifest import FINAL
 
 logger = logging.getLogger(__name__)
 
-# A start waits for this check, and the old location is often gone.
+# Startup waits for this check and the old location is often unreachable, so the deadline is short.
 _RETRIES = RetryPolicy(deadline_s=15.0, attempt_timeout_s=10.0)
 
 

@@ -1,12 +1,11 @@
-"""Two caches for chunks of bucket objects: one in memory, and one on disk for what memory has no room for.
+"""An in-memory cache for chunks of bucket objects, and a disk cache for the chunks that it evicts.
 
-`ChunkCache` holds chunks in memory and drops the least recently used first. Its bound holds at every moment, because
-chunks on their way count, too: a fetch first reserves room, and then turns the reservation into an entry or gives it
-back. It does no I/O and knows no time.
+`ChunkCache` is an LRU cache without I/O or a clock. It never exceeds its limit, because chunks in flight count too. A
+fetch first reserves space, and then either fills or releases the reservation.
 
-`DiskCache` holds chunks as files in a directory of its own. It begins empty, so no file is older than the process.
-Every file carries its name and a CRC-32C; a file that does not fit is dropped and fetched again. A full or broken
-disk makes this cache smaller and never fails a read. Nothing is synced, since a lost file is only a miss.
+`DiskCache` stores one file per chunk in a dedicated directory, which it empties at startup. Each file contains the
+chunk's name and a CRC-32C. A file that fails either check is dropped, and the chunk is fetched again. A full or broken
+disk shrinks the cache but never fails a read. Files are not synced, because a lost file is only a cache miss.
 
     magic 8 bytes | CRC-32C u32 of all that follows | length of the name u16 | name | start u64 | data
 """
@@ -32,7 +31,7 @@ V = TypeVar("V")
 # Files of the disk cache.
 MAGIC = b"STRNDCHK"
 MAX_PENDING = 2
-"""Chunks that wait to be written, each with its memory. What comes while so many wait is not kept."""
+"""Maximum number of chunks held in memory while they wait to be written. Further chunks are not cached."""
 _HEAD = struct.Struct(">8sI")
 _NAME = struct.Struct(">H")
 _START = struct.Struct(">Q")
@@ -41,14 +40,17 @@ _TEMPORARY = ".incoming"
 
 
 class ChunkName(NamedTuple):
-    """The bytes of an object from `start` on; how many is the same for everybody who asks."""
+    """Identifies the chunk of an object that begins at `start`. All readers use the same chunk size."""
 
     key: str
     start: int
 
 
 class Evicted(NamedTuple, Generic[V]):
-    """What had to go. `passing`: it came for one who reads on and on; `unused`: nobody asked for it since it came."""
+    """An evicted entry.
+
+    `sequential`: it was fetched for a sequential reader. `unused`: it was read ahead and never requested.
+    """
 
     name: ChunkName
     value: V
@@ -67,7 +69,7 @@ class _Entry(Generic[V]):
 
 
 class ChunkCache(Generic[V]):
-    """At most `limit_bytes`, reservations included. `unused_bytes` counts what was read ahead and not asked for yet."""
+    """An LRU cache of at most `limit_bytes`, including reservations. `unused_bytes` counts unrequested read-ahead."""
 
     def __init__(self, limit_bytes: int) -> None:
         self.limit_bytes = limit_bytes
@@ -82,7 +84,7 @@ class ChunkCache(Generic[V]):
         return name in self._entries
 
     def get(self, name: ChunkName) -> V | None:
-        """Return what is cached under a name, which makes it the last to go; None if there is nothing."""
+        """Return the cached value and mark it as most recently used, or return None on a miss."""
         entry = self._entries.get(name)
         if entry is None:
             return None
@@ -93,14 +95,14 @@ class ChunkCache(Generic[V]):
         return entry.value
 
     def keep(self, name: ChunkName) -> bool:
-        """Make an entry the last to go, though nobody asked for it yet: somebody is on the way to it. False if not here."""
+        """Mark an entry as most recently used without counting it as requested. Return False if it is not cached."""
         if name not in self._entries:
             return False
         self._entries.move_to_end(name)
         return True
 
     def reserve(self, size: int) -> list[Evicted[V]]:
-        """Make room for `size` bytes and return what had to go. Raises MemoryError if reservations leave too little."""
+        """Reserve `size` bytes and return the evicted entries. Raises MemoryError if other reservations leave no room."""
         evicted: list[Evicted[V]] = []
         while self.used_bytes + size > self.limit_bytes:
             if not self._entries:
@@ -112,12 +114,12 @@ class ChunkCache(Generic[V]):
         return evicted
 
     def release(self, size: int) -> None:
-        """Give a reservation back."""
+        """Release a reservation."""
         self.used_bytes -= size
         assert self.used_bytes >= 0, "more was given back than was reserved"
 
     def fill(self, name: ChunkName, value: V, size: int, *, unused: bool, passing: bool = False) -> None:
-        """Turn a reservation of `size` bytes into an entry. `unused`, `passing`: see `Evicted`."""
+        """Turn a reservation of `size` bytes into an entry. See `Evicted` for the flags."""
         self.discard(name)
         self._entries[name] = _Entry(value, size, unused=unused, passing=passing)
         if unused:
@@ -130,7 +132,7 @@ class ChunkCache(Generic[V]):
             self._forget(entry)
 
     def discard_object(self, key: str) -> None:
-        """Drop everything of an object."""
+        """Drop all chunks of an object."""
         for name in [name for name in self._entries if name.key == key]:
             self.discard(name)
 
@@ -141,7 +143,7 @@ class ChunkCache(Generic[V]):
 
 
 class InThread(Protocol):
-    """Runs blocking work elsewhere: `asyncio.to_thread`, or inline where time is virtual."""
+    """Runs a blocking call. This is `asyncio.to_thread` in production, and an inline call on virtual time."""
 
     def __call__(self, work: Callable[..., Any], /, *arguments: Any) -> Awaitable[Any]:
         """Return the result of `work(*arguments)`."""
@@ -149,7 +151,7 @@ class InThread(Protocol):
 
 
 class DiskCache:
-    """At most `limit_bytes` of chunks in `directory`. Counts `failures` (of the disk) and `damaged` (files dropped)."""
+    """Caches at most `limit_bytes` in `directory`. `failures` counts disk errors, and `damaged` counts corrupt files."""
 
     def __init__(
         self, directory: str | Path, limit_bytes: int, *, in_thread: InThread = asyncio.to_thread
@@ -160,14 +162,14 @@ class DiskCache:
         self._sizes: OrderedDict[ChunkName, int] = OrderedDict()
         self._tasks: set[asyncio.Task[None]] = set()
         self._writing = 0
-        # Files change one at a time, in the order in which the index changed.
+        # Serializes file operations, so that they happen in the same order as the changes to the index.
         self._turn = asyncio.Lock()
         self.used_bytes = 0
         self.failures = 0
         self.damaged = 0
 
     def open(self) -> None:
-        """Make the directory, and remove what an earlier process left in it; blocks. Raises OSError."""
+        """Create the directory and remove the files of an earlier process. Blocks. Raises OSError."""
         self._directory.mkdir(parents=True, exist_ok=True)
         for path in self._directory.iterdir():
             if path.suffix in (_SUFFIX, _TEMPORARY):
@@ -177,7 +179,7 @@ class DiskCache:
         return name in self._sizes
 
     def offer(self, name: ChunkName, data: bytes) -> None:
-        """Keep a chunk, in the background, unless it is here, too large, or too many wait already."""
+        """Write a chunk in the background, unless it is already cached, it is too large, or the write queue is full."""
         if name in self._sizes or self._writing >= MAX_PENDING:
             return
         head = _encode_head(name, data)
@@ -192,13 +194,13 @@ class DiskCache:
         self._start(self._write(name, head, data))
 
     async def load(self, name: ChunkName) -> bytes | None:
-        """Return a chunk, None if it is not here or not sound."""
+        """Return a chunk, or None if it is not cached or is corrupt."""
         if name not in self._sizes:
             return None
         self._sizes.move_to_end(name)
         try:
             content: bytes = await self._in_thread(self._path(name).read_bytes)
-        except FileNotFoundError:  # still being written, or just thrown out
+        except FileNotFoundError:  # still being written, or just evicted
             return None
         except OSError as error:
             self._failed(error)
@@ -211,12 +213,12 @@ class DiskCache:
         return data
 
     def discard_object(self, key: str) -> None:
-        """Drop everything of an object."""
+        """Drop all chunks of an object."""
         for name in [name for name in self._sizes if name.key == key]:
             self._forget(name)
 
     async def close(self) -> None:
-        """Wait for what is being written."""
+        """Wait for pending file operations."""
         while self._tasks:
             await asyncio.wait(self._tasks)
 

@@ -1,10 +1,9 @@
-"""Counts the requests that reach a bucket, and estimates what they cost.
+"""Counts the requests sent to a bucket and estimates their cost.
 
-`CountingStore` wraps another store. It belongs between the retries and the store itself, so that it counts attempts,
-as the bill does.
+`CountingStore` sits between `RetryingStore` and the real store, so that it counts every attempt, as the provider does.
 
-`monthly_cost` turns counts, stored bytes and a table of prices into money. It is an estimate: it leaves out minimal
-storage durations, volume discounts, retrievals from cold classes, taxes, and what others do with the bucket.
+`monthly_cost` is only an estimate. It ignores minimum storage durations, volume discounts, retrieval from cold storage
+classes, taxes and other users of the bucket.
 """
 
 from __future__ import annotations
@@ -27,17 +26,16 @@ SECONDS_PER_MONTH = 30 * 24 * 3600
 GIB = 1 << 30
 
 KEYS_PER_LIST = 1000
-"""Keys of one page: a list is as many requests as it has pages."""
+"""Keys per page of a listing. Each page is one request."""
 KEYS_PER_DELETE = 1000
 
 
 @dataclass(slots=True)
 class RequestCounts:
-    """Requests and bytes since the start. `gets` includes HEAD; `failures` are counted in their kind as well.
+    """Requests and bytes since startup. `gets` includes HEAD, and a failed request also counts under its own type.
 
-    `answers` are the requests after which the bucket is known to be there and usable: those that succeeded, and those that
-    failed because of what is in it (no such object, or one where none was wanted). `last_failure` is why the last other one
-    failed, for people. Neither says anything of costs.
+    `responses` counts the requests that prove the bucket usable: successes, `NoSuchObject` and `ObjectExists`.
+    `last_failure` is the message of the most recent other error. Neither field affects the cost.
     """
 
     puts: int = 0
@@ -51,17 +49,17 @@ class RequestCounts:
     last_failure: str = field(default="", compare=False)
 
     def copy(self) -> RequestCounts:
-        """Return the counts as they are now."""
+        """Return a snapshot of the counts."""
         return replace(self)
 
     def since(self, earlier: RequestCounts) -> RequestCounts:
-        """Return what came after `earlier`."""
+        """Return the increase since the snapshot `earlier`."""
         counted = [one.name for one in fields(self) if one.name != "last_failure"]
         return RequestCounts(**{name: getattr(self, name) - getattr(earlier, name) for name in counted})
 
 
 class CountingStore:
-    """See `ObjectStore`. `part_bytes`: above this size a put is one request per part and two more, as in `S3Config`."""
+    """See `ObjectStore`. A put larger than `part_bytes` counts as one request per part plus two, as in `S3Store`."""
 
     def __init__(self, store: ObjectStore, *, part_bytes: int | None = None) -> None:
         self._store = store
@@ -70,7 +68,7 @@ class CountingStore:
 
     @contextlib.contextmanager
     def _outcome(self) -> Iterator[None]:
-        """Count how a request ends."""
+        """Count the outcome of a request."""
         try:
             yield
         except BaseException as error:
@@ -103,7 +101,7 @@ class CountingStore:
         return data
 
     async def head(self, key: str) -> ObjectInfo:
-        """See `ObjectStore.head`. It costs what a GET costs."""
+        """See `ObjectStore.head`. It is billed as a GET."""
         self.counts.gets += 1
         with self._outcome():
             return await self._store.head(key)
@@ -127,7 +125,7 @@ class CountingStore:
             self.counts.lists += found == 0
 
     async def copy(self, source: ObjectInfo, key: str) -> None:
-        """See `ObjectStore.copy`. It costs what PUTs cost, and moves no bytes out of the bucket."""
+        """See `ObjectStore.copy`. It is billed like a put, but causes no traffic."""
         parts = 1 if self._part_bytes is None else max(1, -(-source.size // self._part_bytes))
         self.counts.puts += parts if parts == 1 else parts + 2
         with self._outcome():
@@ -146,7 +144,7 @@ class CountingStore:
 
 @dataclass(frozen=True, slots=True)
 class Prices:
-    """Money in any one currency. The defaults: S3 Standard, us-east-1, read within the region, in US dollars (2025)."""
+    """Prices in any single currency. The defaults are US dollars for S3 Standard within us-east-1 in 2025."""
 
     per_gib_month: float = 0.023
     per_1000_puts: float = 0.005
@@ -155,7 +153,7 @@ class Prices:
     per_1000_deletes: float = 0.0
     per_gib_put: float = 0.0
     per_gib_got: float = 0.0
-    """Traffic out of the bucket: 0 within a region, about 0.09 to the internet."""
+    """Price of egress: 0 within a region, about 0.09 to the internet."""
 
     def __post_init__(self) -> None:
         for one in fields(self):
@@ -164,7 +162,7 @@ class Prices:
 
     @classmethod
     def parse(cls, text: str) -> Prices:
-        """Understand `name=number,...`; what is not named keeps its default. Raises ValueError."""
+        """Parse `name=number,...`. Omitted prices keep their defaults. Raises ValueError."""
         known = {one.name for one in fields(cls)}
         chosen: dict[str, float] = {}
         for item in filter(None, (part.strip() for part in text.split(","))):
@@ -177,7 +175,7 @@ class Prices:
 
 @dataclass(frozen=True, slots=True)
 class MonthlyCost:
-    """Of 30 days, in the currency of the prices."""
+    """The cost of 30 days, in the currency of the prices."""
 
     storage: float
     requests: float
@@ -185,12 +183,12 @@ class MonthlyCost:
 
     @property
     def total(self) -> float:
-        """All of it."""
+        """The sum of all costs."""
         return self.storage + self.requests + self.traffic
 
 
 def monthly_cost(stored_bytes: int, counts: RequestCounts, seconds: float, prices: Prices) -> MonthlyCost:
-    """Estimate a month with this much stored and requests as in the last `seconds`, which `counts` are of."""
+    """Estimate the monthly cost from the stored bytes and from `counts`, which cover the last `seconds`."""
     months = seconds / SECONDS_PER_MONTH
     per_month = 1 / months if months > 0 else 0.0
     requests = (

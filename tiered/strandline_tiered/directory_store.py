@@ -1,8 +1,8 @@
-"""A directory as object store: the embedded default, and the simplest bucket to look into.
+"""An object store backed by a directory. It is the default of `strandline dev`.
 
-A key is a path below the root; a part of it that is too long for a file name goes on in a folder of its own. An object
-is written to a temporary file, synced, and moved into place (`os.link` with `if_absent`, which fails where a name is
-taken), so it is visible whole or not at all, also after a power cut. File work runs in a thread.
+A key is a path under the root. A key component that is too long for a file name is split across nested directories. An
+object is written to a temporary file, synced and then renamed, so it appears atomically even across a power failure.
+With `if_absent`, `os.link` replaces the rename because it fails if the name exists. File I/O runs in a thread.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ from strandline_tiered.object_store import (
 
 _TEMPORARY = ".incoming"
 _LONGEST_NAME = 255
-"""What file systems allow, in bytes: a part of a key may be longer."""
+"""Maximum length of a file name in bytes. A key component may be longer."""
 _GOES_ON = "\\"
-"""Ends the name of a folder that is only the beginning of such a part; no key has it."""
+"""Suffix of a directory that holds the first piece of a split component. Keys cannot contain this character."""
 _DURABLE_FOLDERS = 10_000
-"""To be remembered."""
+"""Maximum number of directories remembered as synced."""
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -47,7 +47,7 @@ class DirectoryStore:
     def __init__(self, root: str | Path) -> None:
         self._root = Path(root).absolute()
         self._durable: dict[Path, int] = {}
-        """Folders whose own names are durable, with their inodes: another process may have made one anew."""
+        """Directories whose own entries are synced. The inode reveals whether another process has recreated one."""
 
     async def put(self, key: str, content: Content, *, if_absent: bool = False) -> None:
         """See `ObjectStore.put`."""
@@ -68,7 +68,7 @@ class DirectoryStore:
             yield info
 
     async def copy(self, source: ObjectInfo, key: str) -> None:
-        """See `ObjectStore.copy`. Where the file system has hard links, both are one file: no object is ever changed."""
+        """See `ObjectStore.copy`. Uses a hard link if possible, which is safe because objects are immutable."""
         await self._in_thread(self._copy, self._path(source.key), self._path(key))
 
     async def delete(self, keys: Sequence[str]) -> None:
@@ -126,18 +126,18 @@ class DirectoryStore:
                 os.link(source, temporary)
             except FileNotFoundError:
                 raise NoSuchObject(self._key(source)) from None
-            except OSError:  # no hard links here, or too many of this file
+            except OSError:  # hard links are unsupported, or this file has too many
                 shutil.copyfile(source, temporary)
                 with temporary.open("rb") as file:
                     os.fsync(file.fileno())
             temporary.replace(path)
             self._sync_names(path.parent)
         finally:
-            # Two names of one file: `replace` leaves both.
+            # If both names refer to the same file, `replace` does nothing and leaves the temporary name behind.
             temporary.unlink(missing_ok=True)
 
     def _sync_names(self, directory: Path) -> None:
-        """Make the new name durable, and the names of the directories above it, which may be new too."""
+        """Sync the directory of a new file, and its ancestors, which may also be new."""
         found: dict[Path, int] = {}
         for folder in (directory, *directory.parents):
             descriptor = os.open(folder, os.O_RDONLY)
@@ -180,9 +180,9 @@ class DirectoryStore:
         return sorted(found, key=lambda info: info.key.encode())
 
     def _check_root(self) -> None:
-        """Tell a bucket that is away from one without the object. Raises OSError.
+        """Distinguish an unavailable bucket from a missing object. Raises OSError.
 
-        A new bucket is not there yet. A link that leads nowhere, or something else in its place, is no empty bucket.
+        A root that does not exist yet is a new, empty bucket. A dangling link or a file in its place is an error.
         """
         if os.path.lexists(self._root) and not self._root.is_dir():
             raise NotADirectoryError("no directory is there")
@@ -193,7 +193,7 @@ class DirectoryStore:
                 folders.remove(_TEMPORARY)
             for name in names:
                 path = Path(directory) / name
-                # It may be deleted meanwhile: then it is as if it had never been listed.
+                # Skip a file that is deleted during the walk.
                 with contextlib.suppress(FileNotFoundError):
                     yield ObjectInfo(self._key(path), path.stat().st_size)
 
@@ -205,7 +205,7 @@ class DirectoryStore:
 
 
 def _to_path(key: str) -> str:
-    """Return where a key lies below the root: parts that are too long for one name are several folders."""
+    """Return the relative path of a key. Components that are too long are split into several directories."""
     if len(key) <= _LONGEST_NAME // 4:
         return key
     return "/".join(_split(part) for part in key.split("/"))

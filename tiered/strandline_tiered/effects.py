@@ -1,7 +1,7 @@
-"""Carries out what the tiering protocol asks of a bucket, and reports the result as an event.
+"""Executes the bucket effects of the tiering protocol and reports each result as an event.
 
-Uploads and effects on the local log are the archiver's. Nothing is retried here beyond what the store itself retries:
-a failure becomes the answer `Failed`, and its text stands in `last_failure`.
+The archiver handles uploads and effects on the local log. This module adds no retries to those of the store. An error
+becomes the event `Failed` and is kept in `last_failure`.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ BucketEffect: TypeAlias = (
 
 
 class BucketEffects:
-    """What one leader epoch does in its partition's prefix. `new_id` makes the UUIDs of objects."""
+    """Executes the effects of one leader epoch under its partition's prefix. `new_id` generates object UUIDs."""
 
     def __init__(
         self, store: ObjectStore, keys: PartitionKeys, leader_epoch: int, new_id: Callable[[], UUID]
@@ -53,10 +53,10 @@ class BucketEffects:
         self._leader_epoch = leader_epoch
         self._new_id = new_id
         self.last_failure: ObjectStoreError | None = None
-        """Why the last effect failed; None once one succeeded."""
+        """The error of the last effect, or None if it succeeded."""
 
     async def carry_out(self, effect: BucketEffect) -> Event:
-        """Do it, and return what came of it."""
+        """Execute an effect and return the resulting event."""
         try:
             event = await self._carry_out(effect)
         except ObjectStoreError as error:

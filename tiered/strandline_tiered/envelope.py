@@ -1,7 +1,7 @@
-"""The frame of every small object in a bucket, and the JSON bodies that some of them have.
+"""The envelope around every small object in a bucket, and helpers for JSON bodies.
 
-A header with a checksum precedes the body, so that a damaged object or one of a later release is recognised before
-anybody reads its fields. All integers are big-endian.
+A checksummed header precedes the body, so that a corrupt object or a newer format is detected before any field is read.
+All integers are big-endian.
 
 | offset | bytes | field |
 |---|---|---|
@@ -12,8 +12,8 @@ anybody reads its fields. All integers are big-endian.
 | 12 | 4 | CRC-32C of bytes 0 to 11, then of the body |
 | 16 | | body |
 
-JSON bodies have sorted keys and no white space: the same content has the same bytes. `Fields` reads them field by
-field and refuses whatever is missing, unknown or of another type.
+JSON bodies have sorted keys and no whitespace, so equal content yields equal bytes. `Fields` reads them and rejects
+missing, unknown and mistyped fields.
 """
 
 from __future__ import annotations
@@ -34,11 +34,11 @@ _MAX_INT = (1 << 63) - 1
 
 
 class FormatError(ValueError):
-    """Bytes that are not what they should be. All that the decoders of bucket objects raise."""
+    """The data is malformed. Decoders of bucket objects raise no other exception."""
 
 
 class UnsupportedVersion(FormatError):  # noqa: N818 - names what was found
-    """A later release wrote this. Nothing else is said about the bytes."""
+    """A newer release wrote the object. Its content has not been validated."""
 
 
 def seal(magic: bytes, version: int, body: bytes) -> bytes:
@@ -47,7 +47,7 @@ def seal(magic: bytes, version: int, body: bytes) -> bytes:
 
 
 def header_of(magic: bytes, version: int, parts: Sequence[bytes]) -> bytes:
-    """Return what an object begins with whose body comes in parts."""
+    """Return the header for a body that consists of several parts."""
     head = _HEAD.pack(magic, version, 0, sum(map(len, parts)))
     checksum = crc32c(head)
     for part in parts:
@@ -58,7 +58,7 @@ def header_of(magic: bytes, version: int, parts: Sequence[bytes]) -> bytes:
 def unseal(magic: bytes, version: int, data: bytes) -> memoryview:
     """Return the body of an object of this version.
 
-    Raises UnsupportedVersion for a later version, FormatError for anything else that is not whole and sound.
+    Raises UnsupportedVersion for a newer version, and FormatError for a truncated or corrupt object.
     """
     if len(data) < HEADER_SIZE:
         raise FormatError(f"{len(data)} bytes are too few for {_text(magic)}")
@@ -84,12 +84,12 @@ def _text(magic: bytes) -> str:
 
 
 def encode(magic: bytes, version: int, body: Mapping[str, Any]) -> bytes:
-    """Return an object with this body."""
+    """Return an object with this JSON body."""
     return seal(magic, version, orjson.dumps(body, option=orjson.OPT_SORT_KEYS))
 
 
 def decode(magic: bytes, version: int, data: bytes) -> Fields:
-    """Return the fields of an object. Raises FormatError, of which UnsupportedVersion is one."""
+    """Return the fields of an object. Raises FormatError or its subclass UnsupportedVersion."""
     body = unseal(magic, version, data)
     try:
         fields = orjson.loads(body)
@@ -99,7 +99,7 @@ def decode(magic: bytes, version: int, data: bytes) -> Fields:
 
 
 class Fields:
-    """A JSON object whose fields are taken one after the other. What is not as asked for raises FormatError."""
+    """Consumes the fields of a JSON object one by one. A missing or mistyped field raises FormatError."""
 
     def __init__(self, fields: object, where: str) -> None:
         if not isinstance(fields, dict):
@@ -113,43 +113,43 @@ class Fields:
         return self._fields.pop(name)
 
     def number(self, name: str, *, least: int = 0) -> int:
-        """Take an integer that is not below `least`."""
+        """Consume an integer that is at least `least`."""
         return number(self._take(name), f"{self._where}.{name}", least=least)
 
     def optional_number(self, name: str) -> int | None:
-        """Take an integer that is not negative, or null."""
+        """Consume a non-negative integer or null."""
         value = self._take(name)
         return None if value is None else number(value, f"{self._where}.{name}")
 
     def text(self, name: str) -> str:
-        """Take a string."""
+        """Consume a string."""
         value = self._take(name)
         if not isinstance(value, str):
             raise FormatError(f"{self._where}.{name}: {value!r} is no string")
         return value
 
     def mapping(self, name: str) -> dict[str, Any]:
-        """Take an object with any keys."""
+        """Consume an object with arbitrary keys."""
         value = self._take(name)
         if not isinstance(value, dict):
             raise FormatError(f"{self._where}.{name}: {value!r} is no object")
         return value
 
     def end(self) -> None:
-        """Refuse fields that nobody took."""
+        """Raise FormatError if any field was not consumed."""
         if self._fields:
             raise FormatError(f"{self._where}: unknown fields {', '.join(sorted(self._fields))}")
 
 
 def number(value: object, where: str, *, least: int = 0) -> int:
-    """Return an integer that is not below `least`. Raises FormatError."""
+    """Return `value` if it is an integer of at least `least`. Raises FormatError."""
     if not isinstance(value, int) or isinstance(value, bool) or not least <= value <= _MAX_INT:
         raise FormatError(f"{where}: {value!r} is no integer from {least} on")
     return value
 
 
 def uuid(value: object, where: str) -> UUID:
-    """Return a UUID that is written as it should be. Raises FormatError."""
+    """Parse a UUID in canonical form. Raises FormatError."""
     try:
         found = UUID(value) if isinstance(value, str) else None
     except ValueError:

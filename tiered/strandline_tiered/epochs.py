@@ -1,6 +1,6 @@
-"""Leader-epoch histories as values: which epoch began at which offset, ascending in both.
+"""Immutable leader epoch histories, which record the start offset of each epoch in ascending order.
 
-Manifests carry a history, so that a new leader can tell how far its local log agrees with the bucket. Pure.
+Each manifest carries a history, so that a new leader can find where its local log diverges from the bucket.
 
 Source: KIP-101, KIP-279; Kafka `LeaderEpochFileCache`.
 """
@@ -25,9 +25,9 @@ History: TypeAlias = tuple[EpochStart, ...]
 
 
 def history_of(pairs: Iterable[tuple[int, int]]) -> History:
-    """Return (epoch, start offset) pairs, as a leader-epoch checkpoint has them, as a history.
+    """Build a history from the (epoch, start offset) pairs of a leader epoch checkpoint.
 
-    Raises ValueError where epochs or offsets do not ascend.
+    Raises ValueError unless epochs and offsets both ascend.
     """
     history = tuple(EpochStart(*pair) for pair in pairs)
     check_history(history)
@@ -35,7 +35,7 @@ def history_of(pairs: Iterable[tuple[int, int]]) -> History:
 
 
 def check_history(history: History) -> None:
-    """Raise ValueError where epochs or offsets do not ascend, or are negative."""
+    """Raise ValueError unless epochs and offsets are non-negative and ascending."""
     before = EpochStart(-1, -1)
     for entry in history:
         if entry.epoch <= before.epoch or entry.start_offset <= before.start_offset:
@@ -50,7 +50,7 @@ def epoch_at(history: History, offset: int) -> int:
 
 
 def extended(history: History, later: History, end_offset: int) -> History:
-    """Return `history` with what `later`, a longer history of the same log, adds to it below `end_offset`."""
+    """Return `history` plus the newer epochs of `later`, a longer history of the same log, up to `end_offset`."""
     if not history:
         kept = [entry for entry in later if entry.start_offset < end_offset]
         return tuple(kept)
@@ -63,16 +63,16 @@ def extended(history: History, later: History, end_offset: int) -> History:
 
 
 def without_before(history: History, offset: int) -> History:
-    """Return `history` without the epochs that ended at or below `offset`; the one of `offset` itself stays."""
+    """Return `history` without the epochs that precede the one containing `offset`."""
     after = bisect_right(history, offset, key=lambda entry: entry.start_offset)
     return history[max(after - 1, 0) :]
 
 
 def agree_until(one: History, one_end: int, other: History, other_end: int) -> int:
-    """Return the offset up to which two logs, which end at these offsets, hold the same records.
+    """Return the offset up to which two logs with these histories and end offsets are identical.
 
-    Two logs that have a record of the same epoch in common have the same records up to there: an epoch has one leader. So
-    it is where the last epoch that both have ends first, 0 if they have none in common.
+    An epoch has only one leader, so two logs that share a record of an epoch are identical up to that record. The result
+    is the smaller end offset of the last common epoch, or 0 if there is no common epoch.
     """
     of_other = {entry.epoch for entry in other}
     for entry in reversed(one):

@@ -1,12 +1,11 @@
-"""Looks into a bucket from outside, for `strandline tier`: what is there, and what no manifest needs.
+"""Read-only inspection of a bucket, for `strandline tier`.
 
-Everything here reads and never writes. One pass over the listing yields topics and partitions (`scan`); of each, only
-the greatest manifest is loaded. `read_overview` summarises clusters, topics, offsets, bytes and times.
+`scan` yields topics and partitions in one pass over the listing. `read_overview` loads the newest manifest of each and
+summarizes offsets, sizes and timestamps.
 
-`report_leftovers` names what a scrub would collect, and deletes nothing. Collecting needs a leadership: a manifest of
-one's own, and a look behind it (design 7.3). From outside, a lost object looks like one that a leader is about to
-publish or that a request under way is about to write. The leaders' own rule, `protocol.uncollected`, decides what is
-reported.
+`report_leftovers` lists the objects that a scrub would collect, using the leaders' own rule, `protocol.uncollected`. It
+deletes nothing, because only a leader that has written a manifest and checked for a successor may delete (design 7.3).
+From outside, an orphaned object cannot be distinguished from one that a leader is about to publish.
 """
 
 from __future__ import annotations
@@ -48,9 +47,9 @@ AT_ONCE = 16
 async def scan(
     store: ObjectStore, *, cluster_id: UUID | None = None, topic: str | None = None
 ) -> AsyncGenerator[Listing, None]:
-    """Yield what a bucket holds, of all clusters and topics or of those that are named, partition by partition.
+    """Yield the bucket's content partition by partition, optionally limited to one cluster or topic name.
 
-    One pass over the listing; no more than one partition is kept. Raises Refused, Unavailable.
+    Only one partition is held in memory at a time. Raises Rejected, Unavailable.
     """
     prefix = "" if cluster_id is None else cluster_prefix(cluster_id)
     if cluster_id is not None and topic is not None:
@@ -78,12 +77,12 @@ async def clusters(store: ObjectStore) -> AsyncGenerator[UUID, None]:
         if found is None:
             return
         yield found
-        # Behind everything of this cluster: the names there begin with letters, digits, dots, dashes and underscores.
+        # Skip the rest of this cluster. "~" sorts after every character that is legal in a topic name.
         after = f"{cluster_prefix(found)}~"
 
 
 async def read_manifest(store: ObjectStore, keys: PartitionKeys, name: ManifestName) -> Manifest:
-    """Return a manifest. Raises FormatError (also for one of another partition or name), ObjectStoreError."""
+    """Read a manifest. Raises ObjectStoreError, or FormatError if it is corrupt or does not match its key."""
     manifest = decode_manifest(await store.get(keys.key(name)))
     if manifest.name != name:
         raise FormatError(f"it calls itself {manifest.name}")
@@ -93,7 +92,7 @@ async def read_manifest(store: ObjectStore, keys: PartitionKeys, name: ManifestN
 
 
 async def newest_manifest(store: ObjectStore, keys: PartitionKeys) -> ManifestName | None:
-    """Return the name of the greatest manifest that is there now. Raises ObjectStoreError."""
+    """Return the name of the newest manifest in the bucket. Raises ObjectStoreError."""
     found = [keys.parse(info.key) async for info in store.list(f"{keys.prefix}{MANIFESTS}")]
     return max((name for name in found if isinstance(name, ManifestName)), default=None)
 
@@ -104,21 +103,21 @@ async def read_page(store: ObjectStore, keys: PartitionKeys, page: PageRef) -> t
 
 
 async def read_topic_manifest(store: ObjectStore, keys: TopicKeys, name: TopicManifestName) -> TopicManifest:
-    """Return a topic manifest. Raises FormatError (also for one of another topic or name), ObjectStoreError."""
+    """Read a topic manifest. Raises ObjectStoreError, or FormatError if it is corrupt or does not match its key."""
     return topic_manifest_of(keys, name, await store.get(keys.key(name)))
 
 
 async def read_offsets(store: ObjectStore, keys: PartitionKeys, name: OffsetsName) -> OffsetsSnapshot:
-    """Return a snapshot of group offsets. Raises FormatError (also for one of another partition), ObjectStoreError."""
+    """Read an offsets snapshot. Raises ObjectStoreError, or FormatError if it is corrupt or does not match its key."""
     return offsets_of(keys, name, await store.get(keys.key(name)))
 
 
 @dataclass(frozen=True, slots=True)
 class PartitionOverview:
-    """One partition. Offsets [start_offset, end_offset) can be read; -1 and empty where there is no manifest.
+    """Summary of one partition, whose offsets [start_offset, end_offset) are readable. Both are -1 without a manifest.
 
-    `size`: bytes of log; `object_bytes`: of the objects that the manifest names; `listed_bytes`: of all `objects` that are
-    there. `max_timestamp`, `written_at_ms`: ms since 1970, -1 for none. `problem`: why the manifest cannot be read.
+    `size` counts log bytes, `object_bytes` the objects that the manifest references, and `listed_bytes` all `objects`
+    under the prefix. Timestamps are Unix milliseconds, or -1. `problem` explains why the manifest cannot be read.
     """
 
     partition: int
@@ -140,7 +139,7 @@ class PartitionOverview:
 
 @dataclass(slots=True)
 class TopicOverview:
-    """One topic. `manifest` is None where there is none, or `problem` says why it cannot be read."""
+    """Summary of one topic. `manifest` is None if it is missing, or unreadable for the reason in `problem`."""
 
     keys: TopicKeys
     manifest: TopicManifest | None = None
@@ -208,7 +207,7 @@ async def _describe_partition(store: ObjectStore, listing: PartitionListing) -> 
 
 
 class Leftover(NamedTuple):
-    """An object that the newest manifest does not need. `waits_for` says why it stays for now; empty: nothing."""
+    """An object that the newest manifest does not need. `waits_for` is empty unless something delays its deletion."""
 
     name: Name
     size: int
@@ -216,9 +215,9 @@ class Leftover(NamedTuple):
 
 
 def leftovers(listing: PartitionListing, manifest: Manifest, named: Iterable[Name]) -> list[Leftover]:
-    """Return what the newest manifest does not need, in the order of keys.
+    """Return the objects that the newest manifest does not need, in key order.
 
-    `named`: the objects that its entries name, those in pages included, and its pages.
+    `named` holds the manifest's pages and the objects of all its entries, including the entries in pages.
     """
     epoch = manifest.name.leader_epoch
     leader = ArchiverState(

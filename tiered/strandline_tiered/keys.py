@@ -1,8 +1,7 @@
-"""All object keys, built and parsed: the only module that knows how they look (design 7.1, docs/formats.md).
+"""Builds and parses object keys. No other module knows their layout (design 7.1, docs/formats.md).
 
-A key is a prefix, which tells the topic or partition, and a name in it. Names are values here; `TopicKeys` and
-`PartitionKeys` turn them into keys and back. Keys are relative to the object store, which adds the prefix of a shared
-bucket itself.
+A key consists of a prefix, which identifies the topic or partition, and a name. `TopicKeys` and `PartitionKeys` convert
+between typed names and keys. Keys are relative to the object store, which adds the prefix of a shared bucket.
 
     <cluster id>/topics/<topic>-<topic id>/topic/<epoch>-<sequence>.topic
     <cluster id>/topics/<topic>-<topic id>/<partition>/<base offset>-<epoch>-<uuid>.seg
@@ -11,8 +10,8 @@ bucket itself.
     <cluster id>/topics/<topic>-<topic id>/<partition>/pages/<start offset>-<epoch>-<uuid>.page
     <cluster id>/topics/<topic>-<topic id>/<partition>/offsets/<epoch>-<sequence>.offsets
 
-Offsets have 20 digits, epochs and sequences 10: in the order of a listing, offsets and (epoch, sequence) ascend, and
-the claim of an epoch stands behind its manifests.
+Offsets have 20 digits, and epochs and sequences have 10. A listing is therefore sorted by offset or by (epoch,
+sequence), and the claim of an epoch sorts after that epoch's manifests.
 """
 
 from __future__ import annotations
@@ -33,11 +32,11 @@ _VERSIONED = r"(?P<epoch>[0-9]{10})-(?P<sequence>[0-9]{10})"
 _OBJECT = rf"(?P<offset>[0-9]{{20}})-(?P<epoch>[0-9]{{10}})-(?P<uuid>{_UUID})"
 
 MANIFESTS = "manifests/"
-"""Where manifests and claims of a partition are listed."""
+"""Prefix of the manifests and claims within a partition."""
 OFFSETS = "offsets/"
-"""Where snapshots of group offsets are listed, within a partition of `__consumer_offsets`."""
+"""Prefix of the offsets snapshots within a partition of `__consumer_offsets`."""
 TOPIC_MANIFESTS = "topic/"
-"""Where topic manifests are listed, within a topic."""
+"""Prefix of the topic manifests within a topic."""
 
 _SEGMENT_PATTERN = re.compile(rf"{_OBJECT}\.seg")
 _PAGE_PATTERN = re.compile(rf"pages/{_OBJECT}\.page")
@@ -51,7 +50,7 @@ _PREFIX_PATTERN = re.compile(
 
 
 class SegmentName(NamedTuple):
-    """An uploaded segment: base offset, the leader epoch that uploaded it, and a UUID of its own."""
+    """An uploaded segment: its base offset, the leader epoch that uploaded it, and a unique id."""
 
     base_offset: int
     leader_epoch: int
@@ -62,7 +61,7 @@ class SegmentName(NamedTuple):
 
 
 class PageName(NamedTuple):
-    """A page of old manifest entries: its first offset, the leader epoch that wrote it, and a UUID of its own."""
+    """A page of old manifest entries: its first offset, the leader epoch that wrote it, and a unique id."""
 
     start_offset: int
     leader_epoch: int
@@ -73,7 +72,7 @@ class PageName(NamedTuple):
 
 
 class ManifestName(NamedTuple):
-    """A manifest. The greatest one, as these tuples compare, is the truth."""
+    """A manifest. The one with the greatest (epoch, sequence) is authoritative."""
 
     leader_epoch: int
     sequence: int
@@ -83,7 +82,7 @@ class ManifestName(NamedTuple):
 
 
 class ClaimName(NamedTuple):
-    """What a leader puts down before it reads."""
+    """The empty marker object that a new leader writes before it reads any manifest."""
 
     leader_epoch: int
 
@@ -92,7 +91,7 @@ class ClaimName(NamedTuple):
 
 
 class OffsetsName(NamedTuple):
-    """A snapshot of committed group offsets, of a partition of `__consumer_offsets`. The greatest one counts."""
+    """A snapshot of the group offsets in one partition of `__consumer_offsets`. The greatest name is authoritative."""
 
     leader_epoch: int
     sequence: int
@@ -102,7 +101,7 @@ class OffsetsName(NamedTuple):
 
 
 class TopicManifestName(NamedTuple):
-    """A topic manifest, by the leader epoch of partition 0. The greatest one is the truth."""
+    """A topic manifest, named after the leader epoch of partition 0. The greatest name is authoritative."""
 
     leader_epoch: int
     sequence: int
@@ -112,11 +111,11 @@ class TopicManifestName(NamedTuple):
 
 
 Name: TypeAlias = SegmentName | PageName | ManifestName | ClaimName | OffsetsName
-"""What lies in a partition's prefix."""
+"""The name of any object under a partition's prefix."""
 
 
 def parse_name(text: str) -> Name | None:
-    """Return what a name in a partition's prefix stands for; None if it is none of ours."""
+    """Parse a name relative to a partition's prefix. Return None if it is not recognized."""
     if (match := _SEGMENT_PATTERN.fullmatch(text)) or (match := _PAGE_PATTERN.fullmatch(text)):
         offset, epoch = int(match["offset"]), int(match["epoch"])
         if offset > MAX_OFFSET or epoch > MAX_EPOCH:
@@ -138,7 +137,7 @@ def parse_name(text: str) -> Name | None:
 
 
 def parse_topic_manifest_name(text: str) -> TopicManifestName | None:
-    """Return what a name in a topic's prefix stands for; None if it is no topic manifest."""
+    """Parse a name relative to a topic's prefix. Return None if it is not a topic manifest."""
     match = _TOPIC_MANIFEST_PATTERN.fullmatch(text)
     pair = _versioned(match) if match is not None else None
     return TopicManifestName(*pair) if pair is not None else None
@@ -158,7 +157,7 @@ class TopicKeys(NamedTuple):
 
     @property
     def prefix(self) -> str:
-        """What every key of this topic begins with."""
+        """The prefix of every key of this topic."""
         return f"{cluster_prefix(self.cluster_id)}{self.topic}-{self.topic_id}/"
 
     def key(self, name: TopicManifestName) -> str:
@@ -180,7 +179,7 @@ class PartitionKeys(NamedTuple):
 
     @property
     def prefix(self) -> str:
-        """What every key of this partition begins with."""
+        """The prefix of every key of this partition."""
         return f"{TopicKeys(*self[:3]).prefix}{self.partition}/"
 
     def key(self, name: Name) -> str:
@@ -188,17 +187,17 @@ class PartitionKeys(NamedTuple):
         return f"{self.prefix}{name}"
 
     def parse(self, key: str) -> Name | None:
-        """Return the name that a key of this partition has; None for any other key."""
+        """Parse a key of this partition. Return None for any other key."""
         prefix = self.prefix
         return parse_name(key[len(prefix) :]) if key.startswith(prefix) else None
 
     def after_epoch(self, leader_epoch: int) -> str:
-        """Return the key behind which a listing of `MANIFESTS` shows only what higher epochs wrote."""
+        """Return the key after which a listing of `MANIFESTS` contains only objects of higher epochs."""
         return self.key(ClaimName(leader_epoch))
 
 
 class ParsedKey(NamedTuple):
-    """A whole key, taken apart. `partition` is None for a topic manifest."""
+    """The components of a key. `partition` is None for a topic manifest."""
 
     topic: TopicKeys
     partition: int | None
@@ -206,12 +205,12 @@ class ParsedKey(NamedTuple):
 
 
 def cluster_prefix(cluster_id: UUID) -> str:
-    """Return what every key of a cluster begins with."""
+    """Return the prefix of every key of a cluster."""
     return f"{cluster_id}/topics/"
 
 
 def parse_key(key: str) -> ParsedKey | None:
-    """Take any key of any cluster apart; None if it is none of ours."""
+    """Parse a key of any cluster. Return None if it is not recognized."""
     match = _PREFIX_PATTERN.match(key)
     if match is None:
         return None
@@ -226,7 +225,7 @@ def parse_key(key: str) -> ParsedKey | None:
 
 
 def parse_partition_prefix(prefix: str) -> PartitionKeys | None:
-    """Return whose prefix this is; None if it is not the whole prefix of a partition."""
+    """Parse the complete prefix of a partition. Return None for any other string."""
     match = _PREFIX_PATTERN.fullmatch(prefix)
     if match is None or match["partition"] is None or int(match["partition"]) > MAX_PARTITION:
         return None

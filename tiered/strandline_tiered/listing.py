@@ -1,7 +1,7 @@
-"""Groups the listing of a bucket by partition and topic, for those who look into it from outside. Pure.
+"""Groups a bucket listing by partition and topic, for the inspection tools.
 
-A listing ascends by key, so the names of one partition follow each other, and the topic manifests come behind the
-partitions of their topic. `Grouping` takes one object after the other and keeps no more than one partition.
+A listing is sorted by key, so the objects of a partition are adjacent, and a topic's manifests follow its partitions.
+`Grouping` can therefore stream the listing and hold only one partition at a time.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ class PartitionListing:
 
     @property
     def manifest(self) -> ManifestName | None:
-        """The greatest manifest, which is the truth; None where nothing was published."""
+        """The newest manifest, or None if none was published."""
         return max((name for name in self.sizes if isinstance(name, ManifestName)), default=None)
 
     @property
     def offsets(self) -> OffsetsName | None:
-        """The greatest snapshot of group offsets."""
+        """The newest snapshot of group offsets."""
         return max((name for name in self.sizes if isinstance(name, OffsetsName)), default=None)
 
     @property
@@ -60,7 +60,7 @@ class TopicListing:
 
     @property
     def manifest(self) -> TopicManifestName | None:
-        """The greatest topic manifest, which is the truth."""
+        """The newest topic manifest."""
         return max(self.names, default=None)
 
     @property
@@ -73,7 +73,7 @@ Listing: TypeAlias = PartitionListing | TopicListing
 
 
 class _Open(NamedTuple):
-    """A partition of which more may come."""
+    """The partition that is currently being collected."""
 
     keys: PartitionKeys
     sizes: dict[Name, int]
@@ -81,7 +81,7 @@ class _Open(NamedTuple):
 
 @dataclass(slots=True)
 class Grouping:
-    """Groups the objects of an ascending listing. `foreign` counts those that are none of ours."""
+    """Groups the objects of a sorted listing. `foreign` counts unrecognized keys."""
 
     foreign: int = 0
     _partition: _Open | None = None
@@ -90,7 +90,7 @@ class Grouping:
     _names: list[TopicManifestName] = field(default_factory=list)
 
     def add(self, key: str, size: int) -> Iterator[Listing]:
-        """Take the next object; yield what is complete by that."""
+        """Add the next object, and yield any listings that it completes."""
         parsed = parse_key(key)
         if parsed is None:
             self.foreign += 1
@@ -109,7 +109,7 @@ class Grouping:
         self._partition.sizes[parsed.name] = size
 
     def end(self) -> Iterator[Listing]:
-        """Yield what is complete because nothing follows."""
+        """Yield the remaining listings."""
         yield from self._end_partition()
         if self._topic is not None:
             yield TopicListing(self._topic, tuple(self._partitions), tuple(self._names))

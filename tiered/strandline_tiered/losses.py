@@ -1,7 +1,7 @@
-"""Which records a manifest names and the bucket does not have any more: somebody else deleted their objects. Pure.
+"""Finds records whose objects a manifest references but a lifecycle rule or a person has deleted.
 
-A lifecycle rule does it, or a person. Nothing follows from it by itself, because only an observed deletion deletes (design
-invariant 5): readers are told, and a person may delete the records, or bring the objects back.
+A loss triggers no automatic action, because a missing object never implies a deletion (design invariant 5). Readers get
+an error, and an administrator can either restore the objects or delete the records.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from strandline_tiered.manifest import Part
 
 
 class Loss(NamedTuple):
-    """Records [start_offset, end_offset), which were in `objects` objects; `key` is the first of these."""
+    """The lost records [start_offset, end_offset). They were in `objects` objects, the first of which is `key`."""
 
     start_offset: int
     end_offset: int
@@ -23,9 +23,9 @@ class Loss(NamedTuple):
 
 
 def losses_of(parts: Iterable[Part], names: Collection[Name], keys: PartitionKeys) -> tuple[Loss, ...]:
-    """Return what of these parts, in order, a listing of the partition lacks; neighbours as one.
+    """Return the ranges of `parts` that are missing from the partition's listing, with adjacent ranges merged.
 
-    Objects of others (`Entry.origin`) are elsewhere, and left out.
+    Parts with an `origin` are skipped, because they are stored under another prefix.
     """
     found: list[Loss] = []
     for part in parts:
@@ -40,7 +40,7 @@ def losses_of(parts: Iterable[Part], names: Collection[Name], keys: PartitionKey
 
 
 def above(losses: Iterable[Loss], log_start: int) -> tuple[Loss, ...]:
-    """Return what is left of losses where the log begins at `log_start`."""
+    """Return the losses clipped to `log_start`."""
     return tuple(
         loss._replace(start_offset=max(loss.start_offset, log_start))
         for loss in losses
@@ -49,7 +49,7 @@ def above(losses: Iterable[Loss], log_start: int) -> tuple[Loss, ...]:
 
 
 def readable_from(losses: Iterable[Loss], log_start: int) -> int:
-    """Return the first offset from `log_start` on that is not lost, given losses in order."""
+    """Return the first offset at or after `log_start` that is not lost. `losses` must be sorted."""
     for loss in losses:
         if loss.start_offset <= log_start < loss.end_offset:
             log_start = loss.end_offset

@@ -1,23 +1,22 @@
-"""A manifest says what of one partition lies in the bucket. It is an immutable value; everything here is pure.
+"""The manifest: an immutable description of one partition's data in the bucket. This module does no I/O.
 
-An *entry* stands for the records [start, end) of one segment object. Old entries spill into *pages*, objects of their
-own, of which the manifest keeps a reference with sums. Entries and references are its *parts*: they ascend and touch
-each other; a hole between two lies below the log start. The *end* is where the next upload begins, except where the
-log start lies above it (`upload_from`).
+An *entry* describes the records [start, end) of one segment object. Old entries spill into *pages*, which are separate
+objects. For each page the manifest keeps a reference with totals. Entries and page references are the manifest's
+*parts*. Parts ascend and are contiguous, except for gaps below the log start. The next upload begins at the manifest's
+end offset or at the log start, whichever is higher (`upload_from`).
 
-A segment that covers the end of the manifest is uploaded whole, and its entry is clipped: `start_offset` is then
-above `base_offset`, and `start_position` tells where in the object its records begin.
+A segment that straddles the manifest's end offset is uploaded whole, and its entry is clipped. Its `start_offset` is
+then above `base_offset`, and `start_position` locates its records in the object.
 
-A manifest changes only by `apply(manifest, event) -> manifest`, which touches no bucket. Some events tell what
-already happened there (`Uploaded`, `Spilled`, `Unspilled`), the others what readers shall see from the next manifest
-on. Parts below the log start stay until `EntriesRemoved`: readers never look there.
+A manifest changes only through `apply(manifest, event)`. `Uploaded`, `Spilled` and `Unspilled` record completed bucket
+operations. The other events define what readers will see in the next manifest. Parts below the log start are invisible
+to readers, but remain until `EntriesRemoved`.
 
-`remote_retention` decides which entries may go, oldest first, and nothing behind the first part that stays. It counts
-what the manifest holds, and local bytes behind its end. An upload that is under way, failed, or was never published
-counts nowhere (KAFKA-17062). Timestamps come from clients: one that lies in the future, or is missing, delays
-deletion.
+`remote_retention` expires entries oldest first and stops at the first part that must be kept. It counts the manifest's
+parts and the local bytes after its end offset. Pending, failed and unpublished uploads are not counted (KAFKA-17062).
+Clients set the timestamps, so a future or missing timestamp delays deletion.
 
-Units: offsets; bytes; milliseconds since 1970, -1 where no record has a timestamp.
+Timestamps are Unix milliseconds, or -1 if no record has one.
 
 Source: Kafka `RemoteLogManager.RLMExpirationTask`, KIP-405.
 """
@@ -35,9 +34,9 @@ from strandline_tiered.epochs import History, check_history, extended, without_b
 from strandline_tiered.keys import ManifestName, PageName, PartitionKeys, SegmentName
 
 PAGE_ENTRIES = 512
-"""Entries that a leader moves into one page."""
+"""Number of entries in a page."""
 TAIL_ENTRIES = 1024
-"""How many entries a leader leaves behind the last page of a manifest, at most."""
+"""A leader spills a page when more than this many entries follow the last page."""
 NO_TIMESTAMP = -1
 
 UNLIMITED = -1
@@ -47,11 +46,10 @@ UNLIMITED = -1
 class Entry:
     """Records [start_offset, end_offset) in one segment object.
 
-    `name` is the object's; its log bytes are [0, log_bytes) of `object_bytes`, indexes and footer follow. A batch begins at
-    `start_position`, in which, or somewhat behind which, the records of this entry begin. Timestamps are those of the
-    whole segment. `has_aborted_transactions`: its aborted-transaction index is not empty. `origin`: the prefix of the
-    partition whose object it is, empty for the manifest's own; objects of others are never deleted (restored
-    clusters, clones).
+    The first `log_bytes` of the object are the log, and the indexes and footer follow. `start_position` is a batch
+    boundary at or shortly before the entry's first record. The timestamps cover the whole segment.
+    `has_aborted_transactions` is true if the segment's transaction index is not empty. `origin` is the prefix of another
+    partition that owns the object (restored clusters, clones), or empty. Such objects are never deleted.
     """
 
     start_offset: int
@@ -73,11 +71,11 @@ class Entry:
 
     @property
     def size(self) -> int:
-        """Bytes of log that it stands for."""
+        """The number of log bytes that the entry covers."""
         return self.log_bytes - self.start_position
 
     def clipped(self, start_offset: int) -> Entry:
-        """Return the entry for what lies at or above an offset that it stands for. The position remains: see there."""
+        """Return the entry without the records below `start_offset`. `start_position` is a lower bound and stays valid."""
         return replace(self, start_offset=max(start_offset, self.start_offset))
 
     def key(self, keys: PartitionKeys) -> str:
@@ -87,10 +85,10 @@ class Entry:
 
 @dataclass(frozen=True, slots=True)
 class PageRef:
-    """A page of `count` entries that stand for [start_offset, end_offset).
+    """A reference to a page of `count` entries that cover [start_offset, end_offset).
 
-    `size`: bytes of log that its entries stand for; `object_bytes`: those of their objects. `page_bytes` and `checksum`
-    (CRC-32C) are those of the page object itself.
+    `size` and `object_bytes` are totals over the entries. `page_bytes` and `checksum` (CRC-32C) describe the page
+    object.
     """
 
     start_offset: int
@@ -111,7 +109,7 @@ class PageRef:
             raise ValueError(f"{self.name}: an empty page")
 
     def holds(self, entries: Sequence[Entry]) -> bool:
-        """Whether these can be the entries of this page."""
+        """Whether the entries match this page's range and totals."""
         return bool(entries) and _sums(entries) == (
             self.start_offset,
             self.end_offset,
@@ -131,9 +129,9 @@ Part: TypeAlias = Entry | PageRef
 
 @dataclass(frozen=True, slots=True)
 class Manifest:
-    """What of one partition lies in the bucket. `name`: by which epoch and sequence it was, or will be, written.
+    """One partition's data in the bucket. `name` is the epoch and sequence under which the manifest is written.
 
-    `high_watermark` and `written_at_ms` are those of the writing; `epochs` is the history of the records below the end.
+    `high_watermark` and `written_at_ms` are recorded at write time. `epochs` covers the records below `end_offset`.
     """
 
     topic_id: UUID
@@ -148,7 +146,7 @@ class Manifest:
 
     @property
     def upload_from(self) -> int:
-        """The first offset that the next entry has to stand for."""
+        """The offset at which the next entry must start."""
         return max(self.end_offset, self.log_start)
 
     @property
@@ -158,33 +156,33 @@ class Manifest:
 
     @property
     def size(self) -> int:
-        """Bytes of log that the parts stand for, those below the log start included."""
+        """The log bytes of all parts, including those below the log start."""
         return sum(part.size for part in self.parts)
 
     @property
     def object_bytes(self) -> int:
-        """Bytes of all objects that are named here: what the bucket is paid for."""
+        """The size of all referenced objects, which determines the storage cost."""
         return sum(part.object_bytes for part in self.parts) + sum(
             part.page_bytes for part in self.parts if isinstance(part, PageRef)
         )
 
     @property
     def entry_count(self) -> int:
-        """Entries, those in pages included."""
+        """The number of entries, including those in pages."""
         return sum(part.count if isinstance(part, PageRef) else 1 for part in self.parts)
 
     def find(self, offset: int) -> Part | None:
-        """Return the entry that stands for `offset`, or the page to load and look into (`find_in`).
+        """Return the entry that contains `offset`, or the page to load and search with `find_in`.
 
-        None below the log start, at or above the end, and in a hole.
+        Return None below the log start, at or above the end offset, and in a gap.
         """
         return find_in(self.parts, offset) if offset >= self.log_start else None
 
     def find_timestamp(self, timestamp: int, from_offset: int = 0) -> Part | None:
-        """Return the first part that may hold a record at or after `timestamp` (ms), and ends above `from_offset`.
+        """Return the first part that ends above `from_offset` and may hold a record at or after `timestamp` (ms).
 
-        It may disappoint, because a maximum is that of the whole segment, of which the beginning may be clipped: then
-        go on with its end as `from_offset`.
+        The part may have no such record, because `max_timestamp` also covers clipped records. The caller then retries
+        with the part's end offset as `from_offset`.
         """
         floor = max(from_offset, self.log_start)
         for part in self.parts:
@@ -193,7 +191,7 @@ class Manifest:
         return None
 
     def first_from(self, offset: int) -> Part | None:
-        """Return the first part that ends above `offset` and the log start: where a scan goes on behind an entry's end."""
+        """Return the first part that ends above both `offset` and the log start. A scan continues there."""
         floor = max(offset, self.log_start)
         after = bisect_right(self.parts, floor, key=lambda part: part.end_offset)
         return self.parts[after] if after < len(self.parts) else None
@@ -203,14 +201,14 @@ PartT = TypeVar("PartT", Entry, Part)
 
 
 def find_in(parts: tuple[PartT, ...], offset: int) -> PartT | None:
-    """Return what stands for `offset`, among the parts of a manifest or the entries of a page."""
+    """Return the manifest part or page entry that contains `offset`."""
     after = bisect_right(parts, offset, key=lambda part: part.start_offset)
     found = parts[after - 1] if after else None
     return found if found is not None and offset < found.end_offset else None
 
 
 def empty_manifest(topic_id: UUID, partition: int, log_start: int) -> Manifest:
-    """Return the manifest of a partition of which nothing is in the bucket. It has no place there yet."""
+    """Return the unwritten manifest of a partition that has nothing in the bucket."""
     return Manifest(
         topic_id,
         partition,
@@ -242,7 +240,7 @@ def _sums(entries: Sequence[Entry]) -> tuple[int, int, int, int, int, int]:
 
 
 def check(manifest: Manifest) -> None:
-    """Raise ValueError if a manifest contradicts itself."""
+    """Raise ValueError if the manifest is inconsistent."""
     if min(manifest.log_start, manifest.end_offset, manifest.partition) < 0:
         raise ValueError("a negative offset or partition")
     check_history(manifest.epochs)
@@ -260,7 +258,7 @@ def check(manifest: Manifest) -> None:
 
 
 def check_sequence(parts: Sequence[Part], log_start: int) -> None:
-    """Raise ValueError if parts do not ascend, or leave a hole that is not below the log start."""
+    """Raise ValueError if the parts overlap, are out of order, or leave a gap above the log start."""
     for before, part in pairwise(parts):
         if before.end_offset != part.start_offset and not before.end_offset < part.start_offset <= log_start:
             raise ValueError(f"{part.name} begins at {part.start_offset}, after {before.end_offset}")
@@ -268,7 +266,7 @@ def check_sequence(parts: Sequence[Part], log_start: int) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Uploaded:
-    """A segment object is in the bucket. `epochs`: the leader's history, of which what lies below its end is taken."""
+    """A segment was uploaded. The manifest adopts the leader's `epochs` up to the segment's end offset."""
 
     entry: Entry
     epochs: History = ()
@@ -276,33 +274,33 @@ class Uploaded:
 
 @dataclass(frozen=True, slots=True)
 class LogStartRaised:
-    """Records below are gone for readers. A lower log start than there is changes nothing: it never falls."""
+    """Hides the records below `log_start` from readers. The log start never decreases, so a lower value is ignored."""
 
     log_start: int
 
 
 @dataclass(frozen=True, slots=True)
 class EntriesRemoved:
-    """Entries that end at or below the log start are forgotten, up to the first page."""
+    """Removes the entries that end at or below the log start, up to the first page."""
 
 
 @dataclass(frozen=True, slots=True)
 class Spilled:
-    """`page.count` entries, from the one that begins where the page does, are in a page of the bucket."""
+    """A page was stored. Its reference replaces the `page.count` entries that it contains."""
 
     page: PageRef
 
 
 @dataclass(frozen=True, slots=True)
 class Unspilled:
-    """The first part, a page, was loaded; its entries stand in the manifest again: retention has reached them."""
+    """Retention reached the first part, which is a page. The page's entries replace its reference."""
 
     entries: tuple[Entry, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Stamped:
-    """What the manifest is written as: its name, the high watermark, and the wall clock (ms), which decides nothing."""
+    """Sets the name, high watermark and time of a manifest that is about to be written. The time is informational."""
 
     name: ManifestName
     high_watermark: int
@@ -315,8 +313,8 @@ Event: TypeAlias = Uploaded | LogStartRaised | EntriesRemoved | Spilled | Unspil
 def apply(manifest: Manifest, event: Event) -> Manifest:
     """Return the manifest after an event.
 
-    Raises ValueError for an event that does not fit: an entry that leaves a hole or overlaps, a page that holds other
-    entries than the first ones, a name that does not rise.
+    Raises ValueError if an entry leaves a gap or overlaps, if a page does not match its entries, or if the new name is
+    not greater than the old one.
     """
     match event:
         case Uploaded():
@@ -366,10 +364,10 @@ def removable(manifest: Manifest) -> tuple[Entry, ...]:
 
 
 def spillable(manifest: Manifest, tail: int = TAIL_ENTRIES, count: int = PAGE_ENTRIES) -> tuple[Entry, ...]:
-    """Return the entries for the next page, none while there are few.
+    """Return the entries for the next page, or none if the manifest is still small.
 
-    These are the oldest `count` behind the last page, once there are more than `tail`. Where there is no page, the first
-    `count` stay: they are where retention goes on, and would only be loaded again.
+    These are the oldest `count` entries after the last page, once there are more than `tail`. If there is no page yet,
+    the first `count` entries stay inline, because retention reaches them next and would have to load them again.
     """
     behind = _entries(manifest.parts)
     if not any(isinstance(part, PageRef) for part in manifest.parts):
@@ -378,7 +376,7 @@ def spillable(manifest: Manifest, tail: int = TAIL_ENTRIES, count: int = PAGE_EN
 
 
 def _entries(parts: tuple[Part, ...]) -> tuple[Entry, ...]:
-    """Return the entries behind the last page among these."""
+    """Return the entries after the last page."""
     entries: list[Entry] = []
     for part in reversed(parts):
         if isinstance(part, PageRef):
@@ -397,23 +395,24 @@ def _is_page_of(part: Part, entries: tuple[Entry, ...]) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """Retention of a topic in both tiers together, in milliseconds and bytes."""
+    """A topic's total retention across both tiers."""
 
     retention_ms: int = UNLIMITED
     retention_bytes: int = UNLIMITED
 
 
 class RemotePlan(NamedTuple):
-    """A log start to be asked for, and the first page, where its entries have to be known to go further."""
+    """The log start to request, and the page that must be loaded before retention can proceed, if any."""
 
     log_start: int
     needs_page: PageRef | None = None
 
 
 def remote_retention(manifest: Manifest, local_only_bytes: int, now_ms: int, policy: Policy) -> RemotePlan:
-    """Decide what of a manifest is obsolete.
+    """Decide which parts of a manifest have expired.
 
-    `local_only_bytes`: the local log at or above the manifest's end, which counts toward the limit and never goes here.
+    `local_only_bytes` is the size of the local log after the manifest's end offset. It counts toward the size limit, but
+    this function never expires it.
     """
     log_start = manifest.log_start
     parts = [part for part in manifest.parts if part.end_offset > log_start]

@@ -1,7 +1,7 @@
-"""Manifests and pages as bytes; docs/formats.md describes every field.
+"""The binary encoding of manifests and pages. docs/formats.md describes every field.
 
-The header of `envelope` comes first. All integers are big-endian, UUIDs have 16 bytes. A *string* is a length u16 and
-UTF-8. Encoding is canonical: what decodes encodes to the same bytes.
+Each object starts with the `envelope` header. Integers are big-endian and UUIDs take 16 bytes. A *string* is a u16
+length followed by UTF-8. The encoding is canonical, so decoding and re-encoding yields the same bytes.
 
     manifest  topic id, partition i32, epoch i32, sequence i32, log start i64, end i64, high watermark i64,
               written at i64 (ms), counts: origins u16, epochs u32, parts u32; then origins (strings),
@@ -54,7 +54,7 @@ _MAX_ORIGINS = 0xFFFF
 
 
 def encode_manifest(manifest: Manifest) -> bytes:
-    """Return the object's bytes. Raises ValueError for a manifest that contradicts itself."""
+    """Encode a manifest. Raises ValueError if it is inconsistent."""
     check(manifest)
     origins = _Origins(part.origin for part in manifest.parts)
     body = bytearray(
@@ -85,7 +85,7 @@ def encode_manifest(manifest: Manifest) -> bytes:
 
 
 def decode_manifest(data: bytes) -> Manifest:
-    """Return the manifest in an object. Raises FormatError, of which UnsupportedVersion is one."""
+    """Decode a manifest. Raises FormatError or its subclass UnsupportedVersion."""
     reader = _Reader(unseal(MANIFEST_MAGIC, VERSION, data))
     try:
         topic_id, partition, epoch, sequence, *offsets, origins, epochs, parts = reader.unpack(_MANIFEST)
@@ -113,7 +113,7 @@ def decode_manifest(data: bytes) -> Manifest:
 
 
 def encode_page(entries: tuple[Entry, ...]) -> bytes:
-    """Return the bytes of a page object. Raises ValueError for entries that do not ascend, or none."""
+    """Encode a page. Raises ValueError if the entries are empty or out of order."""
     _check_page(entries)
     origins = _Origins(entry.origin for entry in entries)
     body = _PAGE.pack(len(origins.names), len(entries)) + origins.encoded()
@@ -122,7 +122,7 @@ def encode_page(entries: tuple[Entry, ...]) -> bytes:
 
 
 def decode_page(data: bytes) -> tuple[Entry, ...]:
-    """Return the entries in a page object. Raises FormatError. Whose page it is: see `load_page`."""
+    """Decode a page. Raises FormatError. Use `load_page` to also check it against its reference."""
     reader = _Reader(unseal(PAGE_MAGIC, VERSION, data))
     try:
         origins, count = reader.unpack(_PAGE)
@@ -145,9 +145,9 @@ def make_page(entries: tuple[Entry, ...], leader_epoch: int, object_id: UUID) ->
 
 
 def load_page(page: PageRef, data: bytes) -> tuple[Entry, ...]:
-    """Return the entries of the page that a manifest refers to.
+    """Decode the page that a manifest references. Raises FormatError if the data does not match the reference.
 
-    Entries that it calls its own are those of the page's origin. Raises FormatError if the bytes are not that page's.
+    Entries without an origin inherit the origin of the page.
     """
     if len(data) != page.page_bytes or crc32c(data) != page.checksum:
         raise FormatError(f"{page.name}: {len(data)} bytes with a checksum other than its manifest says")
@@ -162,7 +162,7 @@ def load_page(page: PageRef, data: bytes) -> tuple[Entry, ...]:
 def _check_page(entries: tuple[Entry, ...]) -> None:
     if not entries:
         raise ValueError("a page without entries")
-    # A page does not know the log start, below which holes may lie.
+    # A page does not record the log start, so any gap is accepted.
     check_sequence(entries, log_start=entries[-1].start_offset)
 
 
@@ -217,7 +217,7 @@ def _encode_page_ref(page: PageRef, origins: _Origins) -> bytes:
 
 
 class _Reader:
-    """A position in a body. Whatever reads beyond the end raises FormatError; counts are not believed."""
+    """A cursor over an untrusted body. Reading past the end raises FormatError."""
 
     def __init__(self, data: memoryview) -> None:
         self._data = data
@@ -229,7 +229,7 @@ class _Reader:
         return layout.unpack(self._take(layout.size))
 
     def counted(self, count: int, smallest: struct.Struct) -> range:
-        """Return a range of `count`, if so many items of at least this size can follow."""
+        """Return `range(count)` after checking that the remaining bytes can hold that many items."""
         if count * smallest.size > len(self._data) - self._position:
             raise FormatError(f"{count} items in {len(self._data) - self._position} bytes")
         return range(count)
@@ -246,7 +246,7 @@ class _Reader:
             self._origins.append(origin)
 
     def origin(self, number: int) -> str:
-        """Return an origin; they come in the order of first use."""
+        """Return the origin with this number. Origins must be numbered in order of first use."""
         if number > self._used + 1 or number >= len(self._origins):
             raise FormatError(f"origin {number} of {len(self._origins) - 1}")
         self._used = max(self._used, number)

@@ -1,11 +1,11 @@
-"""Objects of which the greatest (epoch, sequence) counts: topic manifests and snapshots of group offsets (design 7.1).
+"""Loads and collects versioned objects, namely topic manifests and snapshots of group offsets (design 7.1).
 
-Each such object is whole by itself. A writer that knows one of its own to be stored may delete smaller ones: whatever
-else lands, and whenever, a smaller one never becomes the greatest again.
+Each object is self-contained, and the one with the greatest (epoch, sequence) is authoritative. After a successful write
+the writer may delete older objects, because an older object can never become the newest again.
 
-The last part sweeps a bucket after a topic's id was purged (design 7.3, ADR 12). A sweep begins with the final
-tombstone and may end anywhere; the next one goes on. Sweeps repeat, because a request of a broker that is long gone
-may land at any time.
+This module also sweeps the objects of purged topics (design 7.3, ADR 12). A sweep first writes the final tombstone. It
+may be interrupted at any point, and the next sweep resumes the work. Sweeps repeat, because a delayed request from a
+former broker may land at any time.
 
     id purged ──▶ final tombstone stored ──▶ everything else of the topic deleted ─┐
                             ▲                                                      │
@@ -41,19 +41,19 @@ from strandline_tiered.topic_manifest import (
 )
 
 KEPT = 2
-"""Objects that are left when superseded ones are collected: the newest, and one to look into should it be damaged."""
+"""Number of objects that collection keeps: the newest, and its predecessor for diagnosis if the newest is corrupt."""
 MAX_DELETE = 1000
-"""Keys of one request to delete, as S3 has it."""
+"""S3's limit on the keys in one delete request."""
 _MAX_LOOKS = 5
 NameT = TypeVar("NameT", OffsetsName, TopicManifestName)
 
 FEW_KEYS = 1000
-"""So many keys of one topic are looked at before the rest of them is skipped: about one answer to a listing."""
+"""Number of keys listed per topic before the rest are skipped. This is about one page of a listing."""
 _AFTER_SLASH = chr(ord("/") + 1)
 
 
 def superseded(names: Iterable[NameT], stored: NameT) -> list[NameT]:
-    """Return which of `names` may be deleted by who stored one; all but the KEPT greatest up to it. Pure."""
+    """Return the names that may be deleted once `stored` is written: all older ones except the KEPT - 1 newest."""
     smaller = sorted({name for name in names if name < stored})
     return smaller[: max(len(smaller) - (KEPT - 1), 0)]
 
@@ -61,9 +61,9 @@ def superseded(names: Iterable[NameT], stored: NameT) -> list[NameT]:
 async def load_newest(
     store: ObjectStore, prefix: str, parse: Callable[[str], NameT | None]
 ) -> tuple[NameT, str, bytes] | None:
-    """Return name, key and bytes of the greatest object below `prefix`, None if there is none.
+    """Return the name, key and content of the newest object under `prefix`, or None if there is none.
 
-    `parse` returns the name that a key stands for, None for a key that is none of them. Raises Refused, Unavailable.
+    `parse` converts a key to its name, or to None for an unrelated key. Raises Rejected, Unavailable.
     """
     key = ""
     for _ in range(_MAX_LOOKS):
@@ -78,22 +78,22 @@ async def load_newest(
         try:
             return name, key, await store.get(key)
         except NoSuchObject:
-            # Collected meanwhile: there is a greater one now.
+            # The object was collected after the listing, so a newer one exists.
             continue
     raise Unavailable(f"{key}, or one in its place, was gone each time it was asked for")
 
 
 async def delete_all(store: ObjectStore, keys: Sequence[str]) -> None:
-    """Delete objects, MAX_DELETE at once. Raises Refused, Unavailable: any of them may be left."""
+    """Delete objects in batches of MAX_DELETE. Raises Rejected or Unavailable, after which any of them may remain."""
     for first in range(0, len(keys), MAX_DELETE):
         await store.delete(keys[first : first + MAX_DELETE])
 
 
 async def load_newest_offsets(store: ObjectStore, keys: PartitionKeys) -> OffsetsSnapshot | None:
-    """Return the newest snapshot of a partition of `__consumer_offsets`, None if there is none.
+    """Return the newest snapshot of a partition of `__consumer_offsets`, or None if there is none.
 
-    Raises FormatError, of which UnsupportedVersion is one, with the key in it if the newest one is damaged: an older one is
-    never returned in its place, since consumers would read again what they have read. Raises Refused, Unavailable.
+    Raises FormatError with the key if the newest snapshot is unreadable. There is no fallback to an older snapshot,
+    because consumers would reprocess records. Also raises Rejected, Unavailable.
     """
 
     def parse(key: str) -> OffsetsName | None:
@@ -111,7 +111,7 @@ async def load_newest_offsets(store: ObjectStore, keys: PartitionKeys) -> Offset
 
 
 def offsets_of(keys: PartitionKeys, name: OffsetsName, data: bytes) -> OffsetsSnapshot:
-    """Decode the snapshot that lies under a name. Raises FormatError, also for one of another partition or name."""
+    """Decode the snapshot stored under `name`. Raises FormatError if it is corrupt or does not match its key."""
     snapshot = decode_offsets(data)
     if (snapshot.name, snapshot.partition) != (name, keys.partition):
         raise FormatError(f"it calls itself {snapshot.name} of partition {snapshot.partition}")
@@ -119,7 +119,7 @@ def offsets_of(keys: PartitionKeys, name: OffsetsName, data: bytes) -> OffsetsSn
 
 
 async def collect_offsets(store: ObjectStore, keys: PartitionKeys, stored: OffsetsName) -> int:
-    """Delete what a stored snapshot supersedes, but for the one before it; return how many. Raises Refused, Unavailable."""
+    """Delete the snapshots that `stored` supersedes and return their number. Raises Rejected, Unavailable."""
     names = [keys.parse(info.key) async for info in store.list(f"{keys.prefix}{OFFSETS}")]
     gone = superseded([name for name in names if isinstance(name, OffsetsName)], stored)
     await delete_all(store, [keys.key(name) for name in gone])
@@ -127,10 +127,9 @@ async def collect_offsets(store: ObjectStore, keys: PartitionKeys, stored: Offse
 
 
 async def load_newest_topic_manifest(store: ObjectStore, topic: TopicKeys) -> TopicManifest | None:
-    """Return what is true of a topic, None if nobody said it.
+    """Return the newest topic manifest, or None if there is none.
 
-    Raises FormatError, of which UnsupportedVersion is one, with the key in it if the newest one is damaged or of another
-    topic. Raises Refused, Unavailable.
+    Raises FormatError with the key if it is unreadable or belongs to another topic. Also raises Rejected, Unavailable.
     """
     found = await load_newest(store, f"{topic.prefix}{TOPIC_MANIFESTS}", lambda key: _name_of(topic, key))
     if found is None:
@@ -143,7 +142,7 @@ async def load_newest_topic_manifest(store: ObjectStore, topic: TopicKeys) -> To
 
 
 def topic_manifest_of(topic: TopicKeys, name: TopicManifestName, data: bytes) -> TopicManifest:
-    """Decode the topic manifest that lies under a name. Raises FormatError, also for one of another topic or name."""
+    """Decode the topic manifest stored under `name`. Raises FormatError if it is corrupt or does not match its key."""
     manifest = decode_topic_manifest(data)
     if (manifest.name, manifest.topic, manifest.topic_id) != (name, topic.topic, topic.topic_id):
         raise FormatError(
@@ -153,16 +152,16 @@ def topic_manifest_of(topic: TopicKeys, name: TopicManifestName, data: bytes) ->
 
 
 async def write_topic_manifest(store: ObjectStore, topic: TopicKeys, manifest: TopicManifest) -> None:
-    """Store a topic manifest. Raises Refused, Unavailable (outcome unknown: the next attempt takes a higher sequence)."""
+    """Store a topic manifest. Raises Rejected, Unavailable.
+
+    After Unavailable the outcome is unknown, so the next attempt must use a higher sequence.
+    """
     assert (manifest.topic, manifest.topic_id) == (topic.topic, topic.topic_id), "these are its keys"
     await store.put(topic.key(manifest.name), (encode_topic_manifest(manifest),))
 
 
 async def collect_topic_manifests(store: ObjectStore, topic: TopicKeys, stored: TopicManifestName) -> int:
-    """Delete what a stored topic manifest supersedes, but for the one before it; return how many.
-
-    Raises Refused, Unavailable.
-    """
+    """Delete the topic manifests that `stored` supersedes and return their number. Raises Rejected, Unavailable."""
     names = [_name_of(topic, info.key) async for info in store.list(f"{topic.prefix}{TOPIC_MANIFESTS}")]
     gone = superseded([name for name in names if name is not None], stored)
     await delete_all(store, [topic.key(name) for name in gone])
@@ -170,7 +169,7 @@ async def collect_topic_manifests(store: ObjectStore, topic: TopicKeys, stored: 
 
 
 class TopicObjects(NamedTuple):
-    """Of a topic the first keys, in order: `is_whole` if these are all."""
+    """The first keys of a topic, in order. `is_whole` is true if the topic has no others."""
 
     topic: TopicKeys
     keys: tuple[str, ...]
@@ -178,10 +177,10 @@ class TopicObjects(NamedTuple):
 
 
 async def list_topics(store: ObjectStore, cluster_id: UUID) -> AsyncIterator[TopicObjects]:
-    """Yield every topic of which there is an object, each once, in the order of their keys.
+    """Yield each topic that has objects, in key order. Raises Rejected, Unavailable.
 
-    It costs about one list request for every thousand objects of small topics, and one more for each large one, whose other
-    objects are skipped. In memory are a thousand keys. Raises Refused, Unavailable.
+    This costs about one list request per thousand objects of small topics, plus one per large topic, whose remaining
+    objects are skipped. At most a thousand keys are held in memory.
     """
     prefix = cluster_prefix(cluster_id)
     after: str | None = ""
@@ -198,7 +197,7 @@ async def list_topics(store: ObjectStore, cluster_id: UUID) -> AsyncIterator[Top
                     yield TopicObjects(topic, tuple(keys), is_whole=True)
                 topic, keys = parsed.topic, []
             if len(keys) == FEW_KEYS:
-                # All keys of the topic are below this, and none of any other topic is in between.
+                # This key sorts after all keys of the topic and before those of the next topic.
                 after = topic.prefix[:-1] + _AFTER_SLASH
                 break
             keys.append(info.key)
@@ -214,9 +213,10 @@ def _name_of(topic: TopicKeys, key: str) -> TopicManifestName | None:
 
 
 async def sweep_purged(store: ObjectStore, cluster_id: UUID, purged: Collection[UUID]) -> int:
-    """Sweep every topic of a cluster that is in the bucket and whose id is `purged` for good; return how many objects.
+    """Sweep the topics whose ids are in `purged`, and return the number of deleted objects.
 
-    Where nothing landed since the last time, it only lists. Raises Refused, Unavailable: what is left is for the next time.
+    A topic that has only its final tombstone is skipped. Raises Rejected or Unavailable, and the next sweep then
+    resumes.
     """
     count = 0
     async for listing in list_topics(store, cluster_id):
@@ -227,11 +227,11 @@ async def sweep_purged(store: ObjectStore, cluster_id: UUID, purged: Collection[
 
 
 async def sweep(store: ObjectStore, topic: TopicKeys) -> int:
-    """Delete everything of a topic whose id is purged but its final tombstone; return how many objects.
+    """Delete all objects of a purged topic except its final tombstone, and return their number.
 
-    Keys that are none of ours stay. Raises Refused, Unavailable.
+    Unrecognized keys are kept. Raises Rejected, Unavailable.
     """
-    # First: from now on nobody takes what is left, or what lands late, for a topic.
+    # Write the tombstone first, so that remaining or late objects are never mistaken for a live topic.
     await write_topic_manifest(store, topic, final_tombstone(topic))
     count, after = 0, ""
     while True:

@@ -1,18 +1,18 @@
-"""The object store seam: the few operations on a bucket that tiered storage is built on.
+"""The object store interface on which tiered storage is built.
 
-`DirectoryStore` is the embedded default of `strandline dev`, `S3Store` speaks to S3-compatible servers.
-`RetryingStore` and `CountingStore` wrap any of them. `tests/harness/tiered/store_contract.py` holds all stores, those of
-the tests included, to this contract.
+`DirectoryStore` is the default of `strandline dev`, and `S3Store` supports S3-compatible servers. `RetryingStore` and
+`CountingStore` wrap any store. `tests/harness/tiered/store_contract.py` tests every store, including the fakes.
 
-What a store promises, and no more (design invariant 4 lives above it: every key is written by one process with one
-content):
+A store guarantees only the following:
 
-- an object becomes visible whole or not at all;
-- a read, and a list, see every put that returned before they began;
-- a put or delete whose outcome is unknown (`Unavailable`, cancellation) may still take effect at any later time;
-- `if_absent` is a second guard where the store supports it, never the only one.
+- An object becomes visible atomically.
+- A read or a listing sees every put that returned before it began.
+- A put or delete with an unknown outcome (`Unavailable`, cancellation) may still take effect at any later time.
+- `if_absent` is an additional safeguard where the store supports it. Callers must not rely on it.
 
-Segments are larger than a broker's memory. What is put is therefore a `Source`, which stores read in pieces.
+Callers ensure that each key is written by only one process and with only one content (design invariant 4).
+
+A segment can be larger than a broker's memory, so `put` accepts a `Source`, which the store reads in pieces.
 """
 
 from __future__ import annotations
@@ -27,22 +27,22 @@ from typing import NamedTuple, Protocol
 from crc32c import crc32c
 
 MAX_KEY_BYTES = 1024
-"""Longest key in UTF-8, as S3 has it."""
+"""S3's limit on the length of a key in UTF-8."""
 
 PIECE_BYTES = 256 << 10
-"""Bytes of one read from a source: large enough to be cheap, small beside everything else that a broker holds."""
+"""Size of one read from a source. It is large enough to amortize the call and small compared with a broker's memory."""
 
 
 class ObjectStoreError(Exception):
-    """Base of everything an object store raises on purpose."""
+    """Base class of all expected object store errors."""
 
 
 class NoSuchObject(ObjectStoreError):  # noqa: N818 - S3's name for it
-    """There is no object of that key."""
+    """No object has this key."""
 
 
 class AlreadyThere(ObjectStoreError):  # noqa: N818 - names what was found
-    """`put` with `if_absent`: the key is taken. Nothing was written."""
+    """A `put` with `if_absent` found an existing object. Nothing was written."""
 
 
 class InvalidKey(ObjectStoreError, ValueError):  # noqa: N818 - names what was found
@@ -50,9 +50,9 @@ class InvalidKey(ObjectStoreError, ValueError):  # noqa: N818 - names what was f
 
 
 class Unavailable(ObjectStoreError):  # noqa: N818 - names what was found
-    """The store cannot be reached or is overloaded; the outcome of a write is unknown. Retry with jitter.
+    """The store is unreachable or overloaded, and the outcome of a write is unknown. Retry with jitter.
 
-    `retry_after_s`: seconds the store asked to be left alone, None if it did not say.
+    `retry_after_s` is the delay that the store requested, if any.
     """
 
     def __init__(self, message: str, *, retry_after_s: float | None = None) -> None:
@@ -61,14 +61,14 @@ class Unavailable(ObjectStoreError):  # noqa: N818 - names what was found
 
 
 class DamagedAnswer(Unavailable):
-    """What arrived is not what was stored or asked for: cut short, or with a wrong checksum. The next try may be sound."""
+    """The response is truncated, fails its checksum or does not match the request. A retry may succeed."""
 
 
 class Refused(ObjectStoreError):  # noqa: N818 - names what was found
-    """The store answers, and says no until a person changes something: rights, credentials, bucket, region, clock.
+    """The store rejected the request because of permissions, credentials, the bucket, the region or the clock.
 
-    `reason` is one word for conditions, such as `AccessDenied` or `NoSuchBucket`. Nothing was written. Retrying at once is
-    of no use; what runs for ever tries again now and then.
+    Nothing was written. An administrator must fix the cause, so long-running callers retry only occasionally. `reason`
+    is a single word for conditions, such as `AccessDenied` or `NoSuchBucket`.
     """
 
     def __init__(self, reason: str, message: str) -> None:
@@ -77,7 +77,7 @@ class Refused(ObjectStoreError):  # noqa: N818 - names what was found
 
 
 class SourceFailed(ObjectStoreError):  # noqa: N818 - names what happened
-    """`put`: the content could not be read, or not as much as its size says. Nothing was written."""
+    """The content of a `put` was unreadable or shorter than its declared size. Nothing was written."""
 
 
 class ObjectInfo(NamedTuple):
@@ -88,7 +88,7 @@ class ObjectInfo(NamedTuple):
 
 
 def check_key(key: str) -> None:
-    """Raise InvalidKey for a key that some store would not take or would mistake for another."""
+    """Raise InvalidKey if any store would reject the key or confuse it with another."""
     if not key or len(key.encode()) > MAX_KEY_BYTES or "\\" in key or "\0" in key:
         raise InvalidKey(f"{key!r} is no object key")
     if any(part in ("", ".", "..") for part in key.split("/")):
@@ -96,10 +96,10 @@ def check_key(key: str) -> None:
 
 
 class Source(Protocol):
-    """The content of an object that is not in memory as a whole: segments are larger than a broker is.
+    """Object content that is read in pieces, because it may not fit in memory.
 
-    It may be read more than once, from several places at once, and from threads: a store computes a checksum before it
-    sends, and sends again what did not arrive. It must give the same bytes every time.
+    A store reads it repeatedly for checksums and retries, concurrently and from threads. It must always return the same
+    bytes.
     """
 
     @property
@@ -113,7 +113,7 @@ class Source(Protocol):
 
 
 Content = Sequence[bytes | memoryview] | Source
-"""What is put: parts that are in memory, in order, or a source to read from."""
+"""The content of a `put`: a sequence of in-memory buffers, or a source."""
 
 
 class ObjectStore(Protocol):
@@ -128,41 +128,40 @@ class ObjectStore(Protocol):
         ...
 
     async def get(self, key: str, start: int = 0, end: int | None = None) -> bytes:
-        """Return bytes [start, end) of an object, fewer where it ends earlier.
+        """Return bytes [start, end) of an object, or fewer if the object ends earlier.
 
-        Never fewer for any other reason: DamagedAnswer says that an answer was cut short.
-        Raises NoSuchObject, Refused, Unavailable.
+        A truncated response raises CorruptResponse. Also raises NoSuchObject, Rejected, Unavailable.
         """
         ...
 
     async def head(self, key: str) -> ObjectInfo:
-        """Return size of an object. Raises NoSuchObject, Refused, Unavailable."""
+        """Return the size of an object. Raises NoSuchObject, Rejected, Unavailable."""
         ...
 
     def list(self, prefix: str, *, after: str = "") -> AsyncIterator[ObjectInfo]:
         """Yield the objects whose key begins with `prefix` and is greater than `after`, in the order of UTF-8 bytes.
 
-        Raises Refused, Unavailable; what was yielded until then is right.
+        Raises Rejected or Unavailable. The objects yielded before the error remain valid.
         """
         ...
 
     async def copy(self, source: ObjectInfo, key: str) -> None:
-        """Store under `key` what lies under `source.key`, without sending it through here.
+        """Copy the object `source` to `key` on the server. The caller must verify the copy.
 
-        `source.size` says how much that is. What a store vouches for is its own copying: look at what came of it. Raises
-        InvalidKey, NoSuchObject, Refused (reason `NotImplemented` where a server cannot copy: read, and put), Unavailable.
+        Raises InvalidKey, NoSuchObject, Rejected, Unavailable. If the server cannot copy, the reason of Rejected is
+        `NotImplemented`, and the caller must download and upload the object instead.
         """
         ...
 
     async def delete(self, keys: Sequence[str]) -> None:
-        """Delete objects; those that are gone already are no error.
+        """Delete objects. A missing object is not an error.
 
-        Raises Refused, Unavailable: any of them may be left.
+        Raises Rejected or Unavailable, after which any of the objects may remain.
         """
         ...
 
     async def close(self) -> None:
-        """Let go of connections and threads."""
+        """Release connections and threads."""
         ...
 
 
@@ -198,7 +197,7 @@ def as_source(content: Content) -> Source:
 
 
 def read_exactly(source: Source, start: int, length: int) -> bytes | memoryview:
-    """Read from a source that may be wrong about itself; blocks. Raises SourceFailed."""
+    """Read from a source and verify the length of the result. Blocks. Raises SourceFailed."""
     try:
         piece = source.read(start, length)
     except OSError as error:
@@ -218,7 +217,7 @@ def pieces(source: Source, start: int = 0, length: int | None = None) -> Iterato
 
 
 def checksums(source: Source, start: int, length: int, *, md5: bool) -> tuple[str, str | None]:
-    """Return CRC-32C, and MD5 if wanted, of a range, in base64 as HTTP headers have them.
+    """Return the CRC-32C and optionally the MD5 of a range, in base64 for HTTP headers.
 
     Blocks. Raises SourceFailed.
     """

@@ -1,9 +1,8 @@
-"""Snapshots of committed group offsets: with them a bucket alone brings consumers back to where they were (invariant 6).
+"""Snapshots of committed group offsets, which let a restore recover consumer positions from the bucket (invariant 6).
 
-`__consumer_offsets` is compacted and stays local. Therefore the coordinator of each of its partitions writes a
-snapshot now and then, under its leader epoch and the next sequence. A snapshot is cut at the last stable offset: it
-holds what is committed, and nothing of undecided transactions. Each is whole; the greatest (epoch, sequence) counts.
-Pure.
+`__consumer_offsets` is compacted and therefore not tiered. Instead, the coordinator of each partition periodically
+writes a snapshot under its leader epoch and the next sequence. A snapshot is taken at the last stable offset, so it
+excludes open transactions. Each snapshot is complete, and the greatest (epoch, sequence) is authoritative.
 """
 
 from __future__ import annotations
@@ -29,10 +28,10 @@ _PARTITION = re.compile("0|[1-9][0-9]{0,9}")
 
 
 class CommittedOffset(NamedTuple):
-    """Where a group is in a partition.
+    """A group's committed offset in one partition.
 
-    `leader_epoch`: of the last record read, -1 if unknown. Times in ms since 1970; `expires_at_ms` is -1 unless the client
-    chose a time. `topic_id`: None if it is not known.
+    `leader_epoch` is the epoch of the last consumed record, or -1. Times are Unix milliseconds. `expires_at_ms` is -1
+    unless the client set an expiry time. `topic_id` is None if it is unknown.
     """
 
     offset: int
@@ -44,7 +43,7 @@ class CommittedOffset(NamedTuple):
 
 
 class TopicPartition(NamedTuple):
-    """A partition of a topic, by name, as groups commit."""
+    """A partition identified by topic name, as in an offset commit."""
 
     topic: str
     partition: int
@@ -57,7 +56,7 @@ Groups: TypeAlias = Mapping[str, Mapping[TopicPartition, CommittedOffset]]
 class OffsetsSnapshot:
     """Offsets of the groups of one partition of `__consumer_offsets`.
 
-    `end_offset`: the offset of that partition at which it is cut. `written_at_ms`: the wall clock, which decides nothing.
+    `end_offset` is the offset in that partition at which the snapshot was taken. `written_at_ms` is informational.
     """
 
     partition: int
@@ -81,7 +80,7 @@ def encode_offsets(snapshot: OffsetsSnapshot) -> bytes:
 
 
 def encode_topic(topic: str, offsets: Mapping[int, CommittedOffset]) -> bytes:
-    """Return a topic of a group by its partitions, for `OffsetsEncoder.add_group`."""
+    """Encode a group's offsets in one topic, for `OffsetsEncoder.add_group`."""
     partitions = {
         str(partition): [*committed[:-1], None if committed.topic_id is None else str(committed.topic_id)]
         for partition, committed in offsets.items()
@@ -90,9 +89,9 @@ def encode_topic(topic: str, offsets: Mapping[int, CommittedOffset]) -> bytes:
 
 
 class OffsetsEncoder:
-    """Encodes a snapshot piece by piece, so that an event loop is never busy for long; the bytes are `encode_offsets`'.
+    """Encodes a snapshot incrementally, so that the caller can yield to the event loop between groups.
 
-    Its memory is that of the object.
+    The output equals that of `encode_offsets`, and is held in memory until `finish`.
     """
 
     def __init__(self, partition: int, name: OffsetsName, end_offset: int, *, written_at_ms: int) -> None:
@@ -108,7 +107,7 @@ class OffsetsEncoder:
         self._is_first = True
 
     def add_group(self, group: str, topics: Iterable[bytes]) -> None:
-        """Take the next group, in ascending order, with what `encode_topic` made of its topics, in ascending order."""
+        """Add a group with the results of `encode_topic`. Groups and topics must be added in ascending order."""
         head = b"%s%s:{" % (b"" if self._is_first else b",", orjson.dumps(group))
         self._is_first = False
         self._open += head + b",".join(topics) + b"}"
@@ -127,7 +126,7 @@ class OffsetsEncoder:
 
 
 def decode_offsets(data: bytes) -> OffsetsSnapshot:
-    """Return the snapshot in an object. Raises FormatError, of which UnsupportedVersion is one."""
+    """Decode a snapshot. Raises FormatError or its subclass UnsupportedVersion."""
     fields = envelope.decode(MAGIC, VERSION, data)
     snapshot = OffsetsSnapshot(
         partition=fields.number("partition"),

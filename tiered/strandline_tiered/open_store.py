@@ -12,14 +12,14 @@ from strandline_tiered.retrying_store import RetryingStore, RetryPolicy
 
 @dataclass(frozen=True, slots=True)
 class OpenBucket:
-    """A bucket in use. `store` tries again by itself; `counts` are what reached the bucket."""
+    """An open bucket. `store` retries failed requests, and `counts` includes every attempt."""
 
     store: RetryingStore
     counts: RequestCounts
     name: str
-    """As people know it, for logs and conditions."""
+    """The name shown in logs and conditions."""
     part_bytes: int | None
-    """Larger objects are uploaded in parts of this size; None: there are no parts."""
+    """Larger objects are uploaded in parts of this size. None if the store has no multipart uploads."""
 
 
 def open_bucket(
@@ -32,14 +32,14 @@ def open_bucket(
     credentials_directory: str | None = None,
     retries: RetryPolicy | None = None,
 ) -> OpenBucket:
-    """Open a bucket; nothing is sent yet, and `store.close()` closes it. Raises ValueError for what names no bucket.
+    """Open a bucket without sending a request. Close it with `store.close()`. Raises ValueError for an invalid name.
 
-    All but `retries` is of use for S3 only, see `S3Config`.
+    All options except `retries` apply only to S3. See `S3Config`.
     """
     store: ObjectStore
     part_bytes = None
     if bucket.startswith("s3://"):
-        # What comes with it is large, and of no use to those without S3.
+        # Imported lazily, because brokers without S3 should not pay for these modules.
         from strandline_tiered.s3_client import S3Config
         from strandline_tiered.s3_store import S3Store
 

@@ -1,9 +1,10 @@
-"""Finds out what a bucket can do: S3 servers differ, and some silently ignore what they do not know.
+"""Tests the capabilities of a bucket, because S3 servers differ and some silently ignore unsupported features.
 
-A broker does so when it starts, and reports the result (condition, metric, log). Safety never depends on it (design
-7.3): conditional writes are a second guard. Everything else is needed, so a store without it is refused by name.
+A broker runs the probe at startup and reports the result in a condition, a metric and the log. Conditional writes are
+optional, because safety never depends on them (design 7.3). If any other capability is missing, the result names it and
+marks the bucket as unusable.
 
-The probe writes below `<prefix>/` keys that nobody else uses, and removes them.
+The probe writes random keys under `.probe/` and deletes them afterwards.
 """
 
 from __future__ import annotations
@@ -26,9 +27,9 @@ SMALL_BYTES = 1000
 
 @dataclass(frozen=True, slots=True)
 class Capabilities:
-    """What was found. `trouble` is empty if all that is needed works, else says what does not, for people.
+    """The result of a probe. `problem` describes what failed, and is empty if the bucket is usable.
 
-    `reason` is one word for a condition: `Ready`, `Unavailable`, what a `Refused` said, or `Unusable`.
+    `reason` is a single word for a condition: `Ready`, `Unavailable`, `Unusable` or the reason of a `Rejected`.
     """
 
     reason: str = "Ready"
@@ -37,9 +38,9 @@ class Capabilities:
     list_after_put: bool = False
     delete: bool = False
     large_objects: bool | None = None
-    """Uploads in parts; None: not tried."""
+    """Whether multipart uploads work. None if they were not tested."""
     conditional_writes: bool = False
-    """Whether a second put with `if_absent` was refused. Where not, the guards of the protocol stand alone."""
+    """Whether a second put with `if_absent` was rejected. The protocol is safe either way."""
 
     @property
     def usable(self) -> bool:
@@ -47,7 +48,7 @@ class Capabilities:
         return not self.trouble
 
     def describe(self) -> str:
-        """Say it in one line, for logs and conditions."""
+        """Return a one-line summary for logs and conditions."""
         if self.trouble:
             return self.trouble
         guard = "honoured" if self.conditional_writes else "ignored (not needed for safety)"
@@ -58,9 +59,9 @@ class Capabilities:
 async def probe(
     store: ObjectStore, *, large_bytes: int = 0, rng: random.Random | None = None
 ) -> Capabilities:
-    """Try everything once. Never raises ObjectStoreError: what fails is in the answer.
+    """Test each capability once. Store errors are reported in the result instead of being raised.
 
-    `large_bytes`: size of an object that is uploaded in parts, more than the store's part size; 0 leaves that out.
+    `large_bytes` is the size of a multipart test upload and must exceed the store's part size. 0 skips that test.
     """
     key = f"{PROBE_PREFIX}/{(rng or random.Random()).getrandbits(128):032x}"  # noqa: S311 - no secret
     found = Capabilities()
@@ -118,7 +119,7 @@ async def _probe_delete(store: ObjectStore, keys: list[str], found: Capabilities
 
 
 def _judge(found: Capabilities) -> Capabilities:
-    """Name what is needed and missing."""
+    """Mark the bucket as unusable if a required capability is missing."""
     missing = [
         words
         for works, words in (

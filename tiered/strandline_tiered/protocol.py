@@ -1,23 +1,23 @@
-"""The tiering protocol of one leader epoch (design 7.3): claim, then read; write, then look.
+"""The tiering protocol of one leader epoch, as a pure state machine (design 7.3).
 
-It lets one leader after the other own a partition's part of the bucket, although requests of deposed leaders may land
-at any later time. Pure: `step(state, event, context) -> (state, effects)`. `protocol_messages` defines events and
-effects, `protocol_rules` the rules that the model checker switches off one by one.
+Successive leaders own a partition's prefix in turn, even though a deposed leader's requests may land at any later time.
+The interface is `step(state, event, context) -> (state, effects)`. `protocol_messages` defines the events and effects,
+and `protocol_rules` the safety rules that the model checker disables one by one.
 
-1. A new leader stores its *claim*. Only then it lists, and loads the highest manifest below its epoch.
-2. It uploads from the manifest's end on, and writes manifests of its own, one after the other, each with a new
-   sequence.
-3. Behind each manifest it *looks*: it lists what higher epochs wrote. If there is nothing, whoever leads later will
-   find this manifest or one that follows from it, because their claims come later than the manifest. So it is
-   *confirmed*: what it holds may be deleted locally, what it no longer holds, in the bucket. Whatever is deleted was
-   authorised this way.
-4. If there is a claim or manifest of a higher epoch, this leader is superseded, and stops.
+1. A new leader first stores its *claim*. Only then does it list the manifests and load the newest one below its epoch.
+2. The leader uploads segments from that manifest's end offset. It writes its own manifests one at a time, each with a
+   new sequence.
+3. After each manifest, the leader *checks for a successor* by listing the claims and manifests of higher epochs. If
+   there are none, every future leader will claim after this manifest was stored, and will therefore load it or a
+   descendant. The manifest is then *confirmed*. The records that it contains may be deleted locally, and the objects
+   that it no longer references may be deleted from the bucket. Every deletion is authorized this way.
+4. If the listing shows a claim or manifest of a higher epoch, the leader is superseded and stops.
 
-After an unclean election the local log may lack what the manifest has, or have other records. Then the log starts
-again, empty, where the next upload begins, and the leader takes records only behind a confirmed manifest of its own:
-a deposed leader's manifest may land late, and would otherwise contradict them.
+After an unclean election, the local log may be shorter than the manifest or diverge from it. The log is then reset to be
+empty at the offset of the next upload. The leader accepts records only after it has confirmed a manifest of its own,
+because a deposed leader's late manifest could otherwise contradict them.
 
-The *draft* is what the next manifest will hold. Nobody else knows anything of it before it is published.
+The *draft* is the content of the next manifest. It is private to the leader until it is published.
 """
 
 from __future__ import annotations
@@ -81,14 +81,14 @@ from strandline_tiered.protocol_messages import (
 from strandline_tiered.protocol_rules import RULES, Rules
 
 MAX_CONDEMNED = 8000
-"""Names that wait to be deleted beyond that are forgotten, and left to the scrub of a later epoch."""
+"""Maximum number of names queued for deletion. Further objects are left to the scrub of a later epoch."""
 
 MAX_DELETE = 1000
-"""Objects in one request, as S3 has it."""
+"""S3's limit on the keys in one delete request."""
 
 
 class ArchiverPhase(Enum):
-    """How far a leadership is.
+    """The phase of the protocol within one leader epoch.
 
     CLAIMING --claim stored--> LISTING --nothing is there--------------+
                                |     ^                                 |
@@ -111,10 +111,10 @@ class ArchiverPhase(Enum):
 
 @dataclass(frozen=True, slots=True)
 class LocalLog:
-    """What a leader's log is like when a step is taken.
+    """A snapshot of the leader's log, taken for one step.
 
-    `log_start`: first offset for readers, as far as it knows. `start_offset`: first offset that is on its disk.
-    `sealed`: sealed segments in order; those that end at or below the manifest's end may be left out.
+    `log_start` is the first offset visible to readers, and `start_offset` is the first offset on disk. `sealed` lists
+    the sealed segments in order. It may omit those that end at or below the manifest's end offset.
     """
 
     log_start: int
@@ -128,7 +128,7 @@ class LocalLog:
 
 @dataclass(frozen=True, slots=True)
 class PendingUpload:
-    """Records [start_offset, end_offset) that are being uploaded; `entry` once they are, and others before them are not."""
+    """An upload of [start_offset, end_offset). `entry` is set once it has finished and waits for earlier uploads."""
 
     start_offset: int
     end_offset: int
@@ -137,7 +137,7 @@ class PendingUpload:
 
 @dataclass(frozen=True, slots=True)
 class Garbage:
-    """A name that manifests from sequence `since` on do not hold. It may be deleted once such a one is confirmed."""
+    """An object that no manifest from sequence `since` on references. It is deletable once such a manifest is confirmed."""
 
     name: Name
     since: int
@@ -145,14 +145,18 @@ class Garbage:
 
 @dataclass(frozen=True, slots=True)
 class ArchiverState:
-    """The tiering of one partition under one leader epoch.
+    """The tiering state of one partition in one leader epoch.
 
-    `may_write`: False for a leader that resumed its epoch after a clean stop (design 3.3): it claims and serves, no more.
-    `recovering`: the election was unclean, or may have lost bytes, and nobody has recovered since.
-    `draft`: what the next manifest will hold; `is_dirty`: it differs from the last one written. `published`: the manifest
-    known to be in the bucket, which readers use: at first the one that was loaded. `confirmed`: one of its own, behind
-    which a listing showed no successor. `sequence`: the highest one used. `problem`: why it is stuck. `given_up`: records
-    below it were deleted by a person while it was.
+    - `may_write`: False if the leader resumed its epoch after a clean stop (design 3.3). It then only claims and reads.
+    - `recovering`: the election was unclean or may have lost data, and no leader has recovered since.
+    - `draft`: the content of the next manifest. `is_dirty` is true if it differs from the last one written.
+    - `published`: the newest manifest known to be in the bucket, initially the loaded one. Readers use it.
+    - `confirmed`: the newest manifest of this epoch after which a listing showed no successor.
+    - `loading`, `writing`, `confirming`: the manifest that is being read, stored or checked for a successor.
+    - `sequence`: the highest sequence used so far.
+    - `garbage`, `condemned`, `deleting`: objects that await a confirmation, may be deleted, or are being deleted.
+    - `problem`: why the archiver is stuck.
+    - `given_up`: the offset below which an administrator deleted the records while the archiver was stuck.
     """
 
     topic_id: UUID
@@ -181,16 +185,16 @@ class ArchiverState:
 
     @property
     def tiered_through(self) -> int | None:
-        """Below it, leader and followers may delete locally; new replicas start there. None as long as nobody may."""
+        """The offset below which replicas may delete local data and new replicas need none. None until confirmed."""
         return self.confirmed.end_offset if self.confirmed is not None else None
 
 
 @dataclass(frozen=True, slots=True)
 class Context:
-    """What a step may know besides the state: the local log, the wall clock (ms), which decides nothing, and limits.
+    """The inputs of a step besides the state and the event. `now_ms` is only recorded in manifests.
 
-    `max_uploads`: how many segments are under way, or wait for others before them. `tail_entries`, `page_entries`: see
-    `spillable`.
+    `max_uploads` limits the uploads that are running or waiting for earlier ones. See `spillable` for `tail_entries` and
+    `page_entries`.
     """
 
     local: LocalLog
@@ -207,31 +211,30 @@ Step: TypeAlias = tuple[ArchiverState, tuple[Effect, ...]]
 def begin(
     topic_id: UUID, partition: int, leader_epoch: int, *, may_write: bool = True, recovering: bool = False
 ) -> Step:
-    """Return the leadership of an epoch that begins, and what is to be done first.
+    """Return the initial state and effects of a leader epoch. See `ArchiverState` for the flags.
 
-    `may_write`: whether this incarnation got this epoch. A leader that resumes an epoch claims it, too, because the claim
-    of its life before may not have been stored. Without a claim a deposed leader could still confirm a manifest, and
-    delete objects that this one goes on reading.
-    `recovering`: whether the election was unclean, or an earlier one was, from which nobody has recovered.
+    A leader that resumes an epoch also writes the claim, because its previous incarnation may have stopped before the
+    claim was stored. Without a claim, a deposed leader could still confirm a manifest and delete objects that this
+    leader is reading.
     """
     state = ArchiverState(topic_id, partition, leader_epoch, may_write, recovering, ArchiverPhase.CLAIMING)
     return state, (PutClaim(ClaimName(leader_epoch)),)
 
 
 def may_append(state: ArchiverState, rules: Rules = RULES) -> bool:
-    """Whether the leader may take records from producers."""
+    """Whether the leader may accept records from producers."""
     return rules.may_append(state.recovering, state.confirmed is not None)
 
 
 def step(state: ArchiverState, event: Event, context: Context) -> Step:
-    """Return the state after an event, and what is to be done."""
+    """Return the state after an event, and the effects to execute."""
     state, effects = _hear(state, event, context)
     for effect in effects:
         if isinstance(effect, ResetLocalLog):
-            # What the log was is of no concern any more: none of it may be uploaded.
+            # The old log is about to be discarded, so the rest of this step must not upload any of it.
             context = replace(context, local=_started_again(effect))
     if state.phase is ArchiverPhase.READY and state.may_write:
-        # What a leader does after every event, in this order, as far as it can.
+        # After every event, start whatever work has become possible. The order matters.
         for move in (_absorb, _plan_uploads, _plan_pages, _write, _look, _delete):
             state, more = move(state, context)
             effects += more
@@ -264,7 +267,7 @@ def _hear(state: ArchiverState, event: Event, context: Context) -> Step:
                 return _stuck(state, f"{name} says that it is {manifest.name}")
             return _loaded(state, manifest, context)
         case NotFound(ReadManifest()) if state.phase is ArchiverPhase.LOADING:
-            # Superseded by a higher one meanwhile, and collected: that one is there now.
+            # A newer manifest replaced this one after the listing, so list again.
             return replace(state, phase=ArchiverPhase.LISTING, loading=None), (ListManifests(),)
         case Damaged(ReadManifest(name), problem) if state.phase is ArchiverPhase.LOADING:
             return _damaged(state, name, problem, context)
@@ -279,7 +282,7 @@ def _hear(state: ArchiverState, event: Event, context: Context) -> Step:
         case PageRead(page, entries):
             return _page_read(state, page, entries, context), ()
         case NotFound(ReadPage(page)):
-            # Retention goes no further in this epoch; everything else does.
+            # Retention cannot proceed in this epoch, but all other work continues.
             return replace(state, problem=f"{page.name} is gone"), (Report(f"{page.name} is gone"),)
         case Damaged(ReadPage(page), problem):
             return replace(state, problem=problem), (Report(f"{page.name}: {problem}"),)
@@ -289,7 +292,7 @@ def _hear(state: ArchiverState, event: Event, context: Context) -> Step:
             return replace(state, deleting=()), ()
         case Failed(effect):
             return _failed(state, effect)
-        case _:  # LogChanged, and answers to questions that are no longer open
+        case _:  # LogChanged, and stale results
             return state, ()
 
 
@@ -315,7 +318,7 @@ def _failed(state: ArchiverState, effect: Effect) -> Step:
 
 
 def _listed(state: ArchiverState, names: tuple[Name, ...], context: Context) -> Step:
-    """Load the highest manifest below the own epoch, or begin with nothing where there is none."""
+    """Load the newest manifest below this epoch, or start with an empty one if there is none."""
     rules = context.rules
     below = [
         name
@@ -326,14 +329,14 @@ def _listed(state: ArchiverState, names: tuple[Name, ...], context: Context) -> 
         loading = max(below)
         return replace(state, phase=ArchiverPhase.LOADING, loading=loading), (ReadManifest(loading),)
     if rules.shows_successor(names, state.leader_epoch):
-        # Its manifest may be the only one that is left.
+        # The successor may have collected all older manifests, so the bucket must not be treated as empty.
         return _superseded(state)
     nothing = empty_manifest(state.topic_id, state.partition, context.local.log_start)
     return _loaded(state, nothing, context)
 
 
 def _loaded(state: ArchiverState, manifest: Manifest, context: Context) -> Step:
-    """Begin with this manifest, unless it contradicts the local log. After an unclean election the log may have to go."""
+    """Adopt a manifest unless it contradicts the local log. After an unclean election, reset the log instead."""
     local, rules = context.local, context.rules
     log_start = max(local.log_start, state.given_up)
     if (manifest.topic_id, manifest.partition) != (state.topic_id, state.partition):
@@ -351,7 +354,7 @@ def _loaded(state: ArchiverState, manifest: Manifest, context: Context) -> Step:
         agreed = agree_until(manifest.epochs, manifest.end_offset, local.epochs, local.end_offset)
     effects: tuple[Effect, ...] = ()
     lacks = rules.must_start_again(agreed, manifest.end_offset)
-    # Where the log start lies above the end, what is appended below it would be deleted already.
+    # If the local log ends below the manifest's log start, new records would get offsets that are already deleted.
     lacks = lacks or rules.must_start_again(local.end_offset, manifest.upload_from)
     if lacks and not state.recovering:
         problem = f"{manifest.name} ends at {manifest.end_offset}; the local log agrees to {agreed}"
@@ -376,7 +379,7 @@ def _loaded(state: ArchiverState, manifest: Manifest, context: Context) -> Step:
 
 
 def _knows_nothing(state: ArchiverState, manifest: Manifest, local: LocalLog) -> bool:
-    """Whether a log is empty and has no history, as one that was interrupted when it started again."""
+    """Whether the log is empty and has no earlier epochs, which is the state after an interrupted reset."""
     is_empty = local.start_offset == local.end_offset
     return (
         is_empty
@@ -386,10 +389,10 @@ def _knows_nothing(state: ArchiverState, manifest: Manifest, local: LocalLog) ->
 
 
 def _give_up(state: ArchiverState, log_start: int, context: Context) -> Step:
-    """Claim again if a person deletes everything that is not in the local log: what the bucket lacks of it is not missed.
+    """Resume a stuck archiver if an administrator deletes all records that are not in the local log.
 
-    Nothing is decided by what is absent: the deletion is a person's, and holds once a manifest with this log start is
-    confirmed, like any other (design 7.3).
+    Missing objects then no longer matter. The deletion is explicit, not inferred from their absence, and like any other
+    it takes effect when a manifest with the new log start is confirmed (design 7.3).
     """
     log_start = min(log_start, context.local.high_watermark)
     if not state.may_write or log_start <= state.given_up or log_start < context.local.start_offset:
@@ -399,7 +402,7 @@ def _give_up(state: ArchiverState, log_start: int, context: Context) -> Step:
 
 
 def _damaged(state: ArchiverState, name: ManifestName, problem: str, context: Context) -> Step:
-    """Stop at the highest manifest if it cannot be read, unless a person gave up all that it may have named."""
+    """Stop at an unreadable manifest, unless an administrator has deleted all records that are not in the local log."""
     if state.given_up and state.given_up >= context.local.start_offset:
         nothing = empty_manifest(state.topic_id, state.partition, state.given_up)
         return _loaded(state, nothing, context)
@@ -407,7 +410,7 @@ def _damaged(state: ArchiverState, name: ManifestName, problem: str, context: Co
 
 
 def _absorb(state: ArchiverState, context: Context) -> Step:
-    """Let the draft have what is uploaded and follows it."""
+    """Move the finished uploads that continue the draft into it."""
     assert state.draft is not None
     draft, uploads = state.draft, state.uploads
     useless: list[Name] = []
@@ -423,7 +426,7 @@ def _absorb(state: ArchiverState, context: Context) -> Step:
 
 
 def _plan_uploads(state: ArchiverState, context: Context) -> Step:
-    """Ask for uploads of what is sealed and committed behind the draft, as many as may be under way at once."""
+    """Start uploads of the sealed, committed segments after the draft, up to `max_uploads`."""
     assert state.draft is not None
     local = context.local
     end = context.rules.uploadable_end(local.high_watermark, local.last_stable_offset)
@@ -449,7 +452,7 @@ def _plan_uploads(state: ArchiverState, context: Context) -> Step:
 
 
 def _with_upload(state: ArchiverState, entry: Entry) -> ArchiverState:
-    """Note that a segment is in the bucket."""
+    """Record that an upload has finished."""
     return replace(
         state,
         uploads=tuple(
@@ -462,7 +465,7 @@ def _with_upload(state: ArchiverState, entry: Entry) -> ArchiverState:
 
 
 def _raise_log_start(state: ArchiverState, log_start: int, context: Context) -> ArchiverState:
-    """Let the next manifest have a log start, and no entries below it."""
+    """Raise the draft's log start and remove the entries below it."""
     assert state.draft is not None
     if log_start <= state.draft.log_start:
         return state
@@ -478,7 +481,7 @@ def _forget_entries(state: ArchiverState, context: Context) -> ArchiverState:
 
 
 def _need_page(state: ArchiverState) -> Step:
-    """Ask for the first part, if that is a page."""
+    """Request the draft's first part if it is a page."""
     assert state.draft is not None
     first = state.draft.parts[0] if state.draft.parts else None
     if state.is_unspilling or not isinstance(first, PageRef):
@@ -487,7 +490,7 @@ def _need_page(state: ArchiverState) -> Step:
 
 
 def _plan_pages(state: ArchiverState, context: Context) -> Step:
-    """Ask for a page to be stored where entries are many, and for the first one when the log start is in it."""
+    """Load the first page if the log start has passed its beginning, and spill a new page if there are enough entries."""
     draft = state.draft
     assert draft is not None
     effects: tuple[Effect, ...] = ()
@@ -498,12 +501,12 @@ def _plan_pages(state: ArchiverState, context: Context) -> Step:
 
 
 def _page_stored(state: ArchiverState, page: PageRef, context: Context) -> ArchiverState:
-    """Let the draft refer to a page instead of its entries."""
+    """Replace the draft's entries with a reference to the page that now holds them."""
     draft = state.draft
     assert draft is not None
     state = replace(state, is_spilling=False)
     if not page.holds(spillable(draft, context.tail_entries, context.page_entries)):
-        # Retention was faster.
+        # Retention changed the entries while the page was being stored.
         return _with_garbage(state, [page.name], context.rules)
     return replace(state, draft=apply(draft, Spilled(page)), is_dirty=True)
 
@@ -511,7 +514,7 @@ def _page_stored(state: ArchiverState, page: PageRef, context: Context) -> Archi
 def _page_read(
     state: ArchiverState, page: PageRef, entries: tuple[Entry, ...], context: Context
 ) -> ArchiverState:
-    """Let the draft have the entries of its first page again."""
+    """Replace the draft's first page with its entries."""
     assert state.draft is not None
     assert page == state.draft.parts[0], "only the first page is read, and nothing passes it"
     state = replace(state, is_unspilling=False, draft=apply(state.draft, Unspilled(entries)), is_dirty=True)
@@ -521,7 +524,7 @@ def _page_read(
 
 
 def _write(state: ArchiverState, context: Context) -> Step:
-    """Write the draft, unless a manifest is being written, or nothing is new."""
+    """Write the draft if it has changed and no other manifest is being written."""
     assert state.draft is not None
     assert state.published is not None
     if not state.is_dirty or state.writing is not None:
@@ -542,7 +545,7 @@ def _write(state: ArchiverState, context: Context) -> Step:
 
 
 def _look(state: ArchiverState, context: Context) -> Step:
-    """Look behind the newest manifest that is stored, unless that was done."""
+    """Check for a successor if the newest stored manifest is not confirmed yet."""
     published = state.published
     assert published is not None
     if state.looking is not None or not context.rules.is_own(published.name, state.leader_epoch):
@@ -553,7 +556,7 @@ def _look(state: ArchiverState, context: Context) -> Step:
 
 
 def _looked(state: ArchiverState, names: tuple[Name, ...], context: Context) -> Step:
-    """Confirm the manifest that was looked behind, and condemn what it does not hold; or stop: a successor is there."""
+    """Stop if there is a successor. Otherwise confirm the manifest and release the garbage that it covers."""
     assert state.looking is not None
     if context.rules.shows_successor(names, state.leader_epoch):
         return _superseded(state)
@@ -566,7 +569,7 @@ def _looked(state: ArchiverState, names: tuple[Name, ...], context: Context) -> 
 
 
 def _delete(state: ArchiverState, context: Context) -> Step:
-    """Ask for deletions, one request at a time."""
+    """Delete condemned objects, one request at a time."""
     if state.deleting or not state.condemned:
         return state, ()
     names = state.condemned[:MAX_DELETE]
@@ -574,16 +577,16 @@ def _delete(state: ArchiverState, context: Context) -> Step:
 
 
 def _scrub(state: ArchiverState, context: Context) -> Step:
-    """Ask for a listing of everything, once a manifest of this epoch is stored."""
+    """List the whole partition, provided that a manifest of this epoch is stored."""
     assert state.published is not None
     if not context.rules.is_own(state.published.name, state.leader_epoch):
-        # The next scrub will find a manifest of this epoch.
+        # Write a manifest now, so that the next scrub can run.
         return replace(state, is_dirty=True), ()
     return replace(state, is_scrubbing=True), (ListAll(),)
 
 
 def _scrubbed(state: ArchiverState, names: tuple[Name, ...], context: Context) -> Step:
-    """Condemn what no manifest references: the listing came behind a manifest of this epoch, and is the look as well."""
+    """Condemn unreferenced objects. The listing followed a manifest of this epoch, so it is also a successor check."""
     if context.rules.shows_successor(names, state.leader_epoch):
         return _superseded(state)
     state = replace(state, is_scrubbing=False)
@@ -594,10 +597,10 @@ def _scrubbed(state: ArchiverState, names: tuple[Name, ...], context: Context) -
 
 
 def uncollected(state: ArchiverState, names: tuple[Name, ...], rules: Rules = RULES) -> tuple[Name, ...]:
-    """Return what a scrub of this listing collects: manifests, claims, objects and pages of lower epochs.
+    """Return the manifests, claims, segments and pages of lower epochs that a scrub of this listing deletes.
 
-    Objects and pages only where the listing shows no manifest of a lower epoch that could name them: those go first. A page
-    that is still referenced hides which objects its entries name; where there is one, objects below its end stay.
+    Older manifests are deleted first. Segments and pages are deleted only when no older manifest that could reference
+    them remains. The scrub does not load pages, so it keeps all segments below the end of the last referenced page.
     """
     published = state.published
     assert published is not None
@@ -628,7 +631,7 @@ def uncollected(state: ArchiverState, names: tuple[Name, ...], rules: Rules = RU
 
 
 def _with_garbage(state: ArchiverState, names: Sequence[Name], rules: Rules) -> ArchiverState:
-    """Remember names that the draft does not hold any more, or never will."""
+    """Record objects that the draft no longer references, or never will."""
     if not names:
         return state
     since = rules.forgotten_from(state.sequence)
@@ -637,10 +640,10 @@ def _with_garbage(state: ArchiverState, names: Sequence[Name], rules: Rules) -> 
 
 
 def _superseded(state: ArchiverState) -> Step:
-    """Stop: a successor was seen."""
+    """Stop because a successor exists."""
     return replace(state, phase=ArchiverPhase.SUPERSEDED), ()
 
 
 def _stuck(state: ArchiverState, problem: str) -> Step:
-    """Stop: something cannot be true."""
+    """Stop because of an inconsistency that retrying cannot fix."""
     return replace(state, phase=ArchiverPhase.STUCK, problem=problem), (Report(problem),)

@@ -1,10 +1,10 @@
-"""What the tiering protocol asks for (effects), and what it hears (events). Values only.
+"""The effects that the tiering protocol requests, and the events that it receives.
 
-The archiver carries out an effect at once or later, in order where nothing else is said, and answers with one event:
-`Stored`, `Listed`, `ManifestRead`, `PageRead`, `SegmentUploaded`, `PageStored`, `Deleted`; or `NotFound`, `Damaged`;
-or `Failed`, after which a write may still have happened, or happen later. The protocol repeats an effect after
-`Failed`; the archiver waits before it carries it out again, with jitter. `Release`, `ResetLocalLog` and `Report` have
-no answer.
+The archiver executes effects in order, unless an effect states otherwise, and reports one event for each. On success the
+event is `Stored`, `Listed`, `ManifestRead`, `PageRead`, `SegmentUploaded`, `PageStored` or `Deleted`. Otherwise it is
+`NotFound`, `Damaged` or `Failed`. After `Failed`, a write may have taken effect or may still do so. The protocol then
+repeats the effect, and the archiver backs off with jitter before it retries. `Release`, `ResetLocalLog` and `Report`
+produce no event.
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ class SealedSegment:
     end_offset: int
 
 
-# What a leader asks for.
+# Effects.
 
 
 @dataclass(frozen=True, slots=True)
 class PutClaim:
-    """Store an empty object. Always the same one."""
+    """Store the epoch's claim, which is an empty object."""
 
     name: ClaimName
 
@@ -49,10 +49,10 @@ class ReadManifest:
 
 @dataclass(frozen=True, slots=True)
 class ResetLocalLog:
-    """Drop the local log, and start again, empty, at an offset, with these epochs, before any other step is taken.
+    """Discard the local log and restart it empty at `start_offset` with these epochs, before the next step.
 
-    The producer snapshot of the end of `last` is in its object, if it is an entry, or of the last one in that page. Records
-    between that and `start_offset` were deleted.
+    The producer snapshot comes from the object of `last`, or of its last entry if `last` is a page. Any records between
+    that object's end and `start_offset` were deleted.
     """
 
     start_offset: int
@@ -63,7 +63,7 @@ class ResetLocalLog:
 
 @dataclass(frozen=True, slots=True)
 class Upload:
-    """Upload a whole segment under a new name, and report the entry that stands for it from `start_offset` on."""
+    """Upload a whole segment under a new name, and report an entry that starts at `start_offset`."""
 
     start_offset: int
     segment: SealedSegment
@@ -85,35 +85,35 @@ class ReadPage:
 
 @dataclass(frozen=True, slots=True)
 class PutManifest:
-    """Store a manifest under its name. After `Failed` it is never sent again: the next one has another name."""
+    """Store a manifest. After `Failed` it is never resent, and the next attempt uses a new name."""
 
     manifest: Manifest
 
 
 @dataclass(frozen=True, slots=True)
 class Look:
-    """List `keys.MANIFESTS` behind the own epoch (`PartitionKeys.after_epoch`). `name`: what was written before."""
+    """List the claims and manifests of higher epochs, in order to confirm the stored manifest `name`."""
 
     name: ManifestName
 
 
 @dataclass(frozen=True, slots=True)
 class ListAll:
-    """List everything of the partition, for a scrub."""
+    """List all objects of the partition, for a scrub."""
 
 
 @dataclass(frozen=True, slots=True)
 class Delete:
-    """Delete objects, whenever."""
+    """Delete objects. This effect may be executed out of order."""
 
     names: tuple[Name, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Release:
-    """From now on local segments below `tiered_through` may be deleted here and by followers of this epoch.
+    """Allows the leader and the followers of this epoch to delete local segments below `tiered_through`.
 
-    `log_start`: what followers may be told, and readers shown, for good.
+    `log_start` is now durable and may be exposed to followers and clients.
     """
 
     tiered_through: int
@@ -122,7 +122,7 @@ class Release:
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """Tell people: something is wrong that no retry mends. What still works goes on."""
+    """Report a problem that retrying cannot fix. Unaffected work continues."""
 
     problem: str
 
@@ -144,7 +144,7 @@ Effect: TypeAlias = (
 )
 
 
-# What a leader hears.
+# Events.
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,9 +154,10 @@ class LogChanged:
 
 @dataclass(frozen=True, slots=True)
 class RaiseLogStart:
-    """Retention, or a client, wants records below to be gone. Ignored while not ready: ask again.
+    """Retention or a client requests the deletion of the records below `log_start`.
 
-    A leader that is stuck hears it from clients only, and may begin anew: they give up what the bucket cannot bring back.
+    The event is ignored until the archiver is ready, so the caller must repeat it. A stuck archiver receives it only
+    from clients, and resumes if they have given up all records that are not in the local log.
     """
 
     log_start: int
@@ -164,12 +165,12 @@ class RaiseLogStart:
 
 @dataclass(frozen=True, slots=True)
 class PageNeeded:
-    """Retention has reached the first page, and has to know its entries."""
+    """Retention has reached the first page and needs its entries."""
 
 
 @dataclass(frozen=True, slots=True)
 class ScrubDue:
-    """It is time to look for objects that nobody needs."""
+    """It is time to search for unreferenced objects."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -181,7 +182,7 @@ class Stored:
 
 @dataclass(frozen=True, slots=True)
 class Listed:
-    """What a listing showed. Names that are none of ours are left out."""
+    """The result of a listing, without unrecognized keys."""
 
     effect: ListManifests | Look | ListAll
     names: tuple[Name, ...]
@@ -219,7 +220,7 @@ class PageStored:
 
 @dataclass(frozen=True, slots=True)
 class Deleted:
-    """Objects are gone."""
+    """Objects were deleted."""
 
     names: tuple[Name, ...]
 
@@ -233,7 +234,7 @@ class NotFound:
 
 @dataclass(frozen=True, slots=True)
 class Damaged:
-    """An object cannot be decoded, or is of a later version."""
+    """An object is corrupt or has a newer format version."""
 
     effect: ReadManifest | ReadPage
     problem: str
@@ -241,7 +242,7 @@ class Damaged:
 
 @dataclass(frozen=True, slots=True)
 class Failed:
-    """The bucket is away, or answered with an error: the outcome of a write is unknown."""
+    """The bucket is unavailable or returned an error. The outcome of a write is unknown."""
 
     effect: Effect
 

@@ -1,7 +1,7 @@
-"""The rules of the tiering protocol (design 7.3), one predicate each. Pure.
+"""The safety rules of the tiering protocol (design 7.3), as pure functions.
 
-They stand apart from `protocol` so that the model checker in `tests/model/` can switch each off and show what is lost
-without it.
+They are separate from `protocol` so that the model checker in `tests/model/` can disable each one and show that it is
+necessary.
 """
 
 from __future__ import annotations
@@ -13,20 +13,17 @@ from strandline_tiered.keys import ClaimName, ManifestName, Name
 
 
 def is_loadable(name: ManifestName, leader_epoch: int, may_write: bool) -> bool:
-    """Whether a leader may begin with this manifest: one below its epoch, or, if it only resumes to serve, of it."""
+    """Whether a leader may start from this manifest: one of a lower epoch, or of its own epoch if it is read-only."""
     return name.leader_epoch < leader_epoch or (not may_write and name.leader_epoch == leader_epoch)
 
 
 def next_sequence(sequence: int, stored: int) -> int:
-    """Return the sequence of the next attempt, above all that were used, not only above what is known to be stored.
-
-    An attempt with an unknown outcome may land at any time.
-    """
+    """Return a sequence above every attempted one, because an attempt with an unknown outcome may still land."""
     return max(sequence, stored) + 1
 
 
 def is_own(name: ManifestName, leader_epoch: int) -> bool:
-    """Whether a manifest may authorise deletions: only one of the leader's own epoch stands above what zombies write."""
+    """Whether a manifest is of this epoch. Only such a manifest outranks zombie writes and may authorize deletions."""
     return name.leader_epoch == leader_epoch and name.sequence > 0
 
 
@@ -38,33 +35,33 @@ def shows_successor(names: Iterable[Name], leader_epoch: int) -> bool:
 
 
 def forgotten_from(sequence: int) -> int:
-    """Return the first sequence whose manifest lacks what was removed when `sequence` was the last one used."""
+    """Return the first sequence whose manifest reflects a removal made when `sequence` was the last one used."""
     return sequence + 1
 
 
 def is_collectable(name_epoch: int, leader_epoch: int) -> bool:
-    """Whether an object that no manifest references may be collected: not what may be published yet."""
+    """Whether an unreferenced object may be deleted. An object of the current epoch may still be published."""
     return name_epoch < leader_epoch
 
 
 def uploadable_end(high_watermark: int, last_stable_offset: int) -> int:
-    """Return the offset below which data may be uploaded: committed, and of decided transactions only."""
+    """Return the offset below which records may be uploaded: they are committed and in no open transaction."""
     return min(high_watermark, last_stable_offset)
 
 
 def must_start_again(agreed_end: int, manifest_end: int) -> bool:
-    """Whether a log has to be dropped after an unclean election: the manifest has other or more records."""
+    """Whether the log must be reset after an unclean election, because it is shorter than the manifest or diverges."""
     return agreed_end < manifest_end
 
 
 def may_append(recovering: bool, confirmed: bool) -> bool:
-    """Whether a leader may take records: after an unclean election only behind a manifest of its own."""
+    """Whether a leader may accept records. After an unclean election it must first confirm a manifest of its own."""
     return confirmed or not recovering
 
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """The rules as they are used; replaced one by one in the model checker only."""
+    """The set of rules in use. Only the model checker replaces any of them."""
 
     is_loadable: Callable[[ManifestName, int, bool], bool] = is_loadable
     next_sequence: Callable[[int, int], int] = next_sequence

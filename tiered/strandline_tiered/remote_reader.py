@@ -1,18 +1,17 @@
-"""Reads segments in the bucket as if they were local: in chunks, each fetched once, kept for a while, and ahead of time.
+"""Reads segments from the bucket in cached chunks, with read-ahead.
 
-A segment object's log is divided into chunks of a fixed size, a multiple of the blocks that have checksums, so what a
-reader gets was verified against what the archiver read.
+The log in a segment object is divided into fixed-size chunks. A chunk is a whole number of checksummed blocks, so every
+byte returned has been verified against the data that the archiver read.
 
-- *Single flight*: however many ask for a chunk, there is one request. It belongs to `RemoteReader`, not to the
-  caller: a consumer whose max wait ends before the request does finds the chunk in the cache next time.
-- *Read-ahead*: a reader that goes on where it stopped gets 1, 2, 4, ... chunks ahead of it, up to a bound, and into
-  the segment that follows. Read-ahead takes only idle request slots, and chunks that nobody has asked for yet take at
-  most half of the memory. They stay as long as their reader comes nearer; chunks that it has finished go first.
-- *Disk*: chunks that memory has no room for go to disk, except those that came for a sequential reader. Otherwise
-  reading a whole topic would write all of it to a disk that has better things to do; a second reader gets it ahead of
-  time again.
-- *Bounds*: memory (chunks, tails and what is on its way), requests at once, requests that wait. At the last bound
-  callers get `Unavailable` and come again.
+- *Single flight*: concurrent readers of a chunk share one request. `RemoteReader` owns the request, so a consumer whose
+  fetch times out first finds the chunk in the cache on its next fetch.
+- *Read-ahead*: the window of a sequential reader doubles up to a limit, and extends into the next segment. Read-ahead
+  uses only idle request slots and at most half of the memory. Prefetched chunks stay cached while their reader
+  approaches them, and chunks that it has finished are evicted first.
+- *Disk*: evicted chunks go to the disk cache, unless they were fetched for a sequential reader. Otherwise a scan would
+  write the whole topic to the broker's disk, although the next scan can simply read ahead again.
+- *Limits*: memory (including fetches in flight), concurrent requests and queued requests are all limited. When the queue
+  is full, callers get `Unavailable` and retry.
 """
 
 from __future__ import annotations
@@ -34,15 +33,15 @@ logger = logging.getLogger(__name__)
 T = TypeVar("T")
 
 MAX_STREAMS = 1024
-"""Sequential readers that are remembered; the one that was quiet longest is forgotten first."""
+"""Number of sequential readers that are tracked. The least recently active one is dropped first."""
 ATTEMPTS = 3
-"""Times that a chunk which does not fit its checksum is fetched before it counts as damaged in the bucket."""
+"""Number of fetches that must fail the checksum before the object itself is considered corrupt."""
 TAIL_SLOTS = 2
-"""Tails fetched at once. Tails under way take half of the memory at most, chunks the other half."""
+"""Number of concurrent tail fetches. Tails in flight use at most half of the memory, and chunks the other half."""
 
 
 class SegmentRef(NamedTuple):
-    """A segment object as the manifest names it: the log is its first `log_bytes` of `object_bytes`."""
+    """A segment object as the manifest describes it. The first `log_bytes` of its `object_bytes` are the log."""
 
     key: str
     object_bytes: int
@@ -51,14 +50,14 @@ class SegmentRef(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ReaderConfig:
-    """Bounds of one reader, in bytes and requests."""
+    """The limits of a `RemoteReader`."""
 
     memory_bytes: int = 64 << 20
     chunk_bytes: int = 4 << 20
     max_requests: int = 8
-    """Chunks fetched at once."""
+    """Maximum number of concurrent chunk fetches."""
     max_waiting: int = 64
-    """Chunks and tails that are being fetched or wait for it."""
+    """Maximum number of running and queued fetches of chunks and tails."""
     max_ahead_chunks: int = 4
     """Chunks read ahead for one sequential reader."""
 
@@ -70,7 +69,7 @@ class ReaderConfig:
 
 
 class ReaderCounters:
-    """What happened so far; for metrics."""
+    """Cumulative counters for metrics."""
 
     def __init__(self) -> None:
         self.requests = 0
@@ -79,26 +78,26 @@ class ReaderCounters:
         self.bytes_read = 0
         """Bytes of logs handed to callers."""
         self.hits = 0
-        """Chunks that were in memory, or on their way, when a caller asked."""
+        """Requested chunks that were already in memory or in flight."""
         self.disk_hits = 0
         self.read_ahead = 0
         self.unused = 0
-        """Chunks read ahead that went before anybody asked."""
+        """Prefetched chunks that were evicted without being requested."""
         self.damaged = 0
-        """Answers that did not fit their checksum."""
+        """Responses that failed their checksum."""
         self.failures = 0
-        """Fetches that failed for good."""
+        """Fetches that failed after all retries."""
 
 
 class RemoteReader:
-    """Chunks and tails of segment objects. Everything of one event loop may use it at once."""
+    """Reads chunks and tails of segment objects. Safe for concurrent use by the tasks of one event loop."""
 
     def __init__(
         self, store: ObjectStore, config: ReaderConfig | None = None, *, disk: DiskCache | None = None
     ) -> None:
         self._store = store
         self._config = config = config or ReaderConfig()
-        # What waits to be written to the disk is memory, too.
+        # Chunks queued for the disk cache also occupy memory.
         limit = config.memory_bytes - (0 if disk is None else MAX_PENDING * config.chunk_bytes)
         if limit < 2 * config.max_requests * config.chunk_bytes:
             raise ValueError(
@@ -110,15 +109,15 @@ class RemoteReader:
         self._slots = asyncio.Semaphore(config.max_requests)
         self._tail_slots = asyncio.Semaphore(TAIL_SLOTS)
         self._fetches: dict[ChunkName, asyncio.Task[Any]] = {}
-        # Fetches that nobody has asked for yet.
+        # Read-ahead fetches that no caller has requested yet.
         self._ahead: set[ChunkName] = set()
-        # Where a sequential reader will go on: a chunk, and how many more to fetch behind it.
+        # Maps the chunk where a sequential reader is expected next to the size of its read-ahead window.
         self._streams: OrderedDict[ChunkName, int] = OrderedDict()
         self.counters = ReaderCounters()
 
     @property
     def memory_bytes(self) -> int:
-        """Bytes cached and on their way, without the few chunks that wait to be written to the disk cache."""
+        """Bytes cached or in flight, excluding the chunks queued for the disk cache."""
         return self._cache.used_bytes
 
     async def read(
@@ -126,9 +125,9 @@ class RemoteReader:
     ) -> bytes:
         """Return bytes [position, position + max_bytes) of a segment's log.
 
-        Fewer only at its end, and where more than `max_requests` chunks would be needed at once. `then`:
-        the segment that follows, where a sequential reader will go on. Raises NoSuchObject, Refused, Unavailable (also
-        when too many reads wait), FormatError for an object that is damaged in the bucket.
+        The result is shorter at the end of the log, or if the range spans more than `max_requests` chunks. `then` is the
+        next segment, for read-ahead. Raises NoSuchObject, Rejected, Unavailable (also if the queue is full), and
+        FormatError if the object is corrupt.
         """
         size = self._config.chunk_bytes
         first = position // size * size
@@ -147,32 +146,29 @@ class RemoteReader:
         return b"".join(parts)
 
     async def tail(self, segment: SegmentRef) -> Tail:
-        """Return what stands behind the log. Raises what `read` does."""
+        """Return the indexes and footer that follow the log. Raises the same errors as `read`."""
         found = self._tail(segment)
         return found if isinstance(found, Tail) else await asyncio.shield(found)
 
     async def locate(self, segment: SegmentRef, offset: int) -> int:
-        """Return a position at or before the batch that holds `offset` (`Tail.position_of`). Raises what `read` does."""
+        """Return a position at or before the batch that holds `offset`. Raises the same errors as `read`."""
         return (await self.tail(segment)).position_of(offset)
 
     def forget(self, key: str) -> None:
-        """Drop what is cached of an object: it is deleted."""
+        """Drop the cached data of a deleted object."""
         self._cache.discard_object(key)
         if self._disk is not None:
             self._disk.discard_object(key)
 
     async def close(self) -> None:
-        """End all requests. The store and the disk cache are their owners' to close."""
+        """Cancel all fetches. The caller closes the store and the disk cache."""
         tasks = list(self._fetches.values())
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
     def _chunk(self, segment: SegmentRef, start: int, *, goes_on: bool) -> bytes | asyncio.Task[bytes]:
-        """Return a chunk, or the fetch of it, for one who `goes_on` from an earlier read or has just come.
-
-        Raises Unavailable at the bound of waiting fetches.
-        """
+        """Return a cached chunk or the task that fetches it. Raises Unavailable if the queue is full."""
         name = ChunkName(segment.key, start)
         cached = self._cache.get(name)
         if isinstance(cached, bytes):
@@ -184,7 +180,7 @@ class RemoteReader:
         return self._start(name, lambda: self._fetch_chunk(segment, name, goes_on=goes_on))
 
     def _tail(self, segment: SegmentRef, *, for_chunk: bool = False) -> Tail | asyncio.Task[Tail]:
-        """Return the tail, or the fetch of it. A chunk's fetch has waited already."""
+        """Return the cached tail or the task that fetches it. A chunk fetch has already passed the queue limit."""
         name = ChunkName(segment.key, segment.log_bytes)
         cached = self._cache.get(name)
         if isinstance(cached, Tail):
@@ -198,7 +194,7 @@ class RemoteReader:
             raise Unavailable(f"get {name.key}: {len(self._fetches)} reads of the bucket wait already")
 
     def _start(self, name: ChunkName, fetch: Callable[[], Coroutine[Any, Any, T]]) -> asyncio.Task[T]:
-        """Return the one fetch of a name; begin it if there is none."""
+        """Return the running fetch of `name`, or start one."""
         running = self._fetches.get(name)
         if running is None:
             running = self._fetches[name] = asyncio.get_running_loop().create_task(fetch())
@@ -208,16 +204,16 @@ class RemoteReader:
     def _ended(self, name: ChunkName, task: asyncio.Task[Any]) -> None:
         del self._fetches[name]
         self._ahead.discard(name)
-        # Readers that wait get the error. Nobody else would ever hear of a failed read-ahead.
+        # Waiting readers receive the error. A failed read-ahead has no reader, so count and log it here.
         if not task.cancelled() and (error := task.exception()) is not None:
             self.counters.failures += 1
             logger.debug("%s from %d on: %s", name.key, name.start, error)
 
     def _read_ahead(self, segment: SegmentRef, starts: range, then: SegmentRef | None) -> None:
-        """Fetch behind the chunks of a read what a sequential reader will want next."""
+        """Prefetch the chunks that a sequential reader will need after this read."""
         size = self._config.chunk_bytes
         first, last = starts[0], starts[-1]
-        # The reader's next position is near the end of what it got: it may come back to the beginning of a batch.
+        # The next read starts near the end of this one, but may step back to the beginning of a batch.
         grants = (self._streams.pop(ChunkName(segment.key, start), 0) for start in (first, first + size))
         grant = max(grants)
         following = segment if last + size < segment.log_bytes or then is None else then
@@ -240,7 +236,7 @@ class RemoteReader:
 
     def _fetch_ahead(self, segment: SegmentRef, start: int) -> None:
         name, size = ChunkName(segment.key, start), self._config.chunk_bytes
-        # A reader finds its way to the chunk by the tail, which would otherwise be the older of the two, and go first.
+        # Refresh the tail too. The reader needs it to locate the chunk, and it would otherwise be evicted first.
         self._cache.keep(ChunkName(segment.key, segment.log_bytes))
         if self._cache.keep(name) or name in self._fetches or len(self._fetches) >= self._config.max_requests:
             return
@@ -277,7 +273,8 @@ class RemoteReader:
             except BaseException:
                 self._cache.release(size)
                 raise
-            # Also if it was asked for before it came: who reads on is often as fast as the bucket.
+            # A chunk counts as sequential even if it was requested in flight, because readers often keep pace with the
+            # bucket.
             self._cache.fill(name, data, size, unused=name in self._ahead, passing=goes_on)
             return data
 
@@ -301,7 +298,7 @@ class RemoteReader:
         return await self._sound(segment, segment.log_bytes, segment.object_bytes, data, understood)
 
     async def _get_chunk(self, segment: SegmentRef, start: int, end: int) -> bytes:
-        """Fetch a chunk, and at the same time the tail that has its checksums."""
+        """Fetch a chunk concurrently with the tail that holds its checksums."""
         found = self._tail(segment, for_chunk=True)
         data = await self._get(segment.key, start, end)
         tail = found if isinstance(found, Tail) else await asyncio.shield(found)
@@ -315,7 +312,7 @@ class RemoteReader:
     async def _sound(
         self, segment: SegmentRef, start: int, end: int, data: bytes, understand: Callable[[bytes], T]
     ) -> T:
-        """Fetch again what does not fit its checksums: it may have been damaged on the way. Raises FormatError."""
+        """Validate the data, and refetch it on failure in case it was corrupted in transit. Raises FormatError."""
         for attempt in range(ATTEMPTS):
             try:
                 return understand(data)

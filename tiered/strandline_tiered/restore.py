@@ -1,14 +1,14 @@
-"""Reads what a bucket holds of a lost cluster, and writes what `restore_plan` makes of it for a new one.
+"""Reads a lost cluster's data from the bucket, and executes the plan from `restore_plan` for a new cluster.
 
-`read_cluster` only reads. It keeps the manifests of all partitions with their pages, some hundred bytes for each
-segment in the bucket, and the committed offsets of all groups.
+`read_cluster` is read-only. It holds all manifests and pages in memory, which takes a few hundred bytes per segment,
+along with the committed offsets of all groups.
 
-`BucketRestore` writes below the new cluster's prefix only: copies first, then pages, then manifests, so that a
-manifest comes when everything it names is there. It checks and keeps what an interrupted run left, and copies only
-damaged objects again. At most `at_once` partitions and as many objects are under way.
+`BucketRestore` writes only under the new cluster's prefix. It writes segments, then pages, then the manifest, so a
+manifest never references a missing object. It verifies the objects of an interrupted run and copies only corrupt ones
+again. At most `at_once` partitions and `at_once` objects are in progress.
 
-`SegmentCopier` copies one object and checks the copy. The server copies where it can. Where it cannot, the object
-goes through a temporary file of its size, and every block of its log is compared with its checksum on the way.
+`SegmentCopier` copies and verifies one object. It uses a server-side copy if possible. Otherwise it streams the object
+through a temporary file and verifies the checksum of every block.
 """
 
 from __future__ import annotations
@@ -51,15 +51,15 @@ T = TypeVar("T")
 
 READS_AT_ONCE = 16
 _ATTEMPTS = 5
-"""Manifests of one partition that are tried while its leader, which should not run any more, writes newer ones."""
+"""Number of manifests tried per partition if its old leader is unexpectedly still writing newer ones."""
 
 
 async def read_cluster(
     store: ObjectStore, cluster_id: UUID, *, at_once: int = READS_AT_ONCE
 ) -> list[FoundTopic]:
-    """Return the topics of a cluster, by key; none where there is no such cluster. Raises Refused, Unavailable.
+    """Return a cluster's topics in key order, or none if the cluster is unknown. Raises Rejected, Unavailable.
 
-    What cannot be read is the `problem` of its partition or topic.
+    An unreadable object is reported in the `problem` of its partition or topic.
     """
     partitions: dict[TopicKeys, list[FoundPartition]] = {}
     topics: dict[TopicKeys, FoundTopic] = {}
@@ -134,7 +134,7 @@ async def _newest_with_pages(
 
 @dataclass(slots=True)
 class Progress:
-    """How far a restore is: objects and bytes, of these kept from a former run, and copied again because of damage."""
+    """The progress of a restore. `objects_kept` were intact from an earlier run, and `objects_repaired` were corrupt."""
 
     objects: int = 0
     objects_total: int = 0
@@ -146,7 +146,7 @@ class Progress:
 
 
 class BucketRestore:
-    """One restore. `changed` is called after each step, for whoever shows the progress."""
+    """One run of a restore. It calls `changed` with the progress after each step."""
 
     def __init__(
         self,
@@ -164,7 +164,7 @@ class BucketRestore:
         self.progress = Progress()
 
     async def topics(self, topics: Iterable[TopicPlan]) -> None:
-        """Write what the topics have in the bucket. Raises FormatError, NoSuchObject, Refused, Unavailable."""
+        """Write the objects and manifests of the topics. Raises FormatError, NoSuchObject, Rejected, Unavailable."""
         topics = list(topics)
         partitions = [partition for topic in topics for partition in topic.partitions]
         self.progress.objects_total = sum(len(partition.copies) for partition in partitions)
@@ -217,7 +217,7 @@ async def _each(items: Iterable[T]) -> AsyncIterator[T]:
 
 
 class SegmentCopier:
-    """Copies within one bucket. Remembers whether its server can copy. `log_check` makes every copy read back."""
+    """Copies segments within a bucket. With `log_check`, each copy is read back and verified in full."""
 
     def __init__(self, store: ObjectStore, log_check: MakeLogCheck | None = None) -> None:
         self._store = store
@@ -227,7 +227,7 @@ class SegmentCopier:
     async def copy(self, keys: PartitionKeys, entry: Entry, source: str, target: str) -> None:
         """Copy the object of an entry of `keys`, and check the copy.
 
-        Raises FormatError for an object that is damaged, before or after, NoSuchObject, Refused, Unavailable.
+        Raises FormatError if the source or the copy is corrupt. Also raises NoSuchObject, Rejected, Unavailable.
         """
         if self._server_copies:
             try:
@@ -241,12 +241,12 @@ class SegmentCopier:
                 await self._fetch(entry, source, file)
                 await self._store.put(target, _FileSource(file, entry.object_bytes))
         if not await self.is_whole(keys, entry, target):
-            # Nothing names it yet. A later run that looks less closely must not take it for whole.
+            # No manifest references the copy yet. Delete it, or a later run with a shallower check might accept it.
             await self._store.delete([target])
             raise FormatError(f"{target}: the copy is not what {source} should be")
 
     async def is_whole(self, keys: PartitionKeys, entry: Entry, key: str) -> bool:
-        """Whether the object under `key` is that of an entry. Raises NoSuchObject, Refused, Unavailable."""
+        """Whether the object at `key` matches the entry. Raises NoSuchObject, Rejected, Unavailable."""
         try:
             if self._log_check is None:
                 await check_segment(self._store, keys, entry, key=key)
@@ -257,7 +257,7 @@ class SegmentCopier:
         return True
 
     async def _fetch(self, entry: Entry, source: str, file: IO[bytes]) -> None:
-        """Write an object into a file, and compare it with its checksums. Raises FormatError."""
+        """Download an object to a file and verify its checksums. Raises FormatError."""
         tail_bytes = await self._store.get(source, entry.log_bytes, entry.object_bytes)
         tail = parse_tail(tail_bytes, entry.object_bytes)
         step = max(1, READ_BYTES // tail.footer.block_bytes) * tail.footer.block_bytes

@@ -1,20 +1,19 @@
-"""Decides what a new cluster gets of a lost one: from what the bucket holds to what is to be written (design 7.3).
+"""Plans the restore of a lost cluster's topics and offsets into a new cluster (design 7.3).
 
-Pure: the same bucket and target give the same plan, so that an interrupted restore goes on, and never writes other
-content under a key that it has written before (invariant 4).
+The plan depends only on the bucket's content and the target. An interrupted restore can therefore resume, and never
+writes different content under the same key (invariant 4).
 
-- The old prefix is only read. Every object that a manifest needs is copied into the prefix of the new cluster's id,
-  under its own name; so are pages. By that, objects that belonged to another partition (an *origin*) become the
-  partition's own.
-- Each partition gets one new manifest, in an epoch above all that any name in the old prefix has. Leaders of the new
-  cluster begin above that epoch.
-- A topic with a tombstone is restored only on request, and never once it is purged. Of a topic that is not tiered
-  (compacted ones) there is only the definition.
-- A group may have read further than what was uploaded. Its offset is moved to the restored end, with the leader epoch
-  of the last restored record, so that it reads on with what is written there next. Offsets of topics that are not
-  restored, or of an earlier topic of the same name, are left out.
-- A commit counts as made when the new cluster was made. Otherwise groups that were away longer than
-  `offsets.retention.minutes` would lose their offsets at once.
+- The old prefix is only read. Every referenced segment and page is copied under the same name to the new cluster's
+  prefix. Objects that belonged to another partition (an *origin*) become the partition's own.
+- Each partition gets one new manifest, with an epoch above every epoch in the old prefix. The leaders of the new cluster
+  start above that epoch.
+- A deleted topic is restored only on request, and never after it was purged. For a topic that is not tiered, such as a
+  compacted one, only the definition is restored.
+- A group may have consumed records that were never uploaded. Its offset is clamped to the restored end offset, with the
+  leader epoch of the last restored record, so that it does not skip new records. Offsets are dropped if their topic is
+  not restored, or was an earlier topic of the same name.
+- Commit timestamps are advanced to the creation time of the new cluster. Otherwise groups that were inactive for longer
+  than `offsets.retention.minutes` would lose their offsets immediately.
 """
 
 from __future__ import annotations
@@ -42,20 +41,20 @@ from strandline_tiered.topic_manifest import FINAL, TopicManifest
 
 CONSUMER_OFFSETS = "__consumer_offsets"
 INTERNAL_TOPICS = frozenset((CONSUMER_OFFSETS, "__transaction_state", "__share_group_state"))
-"""What clusters make for themselves; of them only committed offsets are restored."""
+"""Topics that a cluster creates itself. Only the committed offsets in them are restored."""
 TIERING = "remote.storage.enable"
 DELETED = "it is deleted"
 """The reason for skipping a topic with a tombstone."""
 
 DEFAULT_PARTITIONS = 50
-"""Partitions of `__consumer_offsets` where nothing says otherwise (`offsets.topic.num.partitions`)."""
+"""The default of `offsets.topic.num.partitions`, used if `__consumer_offsets` has no topic manifest."""
 
 
 @dataclass(frozen=True, slots=True)
 class FoundPartition:
-    """One partition. `manifest`: the greatest one, None where there is none; `pages`: the entries of those it refers to.
+    """A partition found in the bucket, with its newest `manifest`, if any, and the entries of that manifest's `pages`.
 
-    `highest_epoch`: the greatest leader epoch in the name of any object. `problem`: what cannot be read, for people.
+    `highest_epoch` is the highest leader epoch in any object name. `problem` describes an unreadable object.
     """
 
     keys: PartitionKeys
@@ -68,7 +67,7 @@ class FoundPartition:
 
 @dataclass(frozen=True, slots=True)
 class FoundTopic:
-    """One topic. `manifest`: the greatest topic manifest; `partitions`: those that have objects, ascending."""
+    """A topic found in the bucket, with its newest topic manifest and the partitions that have objects, in order."""
 
     keys: TopicKeys
     highest_epoch: int
@@ -78,7 +77,7 @@ class FoundTopic:
 
     @property
     def label(self) -> str:
-        """How a person can name it when its name alone is not enough: as in keys."""
+        """`NAME-ID`, which identifies the topic if its name is ambiguous."""
         return f"{self.keys.topic}-{self.keys.topic_id}"
 
     @property
@@ -93,7 +92,7 @@ class FoundTopic:
 
     @property
     def damage(self) -> list[str]:
-        """What prevents its restore, for people."""
+        """The problems that prevent the topic's restore."""
         found = [self.problem, *(partition.problem for partition in self.partitions)]
         if self.manifest is None and not self.problem:
             found.append(f"{self.label} has no topic manifest: its configuration is not known")
@@ -106,7 +105,7 @@ class FoundTopic:
 
 
 class Tiers(Enum):
-    """Whether a topic's configuration lets its records be in the bucket."""
+    """Whether a topic's configuration enables tiering, and if not, why."""
 
     YES = "yes"
     SWITCHED_OFF = f"{TIERING} is false"
@@ -114,7 +113,7 @@ class Tiers(Enum):
 
 
 class Choice(NamedTuple):
-    """Which topics to restore, by name or as `NAME-ID`; none named means all. `left_out` wins.
+    """Selects topics by name or as `NAME-ID`. An empty `topics` selects all, and `left_out` takes precedence.
 
     A deleted topic is restored if it is named, or with `include_deleted`.
     """
@@ -124,19 +123,19 @@ class Choice(NamedTuple):
     include_deleted: bool = False
 
     def takes(self, topic: FoundTopic) -> bool:
-        """Whether a topic is wanted."""
+        """Whether the topic is selected."""
         names = {topic.keys.topic, topic.label}
         return not names & self.left_out and (not self.topics or bool(names & self.topics))
 
     def unknown(self, topics: Iterable[FoundTopic]) -> list[str]:
-        """Return what is named and is not there."""
+        """Return the given names that match no topic."""
         known = {name for topic in topics for name in (topic.keys.topic, topic.label)}
         return sorted((self.topics | self.left_out) - known)
 
 
 @dataclass(frozen=True, slots=True)
 class ObjectCopy:
-    """A segment object to copy: the key where it is, the entry that names it, and the key that it gets."""
+    """A segment object to copy from the key `source` to the key `target`."""
 
     source: str
     entry: Entry
@@ -145,10 +144,9 @@ class ObjectCopy:
 
 @dataclass(frozen=True, slots=True)
 class PartitionPlan:
-    """One partition of the new cluster.
+    """The plan for one partition: the `manifest` to write, and the content of its `pages` by key.
 
-    `manifest`: what is written, and in which epoch; `pages`: the pages that it refers to, by key.
-    `former_high_watermark`: what the old cluster's last manifest said, -1 where there was none.
+    `former_high_watermark` comes from the old cluster's last manifest, and is -1 if there was none.
     """
 
     keys: PartitionKeys
@@ -159,12 +157,12 @@ class PartitionPlan:
 
     @property
     def leader_epoch(self) -> int:
-        """The epoch in which the partition is made; its leaders come above it."""
+        """The epoch in which the partition is created. Its leaders use higher epochs."""
         return self.manifest.name.leader_epoch
 
     @property
     def gap(self) -> int:
-        """How many records are known to have been committed and were not in the bucket. More may have been."""
+        """A lower bound on the number of committed records that never reached the bucket."""
         return max(0, self.former_high_watermark - self.manifest.end_offset)
 
     @property
@@ -184,7 +182,7 @@ class TopicPlan:
 
 @dataclass(frozen=True, slots=True)
 class TopicsPlan:
-    """What is restored, what is not (`skipped`: a topic and why), what to know (`notes`), and what stands in the way."""
+    """The topics to restore, the `skipped` (topic, reason) pairs, `notes` for the user, and blocking `problems`."""
 
     topics: tuple[TopicPlan, ...] = ()
     skipped: tuple[tuple[str, str], ...] = ()
@@ -195,9 +193,9 @@ class TopicsPlan:
 def plan_topics(
     found: Sequence[FoundTopic], *, target: UUID, choice: Choice, tiers: Callable[[Mapping[str, str]], Tiers]
 ) -> TopicsPlan:
-    """Return what becomes of the topics that were found; internal ones are passed over.
+    """Plan the restore of the found topics, except internal ones.
 
-    `target`: id of the new cluster. `tiers` judges a topic's configuration.
+    `target` is the id of the new cluster. `tiers` returns whether a topic configuration enables tiering.
     """
     problems = [f"there is no topic {name} in the bucket" for name in choice.unknown(found)]
     skipped: list[tuple[str, str]] = []
@@ -226,7 +224,7 @@ def plan_topics(
 
 
 def _is_requested(deleted: FoundTopic, choice: Choice, live_names: set[str]) -> bool:
-    """Say whether a deleted topic is to be restored. A name without an id means the live topic, if there is one."""
+    """Whether a deleted topic is to be restored. A name without an id means the live topic, if there is one."""
     if deleted.is_purged or not choice.takes(deleted):
         return False
     name = deleted.keys.topic
@@ -267,7 +265,7 @@ def _plan_topic(
     config = dict(old.config)
     tiered = tiers(config)
     if tiered is Tiers.SWITCHED_OFF and topic.object_bytes:
-        # Its records could not be read otherwise: a replica that begins with nothing has them in the bucket only.
+        # The restored replicas start empty, so the records are readable only with tiering enabled.
         notes.append(f"{topic.keys.topic}: {TIERING}=false is left out, so that its records can be read")
         del config[TIERING]
         tiered = Tiers.YES
@@ -312,15 +310,15 @@ def _plan_partition(topic: FoundTopic, keys: PartitionKeys, found: FoundPartitio
             page, data = make_page(own, part.name.leader_epoch, part.name.object_id)
             parts.append(page)
             pages[keys.key(page.name)] = data
-    # The wall clock stays that of the old manifest: the plan is to be the same each time it is made.
+    # Keep the old manifest's timestamp, so that the plan is deterministic.
     manifest = replace(old, name=name, high_watermark=old.end_offset, parts=tuple(parts))
     return PartitionPlan(keys, manifest, tuple(copies.values()), pages, found.manifest.high_watermark)
 
 
 def without_what_is_gone(manifest: Manifest) -> Manifest:
-    """Return a manifest without what ends at or below its log start, pages included.
+    """Return the manifest without the entries and pages that end at or below its log start.
 
-    Where nothing remains, its end is its log start: offsets that were used do not come again.
+    If no part remains, the end offset is raised to the log start, so that offsets are never reused.
     """
     while True:
         manifest = apply(manifest, EntriesRemoved())
@@ -335,7 +333,7 @@ def without_what_is_gone(manifest: Manifest) -> Manifest:
 
 
 class RestoredEnd(NamedTuple):
-    """How far a partition is restored. `topic_id`: None for a topic that gets a new id."""
+    """The end of a restored partition. `topic_id` is None if the topic gets a new id."""
 
     end_offset: int
     epochs: History
@@ -344,7 +342,7 @@ class RestoredEnd(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class GroupReport:
-    """What became of the offsets of one group: taken over, of these moved to the restored end, and left out."""
+    """How many of a group's offsets were restored, how many of those were clamped, and how many were dropped."""
 
     group: str
     restored: int
@@ -354,9 +352,9 @@ class GroupReport:
 
 @dataclass(frozen=True, slots=True)
 class OffsetsPlan:
-    """`__consumer_offsets` of the new cluster; `keys` is None where the bucket has nothing of it.
+    """The plan for `__consumer_offsets`. `keys` is None if the bucket has no objects of that topic.
 
-    `snapshots`: one for each partition, in the epoch in which the partitions are made.
+    `snapshots` has one snapshot per partition, in the epoch in which the partitions are created.
     """
 
     keys: TopicKeys | None = None
@@ -383,10 +381,10 @@ def plan_offsets(
     partition_of: Callable[[str, int], int],
     restored_at_ms: int,
 ) -> OffsetsPlan:
-    """Return the snapshots of the new cluster.
+    """Plan the offsets snapshots of the new cluster, for the restored `topics`.
 
-    `topics`: what is restored. `partition_of(group, count)`: where a group belongs. `restored_at_ms`: when the new
-    cluster was made; the same each time the plan is made.
+    `partition_of(group, count)` returns a group's partition. `restored_at_ms` is the creation time of the new cluster,
+    and must be the same on every run.
     """
     candidates = [
         topic
@@ -472,7 +470,7 @@ def _is_for(committed: CommittedOffset, end: RestoredEnd) -> bool:
 
 
 def clamped(committed: CommittedOffset, end: RestoredEnd) -> CommittedOffset:
-    """Return a committed offset that does not lie above the restored end."""
+    """Return the committed offset, clamped to the restored end offset."""
     committed = committed._replace(topic_id=end.topic_id if committed.topic_id is not None else None)
     if committed.offset <= end.end_offset:
         return committed

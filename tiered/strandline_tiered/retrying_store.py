@@ -1,11 +1,11 @@
-"""Retries around any object store: full jitter, bounded by a deadline, each attempt bounded by a timeout.
+"""Adds retries to any object store, with a timeout per attempt and a deadline per operation.
 
-Only `Unavailable` is retried: the type of an error is the policy. The wait is uniform between 0 and a bound that
-doubles with every attempt (AWS's "full jitter"), and never shorter than the store asked for.
+Only `Unavailable` is retried. The backoff is uniformly random up to a limit that doubles with each attempt (AWS's "full
+jitter"), and is never shorter than the delay that the store requested.
 
-A retried put is the same content under the same key, so one that lands twice, or late, changes nothing (invariant 4).
-After an attempt of unknown outcome `AlreadyThere` may be that attempt's success: what is there is compared with what
-was sent.
+A retried put sends the same content to the same key, so a duplicate or late write is harmless (invariant 4). After an
+attempt with an unknown outcome, `ObjectExists` may mean that this attempt succeeded. The stored object is then compared
+with the source.
 """
 
 from __future__ import annotations
@@ -31,29 +31,31 @@ from strandline_tiered.object_store import (
 T = TypeVar("T")
 
 WHOLE_BYTES = 8 << 20
-"""What an object is taken for that is read to its end: manifests, pages and snapshots are; segments are read in ranges.
-What it is allowed to take is also how long a silent server is waited for, and readers with it."""
+"""Size assumed for the timeout when `get()` has no `end`, as for manifests, pages and snapshots.
+
+A larger value also makes readers wait longer for an unresponsive server.
+"""
 COMPARED_BYTES = 1 << 20
 """Bytes read back at once to compare an object with its source."""
 
 
 @dataclass(frozen=True, slots=True)
 class RetryPolicy:
-    """Bounds in seconds. An attempt may take `attempt_timeout_s`, and its size over `slowest_bytes_per_s` more."""
+    """Timeouts and backoff. Both timeouts are extended by the transfer time at `slowest_bytes_per_s`."""
 
     deadline_s: float = 60.0
-    """Time for one operation with all its attempts, beside what its size allows."""
+    """Time limit for one operation, including all its attempts."""
     attempt_timeout_s: float = 30.0
     slowest_bytes_per_s: int = 1 << 20
     first_wait_s: float = 0.1
     longest_wait_s: float = 10.0
 
     def allowance_s(self, size: int) -> float:
-        """Return the seconds that moving `size` bytes may take."""
+        """Return the extra time allowed for transferring `size` bytes."""
         return size / self.slowest_bytes_per_s
 
     def longest_wait(self, failures: int) -> float:
-        """Return the bound of the wait after so many failures in a row."""
+        """Return the maximum backoff after this many consecutive failures."""
         return min(self.longest_wait_s, self.first_wait_s * 2.0 ** min(failures - 1, 60))
 
 
@@ -67,7 +69,7 @@ class RetryingStore:
         self._policy = policy or RetryPolicy()
         self._rng = rng or random.Random()  # noqa: S311 - jitter
         self.retries = 0
-        """Attempts beyond the first, of all operations."""
+        """Total number of retries across all operations."""
 
     async def put(self, key: str, content: Content, *, if_absent: bool = False) -> None:
         """See `ObjectStore.put`."""
@@ -82,7 +84,7 @@ class RetryingStore:
                 if not (unknown and await self._holds(key, source)):
                     raise
             except Unavailable:
-                # Some servers cut the connection before they have the body, instead of saying that the key is taken.
+                # Some servers close the connection during the upload instead of reporting that the key exists.
                 if if_absent and unknown and await self._is_there(key):
                     if await self._holds(key, source):
                         return
@@ -105,7 +107,7 @@ class RetryingStore:
         return await self._retry(f"head {key}", lambda: self._store.head(key))
 
     async def list(self, prefix: str, *, after: str = "") -> AsyncIterator[ObjectInfo]:
-        """See `ObjectStore.list`. Goes on behind the last key that was yielded; the deadline begins anew with each."""
+        """See `ObjectStore.list`. A retry resumes after the last yielded key, and each key resets the deadline."""
         listing: AsyncIterator[ObjectInfo] | None = None
 
         async def advance() -> ObjectInfo | None:
@@ -115,7 +117,7 @@ class RetryingStore:
             try:
                 return await anext(listing, None)
             except BaseException:
-                listing = None  # it cannot be gone on with
+                listing = None  # a failed iterator cannot be resumed
                 raise
 
         try:
@@ -146,7 +148,7 @@ class RetryingStore:
         return True
 
     async def _holds(self, key: str, source: Source) -> bool:
-        """Say whether an object has exactly the content of a source."""
+        """Whether the object's content equals the source."""
         try:
             if (await self._store.head(key)).size != source.size:
                 return False

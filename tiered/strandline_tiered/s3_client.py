@@ -1,20 +1,17 @@
-"""How S3 requests reach their server: configuration, credentials, the client, and the translation of foreign errors.
+"""The S3 client: configuration, credentials, lifecycle and error translation.
 
-`S3Config` says where the bucket is. It holds no credentials, only where they are: in a directory, or where every AWS tool
-looks (environment, the file that `AWS_SHARED_CREDENTIALS_FILE` names, a web identity token, instance metadata).
+`S3Config` locates the bucket and holds no credentials. They come from a directory or from the standard AWS sources
+(environment, shared credentials file, web identity token, instance metadata).
 
-The directory has one file for each key, as Kubernetes mounts a Secret: `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and,
-where the keys are temporary, `AWS_SESSION_TOKEN`; or `credentials`, a file in the form of `~/.aws/credentials`, of which
-the profile `default` counts, or the first where there is none.
+The directory has the layout of a mounted Kubernetes Secret. It contains the files `AWS_ACCESS_KEY_ID`,
+`AWS_SECRET_ACCESS_KEY` and, for temporary keys, `AWS_SESSION_TOKEN`. Alternatively it contains `credentials` in the
+format of `~/.aws/credentials`, from which the `default` profile is used, or else the first one.
 
-`ClientHolder` makes the client at first use, and a new one when credentials changed or were refused. aiobotocore is
-imported only then: it costs about 30 MiB and half a second, which brokers without a bucket do not pay.
+`ClientHolder` creates the client on first use, and replaces it when the credentials change or are rejected. A replaced
+client is closed after its last request. aiobotocore is imported lazily, because it costs about 30 MiB and half a second.
 
-    use() ──▶ made ──files changed, or credentials refused──▶ replaced ──its last request ended──▶ closed
-
-`foreign_errors` is the one place where everything that aiobotocore, botocore and aiohttp raise becomes an error of
-the object store seam. Messages name operation, key and what the server said, never a header, a credential or a
-signature.
+`foreign_errors` is the only place that translates aiobotocore, botocore and aiohttp exceptions into `ObjectStoreError`.
+Messages contain the operation, the key and the server's message, but never a header, credential or signature.
 """
 
 from __future__ import annotations
@@ -47,11 +44,11 @@ from strandline_tiered.object_store import (
 
 logger = logging.getLogger(__name__)
 MIN_PART_BYTES = 5 << 20
-"""Smallest part of a multipart upload but the last, as S3 has it."""
+"""S3's minimum size for every part of a multipart upload except the last."""
 MAX_PARTS = 10_000
 MAX_SERVER_WORDS = 200
-"""Characters of a server's own message that are passed on."""
-# Error codes of S3 servers, by what they mean here.
+"""Maximum number of characters quoted from a server's error message."""
+# S3 error codes, grouped by the exception that they map to.
 _MISSING = {"NoSuchKey", "404", "NotFound"}
 _TAKEN = {"PreconditionFailed", "412"}
 _KEYS = {"KeyTooLongError", "InvalidURI", "InvalidObjectName", "XMinioInvalidObjectName"}
@@ -67,7 +64,7 @@ CREDENTIALS = {
     "SignatureDoesNotMatch",
     "TokenRefreshRequired",
 }
-"""Reasons of `Refused` after which credentials are read anew."""
+"""Reasons of `Rejected` that cause the credentials to be reloaded."""
 _REFUSED = CREDENTIALS | {
     "AccessDenied",
     "AccountProblem",
@@ -85,7 +82,7 @@ _REFUSED = CREDENTIALS | {
     "RequestTimeTooSkewed",
     "XMinioStorageFull",
 }
-# Client errors by their status, and yet the next try may succeed. An upload that is gone was aborted, or done already.
+# Errors with a 4xx status that a retry may fix. NoSuchUpload means that the upload was aborted or already completed.
 _PASSING = {
     "SlowDown",
     "Throttling",
@@ -96,14 +93,14 @@ _PASSING = {
 }
 _PASSING_STATUS = {408, 409, 425, 429}
 UNKNOWN_HEADER = {"InvalidArgument", "InvalidRequest", "NotImplemented", "400"}
-"""Reasons of `Refused` by which servers say, among other things, that they do not know a header."""
+"""Reasons of `Rejected` that may mean that the server does not support a header."""
 _STATUS_REASONS = {
     301: "PermanentRedirect",
     401: "AccessDenied",
     403: "AccessDenied",
     405: "MethodNotAllowed",
 }
-# What botocore itself refuses before anything is sent, by the name of its exception.
+# Errors that botocore raises before it sends a request, by exception name.
 _LOCAL_REASONS = {
     "NoCredentialsError": "NoCredentials",
     "PartialCredentialsError": "NoCredentials",
@@ -114,39 +111,39 @@ _LOCAL_REASONS = {
     "ParamValidationError": "InvalidRequest",
 }
 S3Client: TypeAlias = Any
-"""aiobotocore's client: its methods are made at run time from a description of S3, so there is no type to name."""
+"""aiobotocore's client. Its methods are generated at run time, so it has no static type."""
 RENEWAL_INTERVAL_S = 30.0
-"""Shortest time between two readings of credentials that were refused."""
+"""Minimum interval between reloads of rejected credentials."""
 LOOK_INTERVAL_S = 2.0
-"""Time between two looks at the files that credentials and certificates come from."""
+"""Interval between checks for changed credential and certificate files."""
 
 
 @dataclass(frozen=True, slots=True)
 class S3Config:
-    """`prefix` goes in front of every key, with a `/` between. See `of_url` for the usual way to make one."""
+    """The location of a bucket and the client's settings. `prefix` and a `/` are prepended to every key. See `of_url`."""
 
     bucket: str
     prefix: str = ""
     endpoint_url: str | None = None
-    """Address of a server other than AWS; None asks the AWS environment, too (`AWS_ENDPOINT_URL_S3`)."""
+    """URL of a server other than AWS. If None, the AWS environment applies (`AWS_ENDPOINT_URL_S3`)."""
     region: str | None = None
-    """None: what the AWS environment says, `us-east-1` if it says nothing."""
+    """If None, the region comes from the AWS environment and defaults to `us-east-1`."""
     path_style: bool | None = None
-    """`endpoint/bucket/key` instead of `bucket.endpoint/key`. None: exactly if there is an `endpoint_url`.
+    """Use `endpoint/bucket/key` instead of `bucket.endpoint/key`. If None, true when `endpoint_url` is set.
 
     An endpoint that is an IP address, and a bucket name that is not valid in a host name, always use the path.
     """
     ca_file: str | None = None
-    """Certificates (PEM) that the server's must come from; None: those that `AWS_CA_BUNDLE` names, or the usual ones."""
+    """PEM file with the CAs to trust. If None, `AWS_CA_BUNDLE` or the default CAs apply."""
     credentials_directory: str | None = None
-    """Where the keys are, read again when they change; None: where every AWS tool looks."""
+    """Directory with the keys, which are reloaded when they change. If None, the standard AWS sources apply."""
     part_bytes: int = 64 << 20
     """Objects above this size are uploaded in parts of this size: one request each."""
     concurrent_parts: int = 4
-    """Parts of one object under way at once; each takes about half a MiB of memory, whatever its size."""
+    """Maximum number of concurrent part uploads per object. Each needs about 0.5 MiB of memory, regardless of size."""
     connect_timeout_s: float = 5.0
     read_timeout_s: float = 20.0
-    """Longest silence of the server while it owes an answer."""
+    """Maximum idle time while waiting for a response."""
     max_connections: int = 32
 
     def __post_init__(self) -> None:
@@ -169,7 +166,7 @@ class S3Config:
 
     @classmethod
     def of_url(cls, url: str, **options: Any) -> S3Config:
-        """Understand `s3://NAME[/PREFIX]`; `options` are other fields. Raises ValueError."""
+        """Parse `s3://NAME[/PREFIX]`. `options` set the other fields. Raises ValueError."""
         scheme, _, rest = url.partition("://")
         if scheme != "s3":
             raise ValueError(f"{url!r} is not s3://NAME[/PREFIX]")
@@ -177,13 +174,13 @@ class S3Config:
         return cls(bucket, prefix.rstrip("/"), **options)
 
     def part_bytes_for(self, size: int) -> int:
-        """Return the part size for an object of `size` bytes, larger than configured if it takes too many parts else."""
+        """Return the part size for an object, increased if necessary to stay within MAX_PARTS."""
         return max(self.part_bytes, -(-size // MAX_PARTS))
 
 
 @contextlib.contextmanager
 def foreign_errors(operation: str, key: str) -> Iterator[None]:
-    """Map what is raised inside; errors of the seam pass. A cancellation stays one."""
+    """Translate client library exceptions into `ObjectStoreError`. Cancellation passes through."""
     from aiohttp import ClientError as HttpError
     from botocore.exceptions import BotoCoreError, ClientError, FlexibleChecksumError, IncompleteReadError
 
@@ -214,7 +211,7 @@ def _host_of(error: Any) -> str:
 
 
 def of_response(operation: str, key: str, response: dict[str, Any]) -> ObjectStoreError:
-    """Return the error that a server's error answer stands for, `response` as botocore parses it."""
+    """Return the exception for an error response that botocore has parsed."""
     error = response.get("Error", {})
     metadata = response.get("ResponseMetadata", {})
     status = metadata.get("HTTPStatusCode", 0)
@@ -238,7 +235,7 @@ def of_response(operation: str, key: str, response: dict[str, Any]) -> ObjectSto
 
 
 def _retry_after(headers: dict[str, str]) -> float | None:
-    """Seconds of a Retry-After header; the form with a date is not worth a clock."""
+    """Return the seconds in a Retry-After header. The date form is ignored."""
     value = headers.get("retry-after", "")
     return float(value) if value.isascii() and value.isdecimal() else None
 
@@ -259,7 +256,7 @@ class _Open:
 
 
 class ClientHolder:
-    """Gives out the client, one for all tasks. Another one takes its place only when nobody would be cut off by that."""
+    """Shares one client among all tasks, and replaces it without interrupting requests in flight."""
 
     def __init__(self, config: S3Config) -> None:
         self._config = config
@@ -275,7 +272,7 @@ class ClientHolder:
 
     @contextlib.asynccontextmanager
     async def use(self) -> AsyncIterator[S3Client]:
-        """Give the client for one request, or one upload. Raises Refused, Unavailable."""
+        """Provide the client for one request or upload. Raises Rejected, Unavailable."""
         current = await self._current()
         current.users += 1
         try:
@@ -285,12 +282,12 @@ class ClientHolder:
             self._close_unused(current)
 
     def credentials_refused(self) -> None:
-        """Read credentials anew before the next request, unless that was just done."""
+        """Reload the credentials before the next request, unless they were loaded recently."""
         if self._open is not None and self._now() - self._open.made_at >= RENEWAL_INTERVAL_S:
             self._refused = True
 
     async def close(self) -> None:
-        """Close every connection. The holder may be used again and starts from the beginning."""
+        """Close all connections. A later request creates a new client."""
         former, self._open = self._open, None
         if former is not None:
             await former.connections.aclose()
@@ -311,7 +308,7 @@ class ClientHolder:
         return self._refused
 
     async def _replace(self) -> None:
-        """Make a client. What is there goes on if that fails: files may be half written."""
+        """Create a new client. On failure keep the old one, because the files may be only partly written."""
         former = self._open
         self._seen, self._refused = signature(self._files), False
         try:
@@ -330,7 +327,7 @@ class ClientHolder:
 
     def _close_unused(self, client: _Open) -> None:
         if client.replaced and client.users == 0:
-            # Not by the request that happened to be the last one: that may have been cancelled.
+            # Close in a separate task, because the last request may have been cancelled.
             task = asyncio.get_running_loop().create_task(client.connections.aclose())
             self._closing.add(task)
             task.add_done_callback(self._closing.discard)
@@ -356,7 +353,7 @@ class ClientHolder:
             await asyncio.to_thread(_check_certificates, config.ca_file)
         session = get_session()
         session.register_component("data_loader", _descriptions())
-        # As other tools of AWS do; botocore knows only the second one.
+        # Other AWS tools honor AWS_REGION, but botocore reads only AWS_DEFAULT_REGION and the config file.
         region = config.region or os.environ.get("AWS_REGION") or session.get_config_variable("region")
         connections = contextlib.AsyncExitStack()
         client: S3Client = await connections.enter_async_context(
@@ -369,7 +366,7 @@ class ClientHolder:
                 **keys,
             )
         )
-        # Not every server answers `Expect: 100-continue`, and it costs a round trip where one does.
+        # Not every server supports `Expect: 100-continue`, and it costs a round trip on those that do.
         client.meta.events.unregister("before-call.s3", add_expect_header)
         client.meta.events.register("before-call.s3.DeleteObjects", _vouch_by_md5)
         return _Open(client, connections, self._now())
@@ -392,10 +389,10 @@ def _client_config(config: S3Config) -> Any:
         connect_timeout=config.connect_timeout_s,
         read_timeout=config.read_timeout_s,
         max_pool_connections=config.max_connections,
-        # Retries are `RetryingStore`'s, which knows deadlines. One layer of them is enough.
+        # `RetryingStore` does all retrying, because it enforces the deadlines.
         retries={"total_max_attempts": 1},
-        # Checksums are ours: botocore's would read a body twice on the event loop, and its trailers are not
-        # understood by every server. Bodies are vouched for by a signed checksum header instead.
+        # The store computes checksums itself and sends them in a signed header. botocore would read each body twice on the
+        # event loop, and not every server supports its checksum trailers.
         request_checksum_calculation="when_required",
         response_checksum_validation="when_required",
         signature_version="s3v4",
@@ -414,7 +411,7 @@ def _addressing_style(config: S3Config) -> str:
 
 
 def _check_certificates(path: str) -> None:
-    """Raise Refused for a file that no connection could be checked with."""
+    """Raise Rejected if the file contains no usable certificates."""
     try:
         ssl.create_default_context(cafile=path)
     except (OSError, ValueError) as error:  # an SSLError is an OSError
@@ -426,14 +423,14 @@ def _check_certificates(path: str) -> None:
 
 @cache
 def _descriptions() -> Any:
-    """Return botocore's reader of its description of S3: a new session would parse that megabyte again."""
+    """Return a shared loader, so that each new session does not parse botocore's 1 MB model of S3 again."""
     from botocore.loaders import create_loader
 
     return create_loader()
 
 
 def _vouch_by_md5(params: dict[str, Any], **_: object) -> None:
-    """DeleteObjects must carry a checksum; MD5 is the one that every server knows."""
+    """Add the checksum that DeleteObjects requires. MD5 is the only one that every server supports."""
     digest = hashlib.md5(params["body"], usedforsecurity=False).digest()
     params["headers"]["Content-MD5"] = base64.b64encode(digest).decode()
     params["context"].pop("checksum", None)
@@ -444,12 +441,12 @@ def _vouch_by_md5(params: dict[str, Any], **_: object) -> None:
 KEY_FILES = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN")
 SHARED_FILE = "credentials"
 ATTEMPTS = 3
-"""Readings of a directory that is being replaced, before its files count as they are."""
+"""Maximum number of reads of a directory that keeps changing. The last read is used as it is."""
 Signature: TypeAlias = tuple[tuple[int, int, int] | None, ...]
 
 
 class Credentials(NamedTuple):
-    """What requests are signed with; `token` is None for keys that last."""
+    """The keys that sign requests. `token` is None for long-term keys."""
 
     access_key: str
     secret_key: str
@@ -460,7 +457,7 @@ class Credentials(NamedTuple):
 
 
 def signature(paths: Iterable[str]) -> Signature:
-    """Return what tells whether one of these files has been written or replaced; None stands for one that is not there."""
+    """Return a fingerprint that changes when any of the files is written or replaced. A missing file yields None."""
     found: list[tuple[int, int, int] | None] = []
     for path in paths:
         try:
@@ -486,7 +483,7 @@ def files_of(directory: str | None) -> tuple[str, ...]:
 
 
 def read_directory(directory: str) -> Credentials:
-    """Return the keys in a directory, all of one Secret even while Kubernetes replaces it.
+    """Read the keys from a directory, retrying if Kubernetes replaces the Secret during the read.
 
     Raises Refused (NoCredentials).
     """
@@ -514,14 +511,14 @@ def _shared(text: str) -> Sequence[str]:
     try:
         parser.read_string(text)
     except configparser.Error as error:
-        # Its message would quote the line.
+        # The parser's message would quote the line, which may contain a secret.
         raise Refused("NoCredentials", f"{SHARED_FILE} cannot be read: {type(error).__name__}") from None
     profile = next((name for name in ("default", *parser.sections()) if parser.has_section(name)), "default")
     return [parser.get(profile, name.lower(), fallback="").strip() for name in KEY_FILES]
 
 
 def _text(path: Path) -> str:
-    """Return a file without what editors and `echo` add; empty if it is not there."""
+    """Return a file's text without a BOM or surrounding whitespace, or an empty string if the file is missing."""
     try:
         return path.read_text("utf-8-sig").strip()
     except FileNotFoundError:

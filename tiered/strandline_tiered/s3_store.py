@@ -1,18 +1,17 @@
-"""A bucket on an S3-compatible server as object store, through aiobotocore.
+"""An object store on an S3-compatible server, using aiobotocore.
 
-Servers differ in conditional writes, CRC-32C and batched deletion. The store assumes none of them and learns from the
-answers. It retries nothing; `RetryingStore` does.
+Servers differ in their support for conditional writes, CRC-32C and batch deletion, so the store detects each feature
+from the responses. Retries are left to `RetryingStore`.
 
-*Uploads* carry their CRC-32C, computed before the body is sent, so a server that knows the header stores nothing
-else. Until an answer has shown that the server checks it, MD5 vouches as well (`Content-MD5`, which every server
-knows and which costs some fifty times as much). A server that refuses the headers of checksums it does not know, as
-Backblaze B2 does, gets MD5 alone.
+*Uploads* carry a precomputed CRC-32C, so that the server can reject a corrupt body. Until a response shows that the
+server checks it, uploads also carry `Content-MD5`, which every server supports but which costs about fifty times as much
+to compute. A server that rejects unknown checksum headers, such as Backblaze B2, gets only MD5.
 
-*Large objects* go in parts, and become visible with the last request. A failed upload is aborted. Parts that no abort
-can reach, because the process died, are garbage for a lifecycle rule of the bucket, see docs/tiering.md.
+*Large objects* use multipart uploads and become visible on completion. A failed upload is aborted. If the process dies
+first, a lifecycle rule must remove the parts (see docs/tiering.md).
 
-*Copies* are the server's work. It is silent until it has copied, so a part is as much as it copies within one
-silence; S3 itself copies no more than 5 GiB in one request.
+*Copies* run on the server, which sends nothing until it has finished. Large objects are copied in parts, so that each
+request stays within the read timeout and S3's limit of 5 GiB.
 
 Source: S3 API reference, CopyObject, UploadPartCopy.
 """
@@ -60,9 +59,9 @@ logger = logging.getLogger(__name__)
 ABORT_TIMEOUT_S = 10.0
 
 MAX_BATCH = 1000
-"""Keys of one DeleteObjects request, and of one page of a list, as S3 has it."""
+"""S3's limit on the keys in one DeleteObjects request or one page of a listing."""
 SINGLE_DELETES = 8
-"""Deletions at once where a server knows no batches."""
+"""Number of concurrent deletions on a server without batch deletion."""
 
 
 class S3Store:
@@ -125,7 +124,7 @@ class S3Store:
         return data
 
     async def head(self, key: str) -> ObjectInfo:
-        """See `ObjectStore.head`. S3 does not tell a missing bucket from a missing object here."""
+        """See `ObjectStore.head`. A HEAD response does not distinguish a missing bucket from a missing object."""
         async with self._request("head", key) as client:
             answer = await client.head_object(Bucket=self._config.bucket, Key=self._full(key))
             return ObjectInfo(key, answer["ContentLength"])
@@ -140,7 +139,7 @@ class S3Store:
                 )
             for entry in page.get("Contents", ()):
                 key = entry["Key"][len(self._prefix) :]
-                # Not every server heeds StartAfter.
+                # Some servers ignore StartAfter.
                 if key.encode() > after.encode():
                     yield ObjectInfo(key, entry["Size"])
             if not page.get("IsTruncated"):
@@ -151,7 +150,7 @@ class S3Store:
             place = {"ContinuationToken": token}
 
     async def copy(self, source: ObjectInfo, key: str) -> None:
-        """See `ObjectStore.copy`. In parts above the size of a part, since a server is silent while it copies."""
+        """See `ObjectStore.copy`. A large object is copied in parts to avoid the read timeout."""
         check_key(key)
         async with self._request("copy", source.key) as client:
             await copy_object(client, self._config, self._full(source.key), source.size, self._full(key))
@@ -205,7 +204,7 @@ class S3Store:
 
     @contextlib.asynccontextmanager
     async def _request(self, operation: str, key: str) -> AsyncIterator[S3Client]:
-        """Give the client for one operation, and map what goes wrong with it."""
+        """Provide the client for one operation and translate its errors."""
         try:
             async with self._client.use() as client:
                 with foreign_errors(operation, key):
@@ -217,7 +216,7 @@ class S3Store:
 
 
 def _expected_length(key: str, answer: Any, start: int, end: int | None, *, ranged: bool) -> int:
-    """Return how many bytes the body must have. Raises Refused for a server that ignores ranges, DamagedAnswer."""
+    """Return the expected body length. Raises Rejected if the server ignores ranges, or CorruptResponse."""
     length: int = answer["ContentLength"]
     if not ranged:
         return length
@@ -234,11 +233,11 @@ def _expected_length(key: str, answer: Any, start: int, end: int | None, *, rang
 
 
 def _verify(key: str, answer: Any, data: bytes, expected: int, *, whole: bool) -> None:
-    """Raise DamagedAnswer unless the body is as long as it must be and fits its checksum, where there is one."""
+    """Raise CorruptResponse unless the body has the expected length and matches its checksum, if there is one."""
     if len(data) != expected:
         raise DamagedAnswer(f"get {key}: {len(data)} bytes instead of {expected}")
     checksum = str(answer.get("ChecksumCRC32C", ""))
-    # A checksum of parts ends with their number; it is not one of the object.
+    # A multipart checksum ends in "-<parts>" and is not the checksum of the whole object.
     if whole and checksum and "-" not in checksum:
         ours = base64.b64encode(crc32c(data).to_bytes(4, "big")).decode()
         if ours != checksum:
@@ -246,15 +245,15 @@ def _verify(key: str, answer: Any, data: bytes, expected: int, *, whole: bool) -
 
 
 class Uploader:
-    """Uploads of one bucket. Remembers what its server can do."""
+    """Uploads objects to one bucket, and remembers which checksums the server supports."""
 
     def __init__(self, config: S3Config) -> None:
         self._config = config
         self.crc_verified: bool | None = None
-        """Whether the server checks CRC-32C; None before the first answer."""
+        """Whether the server checks CRC-32C. None until the first response."""
 
     async def put(self, client: S3Client, key: str, source: Source, *, if_absent: bool) -> None:
-        """Store `source` under the full key. Raises what `ObjectStore.put` does."""
+        """Store `source` under the full key. Raises the same errors as `ObjectStore.put`."""
         try:
             await self._put(client, key, source, if_absent=if_absent)
         except Refused as refused:
@@ -264,7 +263,7 @@ class Uploader:
             try:
                 await self._put(client, key, source, if_absent=if_absent)
             except BaseException:
-                self.crc_verified = None  # it was something else, perhaps
+                self.crc_verified = None  # the checksum header may not have been the cause
                 raise
 
     async def _put(self, client: S3Client, key: str, source: Source, *, if_absent: bool) -> None:
@@ -299,7 +298,7 @@ class Uploader:
     async def _put_parts(
         self, client: S3Client, key: str, place: dict[str, Any], source: Source, part_bytes: int
     ) -> list[Any]:
-        """Send the parts, a few at a time; the first failure ends the others."""
+        """Upload the parts with limited concurrency. The first failure cancels the rest."""
         starts = range(0, source.size, part_bytes)
         parts: list[dict[str, Any]] = [{} for _ in starts]
         waiting = iter(enumerate(starts))
@@ -327,7 +326,7 @@ class Uploader:
 
 
 class _Sending:
-    """One body on its way: its checksums before, its failures, and the server's checksum after."""
+    """The upload of one body. Computes its checksums, translates errors and verifies the server's checksum."""
 
     def __init__(
         self, uploader: Uploader, operation: str, key: str, source: Source, start: int, length: int
@@ -373,7 +372,7 @@ class _Sending:
 
 
 class UploadBody:
-    """Bytes [start, start + length) of a source. `failure` keeps why it could not be read: aiohttp hides it."""
+    """Bytes [start, start + length) of a source. `failure` preserves a read error, which aiohttp would hide."""
 
     def __init__(self, source: Source, start: int, length: int) -> None:
         self._source = source
@@ -386,7 +385,7 @@ class UploadBody:
         return self._length
 
     async def __aiter__(self) -> AsyncIterator[bytes | memoryview]:
-        """Yield the bytes from the beginning: every sending starts anew."""
+        """Yield the bytes. Each iteration starts from the beginning."""
         position = 0
         while position < self._length:
             length = min(PIECE_BYTES, self._length - position)
@@ -398,7 +397,7 @@ class UploadBody:
             position += length
 
     def read(self, length: int | None = None) -> bytes:
-        """Read as a file does. botocore wants to see it; it has no reason to call it."""
+        """Read like a file. botocore requires this method, but is not expected to call it."""
         left = self._length - self._position
         length = left if length is None or length < 0 else min(length, left)
         data = bytes(read_exactly(self._source, self._start + self._position, length)) if length else b""
@@ -406,7 +405,7 @@ class UploadBody:
         return data
 
     def seek(self, offset: int, whence: int = io.SEEK_SET) -> int:
-        """Move as in a file."""
+        """Seek like a file."""
         base = {io.SEEK_SET: 0, io.SEEK_CUR: self._position, io.SEEK_END: self._length}[whence]
         self._position = min(max(0, base + offset), self._length)
         return self._position
@@ -417,7 +416,7 @@ class UploadBody:
 
 
 async def abort_upload(client: S3Client, key: str, place: dict[str, Any]) -> None:
-    """Throw the parts of an upload away, whatever else happens; what cannot be is logged."""
+    """Abort a multipart upload, even if the caller is cancelled. A failure is only logged."""
 
     async def abort() -> None:
         with foreign_errors("abort the upload of", key):
@@ -437,7 +436,7 @@ async def abort_upload(client: S3Client, key: str, place: dict[str, Any]) -> Non
 
 
 async def copy_object(client: S3Client, config: S3Config, source: str, size: int, target: str) -> None:
-    """Copy between full keys of the bucket. Raises what `ObjectStore.copy` does, and what the client raises."""
+    """Copy between two full keys. Raises the errors of `ObjectStore.copy` and untranslated client errors."""
     origin = {"Bucket": config.bucket, "Key": source}
     place: dict[str, Any] = {"Bucket": config.bucket, "Key": target}
     part_bytes = config.part_bytes_for(size)
@@ -463,7 +462,7 @@ async def _copy_parts(
     size: int,
     part_bytes: int,
 ) -> list[dict[str, Any]]:
-    """Copy the parts, a few at a time; the first failure ends the others."""
+    """Copy the parts with limited concurrency. The first failure cancels the rest."""
     starts = range(0, size, part_bytes)
     parts: list[dict[str, Any]] = [{} for _ in starts]
     waiting = iter(enumerate(starts))

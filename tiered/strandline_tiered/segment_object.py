@@ -1,13 +1,13 @@
-"""The format of a segment object: a sealed segment with all that is known about it, in one immutable object. Pure.
+"""The format of a segment object, which holds a sealed segment and all its metadata in one immutable object.
 
-docs/formats.md describes every byte. The log bytes come first and are Kafka's own, so what reads a `.log` file reads
-the beginning of an object; behind them stands the *tail*:
+docs/formats.md describes every byte. The log comes first, in Kafka's format, so a tool that reads `.log` files can read
+the beginning of an object. The *tail* follows the log:
 
     log | block checksums | offset index | time index | aborted transactions | leader epochs | producers | footer
 
-A store vouches for whole objects at best, and readers fetch ranges, so the log is divided into blocks with a CRC-32C
-each. One request reads the tail, [log_bytes, object_bytes), where a manifest's entry is at hand. Knowing only the
-object's size, read the footer first, which has a fixed length.
+A store checksums at most whole objects, but readers fetch ranges, so each block of the log has its own CRC-32C. A reader
+with the manifest entry fetches the tail, [log_bytes, object_bytes), in one request. A reader that knows only the
+object's size first fetches the fixed-length footer.
 """
 
 from __future__ import annotations
@@ -30,11 +30,12 @@ Buffer = bytes | bytearray | memoryview
 MAGIC = b"STRNDSEG"
 VERSION = 1
 BLOCK_BYTES = 1 << 20
-"""Bytes of log under one checksum."""
+"""Size of a checksummed block of the log."""
 MAX_TAIL_BYTES = 64 << 20
-"""No segment of less than 4 GiB has a longer tail, unless somebody configured an index entry per batch."""
+"""A segment under 4 GiB has a shorter tail, unless it is configured with an index entry per batch."""
 
-# Magic last: the end of an object is what one reads first. Crc, version and magic stay where they are in all versions.
+# The magic comes last, because the end of an object is read first. The CRC, version and magic keep their positions in all
+# versions.
 _HEAD = struct.Struct(">16siiqqqqQI")
 _SECTION = struct.Struct(">QI")
 _END = struct.Struct(">IHH8s")
@@ -50,7 +51,7 @@ ABORTED_ENTRY_BYTES = 34
 
 
 class SegmentInfo(NamedTuple):
-    """Whose segment it is. `leader_epoch` is the uploader's; offsets are [base, end); timestamps in ms, -1 for none."""
+    """Identifies a segment. `leader_epoch` is the uploader's, offsets are [base, end), and timestamps are in ms or -1."""
 
     topic_id: UUID
     partition: int
@@ -62,10 +63,10 @@ class SegmentInfo(NamedTuple):
 
 
 class Companions(NamedTuple):
-    """What lies beside a log file, in Kafka's formats (docs/formats.md): whole files.
+    """The files that accompany a log file, in Kafka's formats (docs/formats.md). A missing file is empty.
 
-    `aborted_transactions`: all that overlap the segment, wherever their markers lie; `epochs`: the leader epochs up to its
-    end; `producers`: the snapshot at its end. Empty where there is none.
+    `aborted_transactions` lists all aborted transactions that overlap the segment, even if their markers are in a later
+    one. `epochs` and `producers` are the leader epoch history and the producer snapshot at the segment's end.
     """
 
     offset_index: bytes = b""
@@ -76,7 +77,7 @@ class Companions(NamedTuple):
 
 
 class SegmentObject:
-    """See `Source`: an object about to be put. The log is read from its own source, only the tail is in memory."""
+    """A `Source` for a segment object. Only the tail is in memory, and the log is read from its own source."""
 
     __slots__ = ("_log", "_tail", "log_bytes", "size")
 
@@ -126,7 +127,7 @@ def _footer(info: SegmentInfo, log_bytes: int, sections: Sequence[bytes]) -> byt
 
 @dataclass(frozen=True, slots=True)
 class Footer:
-    """What the footer says. `section_ranges`: [start, end) of every section within the object, with its CRC-32C."""
+    """A parsed footer. `section_ranges` holds (start, end, CRC-32C) for each section of the object."""
 
     info: SegmentInfo
     log_bytes: int
@@ -135,7 +136,7 @@ class Footer:
 
 
 def parse_footer(data: Buffer, object_bytes: int) -> Footer:
-    """Understand the last FOOTER_BYTES (or more) of an object of that size. Raises FormatError."""
+    """Parse the footer from at least the last FOOTER_BYTES of an object. Raises FormatError."""
     if len(data) < FOOTER_BYTES:
         raise FormatError(f"{len(data)} bytes are too few for a footer")
     data = memoryview(data)[-FOOTER_BYTES:]
@@ -166,7 +167,7 @@ def parse_footer(data: Buffer, object_bytes: int) -> Footer:
 
 
 class Tail:
-    """All of a segment object but its log: answers where to look in the log, and whether bytes of it are right."""
+    """The part of a segment object that follows the log. It locates offsets and timestamps, and verifies log bytes."""
 
     __slots__ = ("_sections", "footer", "size")
 
@@ -174,11 +175,11 @@ class Tail:
         self.footer = footer
         self._sections = sections
         self.size = size
-        """Bytes of memory, about."""
+        """Approximate memory use in bytes."""
 
     @property
     def companions(self) -> Companions:
-        """Copies of what lay beside the log file, to restore it."""
+        """Copies of the segment's companion files."""
         _, offsets, times, aborted, epochs, producers = self._sections
         return Companions(bytes(offsets), bytes(times), bytes(aborted), _history(epochs), bytes(producers))
 
@@ -188,9 +189,9 @@ class Tail:
         return self._sections[3]
 
     def position_of(self, offset: int) -> int:
-        """Return a position at which a batch begins, at or before the one that holds `offset`: scan from there.
+        """Return the position of a batch at or before the one that holds `offset`. The caller scans from there.
 
-        0 below the segment; above it, somewhere in its last batches.
+        The result is 0 for an offset below the segment, and the last indexed position for an offset above it.
         """
         relative = offset - self.footer.info.base_offset
         index = self._sections[1]
@@ -213,7 +214,7 @@ class Tail:
         return self.position_of(self.footer.info.base_offset + relative)
 
     def check(self, start: int, data: Buffer) -> None:
-        """Verify bytes of the log from `start` on, as far as they are whole blocks. Raises FormatError."""
+        """Verify the complete blocks in `data`, which begins at position `start` of the log. Raises FormatError."""
         block_bytes, log_bytes = self.footer.block_bytes, self.footer.log_bytes
         view = memoryview(data)
         if start + len(view) > log_bytes:
@@ -237,7 +238,7 @@ def _field(entry: struct.Struct, index: memoryview, field: int) -> Callable[[int
 
 
 def parse_tail(data: Buffer, object_bytes: int) -> Tail:
-    """Understand the end of an object, which must reach back to the end of its log. Raises FormatError."""
+    """Parse the end of an object. `data` must include everything after the log. Raises FormatError."""
     footer = parse_footer(data, object_bytes)
     skipped = object_bytes - len(data)
     if footer.log_bytes < skipped:

@@ -1,12 +1,12 @@
-"""Topic manifests: what a topic is, so that a bucket alone can bring it back (design 7.1, invariant 6); and its end.
+"""Topic manifests, which let a restore recover a topic's definition from the bucket (design 7.1, invariant 6).
 
-The leader of partition 0 writes one at the beginning of its epoch and whenever the topic changed, each under its
-epoch and a higher sequence. Pure.
+The leader of partition 0 writes one at the start of its epoch and whenever the topic changes, each with a higher
+sequence.
 
-A topic that is being deleted has a *tombstone*: a topic manifest that says since when. While it lasts, which is the
-grace period of the deletion, a higher manifest without one brings the topic back. When the cluster has purged the
-topic's id, which nothing takes back, a broker writes the *final tombstone* and sweeps everything else, again and
-again (`newest_objects.sweep_purged`). An id with a tombstone is never adopted again, whatever lands late.
+A *tombstone* is a topic manifest with a deletion time. During the grace period, a newer manifest without that time
+undeletes the topic. Once the cluster has irreversibly purged the topic's id, a broker writes the *final tombstone* and
+repeatedly sweeps all other objects (`newest_objects.sweep_purged`). An id with a tombstone is never adopted again, even
+if delayed writes land later.
 """
 
 from __future__ import annotations
@@ -29,17 +29,16 @@ from strandline_tiered.keys import (
 MAGIC = b"SLTM"
 VERSION = 1
 FINAL = TopicManifestName(MAX_EPOCH, MAX_SEQUENCE)
-"""The greatest name there is: that of a final tombstone."""
+"""The name of the final tombstone, which is the greatest possible name."""
 
 
 @dataclass(frozen=True, slots=True)
 class TopicManifest:
-    """A topic at some time.
+    """The definition of a topic at one point in time.
 
-    `name`: the leader epoch of partition 0 and the sequence under which it is written. `topic_epoch`: that of the
-    PartitionSet it was read from. `config`: what that says, which is what the topic itself sets and the defaults of its
-    cluster: a topic that is brought back elsewhere behaves as before. `deleted_at_ms`: the tombstone, None while it lives.
-    `written_at_ms`: the wall clock, which decides nothing.
+    `name` holds the leader epoch of partition 0 and a sequence. `topic_epoch` and `config` come from the PartitionSet.
+    `config` includes the cluster's defaults, so that the topic behaves the same when it is restored elsewhere.
+    `deleted_at_ms` is set only in a tombstone. `written_at_ms` is informational.
     """
 
     topic: str
@@ -71,7 +70,7 @@ def encode_topic_manifest(manifest: TopicManifest) -> bytes:
 
 
 def decode_topic_manifest(data: bytes) -> TopicManifest:
-    """Return the topic manifest in an object. Raises FormatError, of which UnsupportedVersion is one."""
+    """Decode a topic manifest. Raises FormatError or its subclass UnsupportedVersion."""
     fields = envelope.decode(MAGIC, VERSION, data)
     manifest = TopicManifest(
         topic=fields.text("topic"),
@@ -98,15 +97,15 @@ def decode_topic_manifest(data: bytes) -> TopicManifest:
 
 
 def says_the_same(one: TopicManifest, other: TopicManifest) -> bool:
-    """Whether two manifests describe the same topic, whoever wrote them, when, and from which version of its record."""
+    """Whether two manifests are equal apart from their name, topic epoch and write time."""
     return one == replace(other, name=one.name, topic_epoch=one.topic_epoch, written_at_ms=one.written_at_ms)
 
 
 def final_tombstone(topic: TopicKeys) -> TopicManifest:
-    """Return the last word about a topic that the cluster purged for good.
+    """Return the final tombstone of a purged topic. It retains nothing of the topic's definition.
 
-    It stands above every manifest that may still land, and has the same bytes whoever writes it: so anybody may, again and
-    again. It tells nothing of what the topic was.
+    Its name outranks any manifest that may still land. Its content is deterministic, so any broker may write it at any
+    time.
     """
     return TopicManifest(
         topic=topic.topic,
@@ -120,6 +119,6 @@ def final_tombstone(topic: TopicKeys) -> TopicManifest:
 
 
 def swept(topic: TopicKeys, keys: Iterable[str]) -> list[str]:
-    """Return which of the keys of a purged topic a sweep deletes, once its final tombstone is stored: all other ones."""
+    """Return the keys of a purged topic that a sweep deletes: all except the final tombstone."""
     last = topic.key(FINAL)
     return [key for key in keys if key != last and (parsed := parse_key(key)) and parsed.topic == topic]

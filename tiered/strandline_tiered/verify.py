@@ -1,12 +1,11 @@
-"""Checks a bucket against itself: all that manifests refer to is there, whole, and says what they say.
+"""Verifies that every object that a manifest references exists, is intact and matches its entry.
 
-It reads and never writes, needs no broker, and may run beside brokers: what looks wrong because a leader wrote
-another manifest meanwhile is looked at again under that one.
+Verification is read-only and needs no broker, but may run while brokers do. If a leader publishes a newer manifest
+during the check, an apparent problem is checked again against that manifest.
 
-Of each segment the footer and the size are compared with the manifest's entry, which takes one small request. A *deep*
-check reads every byte: all sections, all block checksums, and what a `LogCheck` finds in the batches. At most `at_once`
-partitions are checked at a time, of each of which the names are held, and as many objects at a time in all of them, with
-`READ_BYTES` of each in a deep check.
+The default check compares each segment's size and footer with its entry, using one small request. A *deep* check reads
+every byte and verifies all sections, block checksums and batches. At most `at_once` partitions and `at_once` objects are
+checked at a time, and a deep check holds `READ_BYTES` of each object in memory.
 """
 
 from __future__ import annotations
@@ -44,11 +43,11 @@ from strandline_tiered.workers import for_each
 
 AT_ONCE = 16
 _ATTEMPTS = 5
-"""Manifests of one partition that are looked at before what is wrong counts although newer ones keep coming."""
+"""Number of manifests tried per partition before findings are reported even though newer manifests keep appearing."""
 
 
 class Finding(NamedTuple):
-    """Something about one object: damage, or what is worth knowing. `meaning` is for people."""
+    """A finding about one object: either damage or a note. `meaning` is shown to the user."""
 
     key: str
     meaning: str
@@ -57,7 +56,7 @@ class Finding(NamedTuple):
 
 @dataclass(slots=True)
 class Totals:
-    """What was looked at. `bytes_read` counts the bodies that a deep check read."""
+    """Counts of the checked objects. `bytes_read` counts the data that a deep check read."""
 
     topics: int = 0
     partitions: int = 0
@@ -72,7 +71,7 @@ class Totals:
 
 @dataclass(slots=True)
 class _Looked:
-    """What one look at a partition found."""
+    """The result of checking one manifest."""
 
     findings: list[Finding] = field(default_factory=list)
     referenced: set[Name] = field(default_factory=set)
@@ -84,7 +83,7 @@ class _Looked:
 
 
 class Verifier:
-    """One verification. `report` hears of every finding as it is made; `log_check` makes it a deep one."""
+    """One run of a verification. It calls `report` for each finding. With `log_check` it reads and checks all data."""
 
     def __init__(
         self,
@@ -102,7 +101,7 @@ class Verifier:
         self.totals = Totals()
 
     async def run(self, *, cluster_id: UUID | None = None, topic: str | None = None) -> Totals:
-        """Check what is named, or everything. Raises Refused, Unavailable."""
+        """Check the given cluster or topic, or the whole bucket. Raises Rejected, Unavailable."""
         async with contextlib.aclosing(scan(self._store, cluster_id=cluster_id, topic=topic)) as listings:
             await for_each(listings, self._check, at_once=self._at_once)
         return self.totals
@@ -248,28 +247,28 @@ class Verifier:
 
 
 READ_BYTES = 4 << 20
-"""Bytes of log that a deep check holds at once."""
+"""Number of log bytes that a deep check reads at a time."""
 _ABORTED = 3
 
 
 class LogCheck(Protocol):
-    """Follows the log of one segment, piece by piece."""
+    """Validates the log of one segment incrementally."""
 
     def feed(self, data: memoryview) -> None:
-        """Take the next bytes. Raises FormatError for what is no sound batch."""
+        """Consume the next bytes. Raises FormatError for an invalid batch."""
         ...
 
     def end(self) -> None:
-        """Hear that there is no more. Raises FormatError for a log that ends within a batch."""
+        """Finish the check. Raises FormatError if the log ends within a batch."""
         ...
 
 
 MakeLogCheck = Callable[[Entry], LogCheck]
-"""Makes the check of the segment that an entry stands for."""
+"""Creates the check for an entry's segment."""
 
 
 def contradictions(entry: Entry, keys: PartitionKeys, footer: Footer) -> Iterator[str]:
-    """Yield what a footer says other than its entry in the manifest of `keys`. Pure."""
+    """Yield the differences between a footer and its entry in the manifest of `keys`."""
     owner = keys if not entry.origin else parse_partition_prefix(entry.origin)
     assert owner is not None, "decoded manifests have origins that parse"
     info = footer.info
@@ -290,13 +289,13 @@ def contradictions(entry: Entry, keys: PartitionKeys, footer: Footer) -> Iterato
 
 
 async def check_segment(store: ObjectStore, keys: PartitionKeys, entry: Entry, *, key: str = "") -> None:
-    """Compare size and footer of an object with its entry; `key` is where it lies, if not where the entry says.
+    """Compare an object's size and footer with its entry. `key` overrides the entry's key.
 
     Raises FormatError, NoSuchObject, Refused, Unavailable.
     """
     key = key or entry.key(keys)
     start = max(entry.object_bytes - FOOTER_BYTES, 0)
-    # One byte more than there should be: a longer object shows, too.
+    # Request one extra byte to detect an object that is too long.
     data = await store.get(key, start, entry.object_bytes + 1)
     _expect_size(entry, start + len(data))
     _expect(entry, keys, parse_footer(data, entry.object_bytes))
@@ -305,7 +304,7 @@ async def check_segment(store: ObjectStore, keys: PartitionKeys, entry: Entry, *
 async def check_deeply(
     store: ObjectStore, keys: PartitionKeys, entry: Entry, make_check: MakeLogCheck, *, key: str = ""
 ) -> int:
-    """Read a whole object and compare all of it with its entry and its own checksums; return the bytes read.
+    """Read a whole object, verify it against its entry and its checksums, and return the number of bytes read.
 
     Raises FormatError, NoSuchObject, Refused, Unavailable.
     """

@@ -1,7 +1,7 @@
-"""Several workers over one supply of work, as for the parts of an upload.
+"""Runs a fixed number of workers over shared work, such as the parts of an upload.
 
-They are no TaskGroup: one that fails marks the task around it as being cancelled. Before Python 3.11.3 a timeout
-around that (`RetryingStore` has one) then takes the failure for a cancellation from outside, and nobody hears of it.
+This module avoids TaskGroup, which cancels the parent task when a child fails. Before Python 3.11.3, an enclosing
+timeout such as that of `RetryingStore` mistakes this for an external cancellation, and the error is lost.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ T = TypeVar("T")
 
 
 async def run_workers(count: int, worker: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    """Run `count` workers to their end. The first that fails ends the others, and its exception is raised."""
+    """Run `count` workers to completion. The first failure cancels the others and is raised."""
     tasks = [asyncio.ensure_future(worker()) for _ in range(count)]
     try:
         await asyncio.gather(*tasks)
@@ -27,9 +27,9 @@ async def run_workers(count: int, worker: Callable[[], Coroutine[Any, Any, None]
 async def for_each(
     items: AsyncIterator[T], work: Callable[[T], Coroutine[Any, Any, None]], *, at_once: int
 ) -> None:
-    """Do `work` on every item, on `at_once` of them at a time; no more are taken from `items` than are worked on.
+    """Run `work` on every item, `at_once` at a time, without reading ahead in `items`.
 
-    The first that fails ends the others, and its exception is raised.
+    The first failure cancels the remaining work and is raised.
     """
     taking = asyncio.Lock()
 

@@ -1,1 +1,1 @@
-"""The only code that drives the bucket: uploads, reads, and what the bucket says of topics and groups."""
+"""The broker's only access to the bucket: segment uploads, remote reads, topic manifests and offset snapshots."""

@@ -1,15 +1,12 @@
-"""Tiers one partition in one epoch: carries out what the tiering protocol asks for, and tells it what came of it.
+"""Runs the tiering protocol for one partition in one leader epoch.
 
-`strandline_tiered.protocol` decides everything (design section 7.3); `Archiver` is its hands: the bucket, the local
-log, time. It tells the protocol of one thing after the other, on the loop's thread, and runs what the protocol asks
-for as tasks: at most `max_uploads` uploads and one task for each other kind of effect. After a failure it holds the
-answer back for a while, with jitter, so that a bucket that is away is not asked in a loop; nothing else waits.
+`strandline_tiered.protocol` makes all decisions (design 7.3), and `Archiver` connects it to the bucket, the local log
+and the clock. The archiver delivers events one at a time on the event loop, and runs the resulting effects as tasks: at
+most `max_uploads` uploads, and one task for each other kind of effect. It delays each `Failed` event with a jittered
+backoff, so that an unavailable bucket is not retried in a tight loop. Other events are not delayed.
 
-    roles changed ──▶ Archiver(...).begin() ──▶ hear(event) ⇄ tasks ──▶ close(): the epoch ended here
-
-All archivers of a broker share one `SegmentUploader`, which sends few segments at once and at a bounded rate. It
-reads a segment in pieces while it is sent. For each upload its indexes and producers are in memory, and the pieces
-that the store has under way: never a segment.
+All archivers of a broker share one `SegmentUploader`, which limits concurrency and bandwidth. It streams each segment
+from disk, so only the indexes, the producer snapshot and the pieces in flight are held in memory.
 """
 
 from __future__ import annotations
@@ -85,24 +82,24 @@ FIRST_RETRY_S = 0.2
 LONGEST_RETRY_S = 30.0
 MAX_LOGGED_LOSSES = 3
 LOSSES_INTERVAL_S = 30.0
-"""Shortest time between two listings because of objects that are not there."""
+"""Minimum interval between listings that search for lost objects."""
 LOSSES_AGAIN_S = 300.0
-"""Time until it is looked whether somebody brought lost objects back."""
+"""Additional delay before checking whether lost objects have been restored."""
 NEWCOMERS_WAIT_S = 15.0
-"""How long new replicas wait at most until the bucket has the open segment."""
+"""Maximum time that a new replica waits for the upload of the active segment."""
 START_VALID_S = 30.0
-"""How long it holds where new replicas begin, once it is worked out."""
+"""How long a computed start offset for new replicas is reused."""
 SEAL_FROM_BYTES = 1 << 20
-"""A smaller open segment is copied rather than sealed: each segment is an object."""
+"""A smaller active segment is replicated to a new replica instead of being rolled, to avoid tiny objects."""
 MAX_START_BYTES = 1 << 20
-"""Producers whose state is larger are not sent between brokers: new replicas read them in the bucket."""
+"""Maximum size of the producer state sent to a new replica. The replica reads a larger state from the bucket."""
 _LOOK_INTERVAL_S = 0.05
 _SAID_AGAIN = (LogChanged, RaiseLogStart, PageNeeded, ScrubDue)
-"""Events that may be left out: they come again, or are looked for."""
+"""Events that may be dropped during a log reset, because they are generated again later."""
 
 
 class Archiver:
-    """The hands of the tiering protocol for one partition in one epoch. `state` is the protocol's, for reports."""
+    """Executes the tiering protocol's effects for one partition and epoch. `state` is public for reporting."""
 
     def __init__(
         self,
@@ -119,7 +116,9 @@ class Archiver:
         max_uploads: int,
         wants_epoch: bool = False,
     ) -> None:
-        """`wants_epoch`: nobody else will give this leader an epoch in which it may write: it has to ask itself."""
+        """With `wants_epoch`, the leader must request a writable epoch itself, because the controller will not assign
+        one.
+        """
         assert partition.tier is not None, "only tiered partitions are archived"
         self.partition = partition
         self.leader_epoch = partition.leader_epoch
@@ -136,10 +135,10 @@ class Archiver:
         self._may_write = may_write
         self._max_uploads = max_uploads
         self._wants_epoch = wants_epoch
-        # In the order of their beginning, in which they are ended.
+        # A dict preserves the creation order, so tasks are cancelled deterministically.
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._backoffs: dict[type[Effect], Backoff] = {}
-        # Heard while the local log is being replaced: the protocol must not look at it before.
+        # Events queued while the local log is being reset, because the protocol must not see the old log. Otherwise None.
         self._held_back: list[Event] | None = None
         self._seen: tuple[int, int, bool] = (-1, -1, False)
         self._closed = False
@@ -148,22 +147,25 @@ class Archiver:
         self._start_until = float("-inf")
         self.state: ArchiverState
         self.problem = ""
-        """Why the local log is not replaced yet."""
+        """Why recovery after an unclean election has not finished."""
         self.failures = 0
-        """Effects that failed, for metrics."""
+        """Number of failed effects, for metrics."""
         self.losses: tuple[Loss, ...] = ()
-        """Records that the bucket does not have any more, though the manifest names them."""
+        """Records whose objects the manifest references but the bucket no longer has."""
         self._look_for_losses_at = 0.0
         self.has_died = False
-        """Whether an unexpected error left the protocol without the answer that it waits for: another has to begin."""
+        """Whether an unexpected error lost an event that the protocol is waiting for.
+
+        The archiver must then be replaced.
+        """
 
     def is_of(self, partition: Partition) -> bool:
-        """Whether this is the archiver of what a partition leads now: of this epoch, and without a break in between."""
+        """Whether this archiver belongs to the partition's current, uninterrupted leadership."""
         return partition is self.partition and partition.leadership is self._leadership
 
     @property
     def copies(self) -> bool:
-        """Whether new segments go to the bucket: neither the topic's configuration nor its log stands against it."""
+        """Whether new segments are uploaded: the epoch is writable, the topic enables it, and the log has not failed."""
         return self._may_write and self.should_copy and not self.partition.log.failed
 
     @property
@@ -173,7 +175,7 @@ class Archiver:
         return config.tierable and not config.remote_log_copy_disable
 
     def begin(self) -> None:
-        """Claim the epoch, also where it was resumed, and look what there is."""
+        """Start the protocol by claiming the epoch, even if it is a resumed one."""
         assert self.keys.partition == self.partition.index, "these are its keys"
         self.state, effects = begin(
             self.keys.topic_id,
@@ -187,17 +189,17 @@ class Archiver:
         self._carry_out(effects)
 
     async def close(self) -> None:
-        """Do nothing more in this epoch; what was sent may still land."""
+        """Cancel all work. Requests that were already sent may still land."""
         self._closed = True
         tasks = list(self._tasks)
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
-    # -- what happens --------------------------------------------------------------------------------------------------
+    # -- events --------------------------------------------------------------------------------------------------------
 
     def look_at_log(self) -> None:
-        """Take note of what the local log has become; cheap, to be called again and again."""
+        """Notify the protocol if the local log has changed. This is cheap enough to call frequently."""
         log = self.partition.log
         base = log.active.base_offset
         # A sealed segment waits for the last stable offset, which can pass it long after the high watermark.
@@ -209,14 +211,14 @@ class Archiver:
             self._look_for_losses()
 
     def scrub(self) -> None:
-        """Look for objects in the bucket that nothing needs."""
+        """Start a search for unreferenced objects."""
         self.hear(ScrubDue())
 
     def _raise_log_start(self) -> None:
         self.hear(RaiseLogStart(self._tier.wanted_log_start))
 
     def hear(self, event: Event) -> None:
-        """Take the protocol's next step."""
+        """Deliver an event to the protocol and execute the resulting effects."""
         if self._is_over:
             return
         if self._held_back is not None:
@@ -234,7 +236,7 @@ class Archiver:
         self._ask_for_epoch(event)
         if self._replaces_log:
             return
-        # Somebody may have given records up before this leader was stuck.
+        # Repeat a log start request that the protocol ignored while it was still loading.
         began = self.state.phase is not former and self.state.phase in (
             ArchiverPhase.READY,
             ArchiverPhase.STUCK,
@@ -251,10 +253,11 @@ class Archiver:
                 self._serve()
 
     async def _end_transactions(self, remote: BucketLog, end: int) -> None:
-        """End the transactions whose markers this log has lost, and only then serve anybody.
+        """Complete the transactions whose markers this log has lost, and then start serving.
 
-        Nothing is uploaded before it is known how its transactions ended. So where one is open that begins below `end`, the
-        end of the last object, its marker is gone with the records behind it. That object lists it if it was aborted.
+        A segment is uploaded only after all its transactions have completed. If a transaction that began below `end`,
+        the end of the last object, is still open, then its marker was lost with the later records. The transaction was
+        aborted if that object's index lists it, and committed otherwise.
         """
         partition = self.partition
         backoff = Backoff(self._rng, first_s=FIRST_RETRY_S, cap_s=LONGEST_RETRY_S)
@@ -275,7 +278,7 @@ class Archiver:
         self._serve()
 
     def _serve(self) -> None:
-        """Let the partition be led in earnest: its log agrees with the bucket."""
+        """Finish recovery, because the log now agrees with the bucket."""
         partition = self.partition
         logger.info(
             "%r: its log, which ends at %d, is in line with the bucket", partition, partition.log.end_offset
@@ -283,10 +286,10 @@ class Archiver:
         partition.recovered()
 
     def _ask_for_epoch(self, event: Event) -> None:
-        """Ask for a higher epoch where this one can write nothing more although the store may still give it to this leader.
+        """Request a higher leader epoch if this one can no longer write to the bucket.
 
-        Where another was elected, the store refuses. Where it was not, it is a store that was put back: the bucket has been
-        written in epochs that it does not know.
+        If another leader was elected, the cluster store rejects the request. If the bucket shows a higher epoch although
+        no other leader was elected, the cluster store was restored from a backup and does not know about that epoch.
         """
         former = self._tier.renewal
         if self.state.phase is ArchiverPhase.SUPERSEDED and isinstance(event, Listed):
@@ -294,7 +297,7 @@ class Archiver:
             self._tier.renewal = Renewal(max(epochs), recovering=True)
             logger.warning("%r: the bucket was written in epoch %d", self.partition, max(epochs))
         elif self._wants_epoch and self.state.phase in (ArchiverPhase.READY, ArchiverPhase.STUCK):
-            # Only once the bucket answers: until then another epoch would not help.
+            # Wait until the bucket has responded, because a new epoch does not help while it is unavailable.
             self._tier.renewal = Renewal(self.leader_epoch, recovering=False)
         if self._tier.renewal != former:
             self.partition.request_store_update()
@@ -305,7 +308,7 @@ class Archiver:
 
     @property
     def _is_over(self) -> bool:
-        """Whether this epoch has ended here, or the archiver was closed."""
+        """Whether the leadership has ended or the archiver was closed."""
         return self._closed or not self.is_of(self.partition)
 
     def _read_by(self, manifest: Manifest) -> None:
@@ -338,7 +341,7 @@ class Archiver:
         )
         return Context(local, self._clock.now_ms(), self._max_uploads if self.copies else 0)
 
-    # -- what is asked for ---------------------------------------------------------------------------------------------
+    # -- effects -------------------------------------------------------------------------------------------------------
 
     def _carry_out(self, effects: tuple[Effect, ...]) -> None:
         for effect in effects:
@@ -368,7 +371,7 @@ class Archiver:
             logger.error("%r: tiering failed, it begins again", self.partition, exc_info=task.exception())
 
     def _release(self, release: Release) -> None:
-        """Let this broker and its followers delete what is in the bucket for good."""
+        """Allow this broker and its followers to delete local data that the confirmed manifest covers."""
         confirmed = self.state.confirmed
         assert confirmed is not None, "released is what was confirmed"
         last = confirmed.parts[-1] if confirmed.parts else None
@@ -415,7 +418,7 @@ class Archiver:
     # -- new replicas --------------------------------------------------------------------------------------------------
 
     def _newcomer(self) -> bool:
-        """Return whether it is worked out where new replicas begin; if not, or not any more, do that now."""
+        """Return whether the start offset for new replicas is ready. If it is missing or stale, start computing it."""
         start = self._tier.start
         if self._clock.monotonic() < self._start_until and (
             start is None or start.offset >= self.partition.log.start_offset
@@ -427,10 +430,11 @@ class Archiver:
         return False
 
     async def _prepare_start(self) -> None:
-        """Let new replicas begin behind the bucket, when the open segment is there, too: they copy only what follows.
+        """Upload the active segment, so that new replicas can start at the bucket's end and replicate only newer
+        records.
 
-        The state there comes from this log, so that they need no bucket. One that is away is not waited for either: they
-        copy more then.
+        The state at that offset comes from the local log, so the replicas do not need the bucket. If the bucket is
+        unavailable, they start at an earlier offset instead of waiting.
         """
         try:
             sealed_end = self._seal()
@@ -447,7 +451,7 @@ class Archiver:
             self._start_until = self._clock.monotonic() + START_VALID_S
 
     def _seal(self) -> int:
-        """Seal the open segment if it is worth an object; return where the sealed part ends. Raises KafkaError."""
+        """Roll the active segment if it is large enough, and return the end of the sealed segments. Raises KafkaError."""
         log = self.partition.log
         if self.copies and not self._backoffs and log.active.size >= SEAL_FROM_BYTES:
             log.roll(self._clock.now_ms())
@@ -456,7 +460,7 @@ class Archiver:
         return log.active.base_offset
 
     def _is_awaited(self, sealed_end: int) -> bool:
-        """Whether the bucket will soon have everything below an offset, and has not yet."""
+        """Whether uploads up to `sealed_end` are unfinished but making progress."""
         return (
             self._tier.tiered_through < sealed_end
             and self.copies
@@ -465,10 +469,11 @@ class Archiver:
         )
 
     async def _start_here(self) -> TierStart | None:
-        """Return the end of the bucket's part, and the state there; None if that is too large to be sent.
+        """Return the end offset of the tiered data and the state at that offset, or None if the state is too large to
+        send.
 
-        What this broker has deleted is in the bucket for good, also while its manifest cannot be loaded. Raises OSError,
-        CorruptBatch.
+        Everything below the local start offset is known to be tiered, even while the manifest cannot be loaded. Raises
+        OSError, CorruptBatch.
         """
         log = self.partition.log
         offset = max(self._tier.tiered_through, log.start_offset)
@@ -479,10 +484,10 @@ class Archiver:
         )
         return TierStart(offset, epochs, producers) if len(producers) <= MAX_START_BYTES else None
 
-    # -- what others deleted -------------------------------------------------------------------------------------------
+    # -- lost objects --------------------------------------------------------------------------------------------------
 
     def _look_for_losses(self) -> None:
-        """See whether objects are lost: a reader did not find one, or some were, and may be back."""
+        """Start a rate-limited search for lost objects, after a failed read or to see whether they were restored."""
         now = self._clock.monotonic()
         if self._is_over or now < self._look_for_losses_at:
             return
@@ -496,7 +501,9 @@ class Archiver:
             await self._compare(manifest, event.names)
 
     async def _compare(self, manifest: Manifest, names: tuple[Name, ...]) -> None:
-        """Find what a manifest names, and a later listing lacks. A successor may have had no need of it."""
+        """Find the objects that a manifest references but a later listing lacks, unless a successor may have deleted
+        them.
+        """
         if RULES.shows_successor(names, self.leader_epoch):
             return
         there = frozenset(names)
@@ -512,13 +519,13 @@ class Archiver:
         published = self.state.published
         if self._is_over or published is None:
             return
-        # A page that was taken apart meanwhile is missing rightly, and so is what retention took.
+        # Ignore the parts that retention removed or unspilled in the meantime, because their deletion is legitimate.
         missing = {part.name for part in manifest.parts} - {part.name for part in published.parts}
         parts = [part for part in parts if part.name not in missing]
         self._lost(above(losses_of(parts, there, self.keys), published.log_start))
 
     def _lost(self, losses: tuple[Loss, ...]) -> None:
-        """Let readers, and people, know what is lost now."""
+        """Publish the current losses to readers, and log any change."""
         assert self._remote is not None, "a manifest names it"
         former, self.losses = self.losses, losses
         self._remote.losses = losses
@@ -537,7 +544,7 @@ class Archiver:
             logger.warning("%r: nothing is missing in the bucket any more", self.partition)
 
     async def _reset(self, effect: ResetLocalLog) -> None:
-        """Replace the local log, which an unclean election left behind the bucket, and only then go on."""
+        """Reset the local log, which an unclean election left behind the bucket, and then deliver the queued events."""
         backoff = Backoff(self._rng, first_s=FIRST_RETRY_S, cap_s=LONGEST_RETRY_S)
         while True:
             try:
@@ -561,7 +568,7 @@ class Archiver:
 
 
 class SegmentUploader:
-    """Sends the segments of all archivers of a broker: few at once, and at a bounded rate."""
+    """Uploads the segments of all archivers of a broker, with limited concurrency and bandwidth."""
 
     def __init__(
         self,
@@ -610,14 +617,14 @@ class SegmentUploader:
                 ErrorCode.KAFKA_STORAGE_ERROR, f"{log.directory}: {wanted} is no sealed segment any more"
             )
         leader_epoch = partition.leader_epoch
-        # Everything that is read of the log here is read at once: it may go on, or end, while this waits.
+        # Capture everything from the log before the first await, because the log may change or close afterwards.
         file, log_bytes = segment.file, segment.size
         start_position = segment.position_of(effect.start_offset)
         base_timestamp, max_timestamp = segment.load_first_timestamp(), segment.max_timestamp
         indexes = segment.offset_index.to_bytes(), segment.time_index.to_bytes()
         epochs = history_of(entry for entry in log.epochs.entries if entry[1] < wanted.end_offset)
         segments, snapshots = log.segments[: number + 1], list(log.snapshots)
-        # Every outcome is known: nothing above the last stable offset is uploaded.
+        # All these transactions have completed, because nothing above the last stable offset is uploaded.
         aborted = encode_aborted(log.aborted_transactions(wanted.base_offset, wanted.end_offset))
         info = SegmentInfo(
             keys.topic_id,
@@ -654,10 +661,10 @@ class SegmentUploader:
 
 
 def producers_at(log: Log, segments: list[Segment], snapshots: list[int], offset: int) -> bytes:
-    """Return the producer snapshot at `offset`, in the last of `segments`: the one on the disk, or made from an older one.
+    """Return the producer snapshot at `offset`, which lies in the last of `segments`. Blocks.
 
-    Blocks. What was written before the oldest segment here is not known then, as after a recovery. Raises OSError,
-    CorruptBatch.
+    If there is no snapshot at that offset, it is rebuilt from an older one and the log. Without a usable snapshot,
+    producers that wrote only before the oldest segment are unknown, as after a recovery. Raises OSError, CorruptBatch.
     """
     producers = ProducerState()
     covered = segments[0].base_offset
@@ -699,7 +706,7 @@ class FileSource:
 
 
 class Pace:
-    """Lets bytes through at a rate, on average: an upload waits until those before it would have passed."""
+    """Limits the average byte rate. An upload waits until the earlier ones would have finished at that rate."""
 
     def __init__(self, bytes_per_second: int, clock: Clock) -> None:
         """`bytes_per_second` is 0 for no limit."""
@@ -708,7 +715,7 @@ class Pace:
         self._free_at = 0.0
 
     async def take(self, byte_count: int) -> None:
-        """Wait for one's turn."""
+        """Reserve time for `byte_count` bytes, and wait until that time begins."""
         if self._rate > 0:
             now = self._clock.monotonic()
             turn = max(now, self._free_at)

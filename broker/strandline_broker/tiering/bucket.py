@@ -1,16 +1,14 @@
-"""A broker's part in tiered storage: its bucket, and everything that it writes there, reads and removes.
+"""Tiered storage within a broker: owns the bucket and the components that use it.
 
-*Segments.* `Tiering` has one archiver for each tiered partition that is led here. `roles_changed` begins an archiver for
-each epoch and ends the others; `run` looks after all of them twice a second: new segments, segments to be sealed by age,
-retention, scrubs.
+`Tiering` keeps one archiver for each tiered partition that this broker leads. `roles_changed` starts and stops
+archivers. `run` visits them twice a second to upload new segments, roll old ones, apply retention and start scrubs.
 
-An epoch is begun once. Who leads again in the same epoch, after a restart or because its log failed, serves what is in
-the bucket and writes nothing: what it sent before may still land there (design sections 3.3 and 7.3). After a restart the
-controller gives it another epoch; where only the log failed it asks for one.
+Only the first archiver of an epoch may write. A broker that leads again in the same epoch, after a restart or a log
+failure, only reads, because its earlier requests may still land (design 3.3 and 7.3). After a restart the controller
+assigns a new epoch. After a log failure the broker requests one itself.
 
-*The rest.* `BucketKeeper` keeps what topics are and where consumer groups are, and removes what deleted topics left. With
-segments and manifests it is all that `strandline tier restore` has (invariant 6). Nothing that clients wait for waits for
-it.
+`BucketKeeper` writes topic manifests and snapshots of group offsets, and sweeps purged topics. These objects, the
+segments and their manifests are all that `strandline tier restore` needs (invariant 6). No client request waits for it.
 """
 
 from __future__ import annotations
@@ -64,26 +62,26 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 KEEPER_INTERVAL_S = 1.0
 LAST_SNAPSHOTS_S = 3.0
-"""How long a stop waits for the last snapshots of offsets."""
+"""How long shutdown waits for the final offset snapshots."""
 
 LOOK_INTERVAL_S = 0.5
 PROBE_INTERVAL_S = 30.0
 RESTART_AFTER_S = 30.0
-"""Least time between two beginnings of the same partition's archiver after unexpected errors."""
+"""Minimum interval between restarts of a partition's archiver after unexpected errors."""
 RETENTION_EVERY = 10
-"""Looks between two of retention."""
+"""Retention is applied once in this many polls."""
 UPLOADS_PER_PARTITION = 2
 MAX_TROUBLES = 5
-"""Troubles that are told of one partition."""
+"""Maximum number of problems reported per partition."""
 CACHE_DIRECTORY = "tier-cache"
-"""Beside the logs; emptied at every start."""
+"""Subdirectory of the data directory. It is emptied at startup."""
 
 
 class TierTrouble(NamedTuple):
-    """What only a person mends: records of a led partition from `start_offset` to below `end_offset` are out of reach.
+    """Unreadable records [start_offset, end_offset) of a partition, which need an administrator's attention.
 
-    `kind` is `Lost` (objects are gone from the bucket) or `Stuck` (the partition is not tiered, and the bucket not read).
-    To delete the records below `end_offset` is a way out of both. `message` says what was found.
+    `kind` is `Lost` if objects are missing from the bucket, or `Stuck` if the archiver has stopped and the bucket is not
+    read. Deleting the records below `end_offset` resolves both. `message` gives the details.
     """
 
     partition: int
@@ -93,7 +91,7 @@ class TierTrouble(NamedTuple):
     message: str
 
     def row(self) -> dict[str, Any]:
-        """Return it as JSON has it."""
+        """Return the JSON representation."""
         return {
             "partition": self.partition,
             "kind": self.kind,
@@ -104,7 +102,7 @@ class TierTrouble(NamedTuple):
 
 
 class TierFigures(NamedTuple):
-    """What is known of one partition's tiers at its leader; bytes, milliseconds, -1 for unknown."""
+    """The tiering status of one partition on its leader. Unknown values are -1."""
 
     phase: str
     remote_bytes: int
@@ -118,7 +116,7 @@ class TierFigures(NamedTuple):
 
 
 def unprotected_bytes(log: Log, end_offset: int) -> int:
-    """Return the bytes of the segments that are not wholly in the bucket, whose part ends at `end_offset`."""
+    """Return the size of the segments that are not completely in the bucket, whose data ends at `end_offset`."""
     first = log.segment_of(end_offset) if end_offset > log.start_offset else 0
     return sum(segment.size for segment in log.segments[first:])
 
@@ -131,10 +129,10 @@ def _first_unprotected(archiver: Archiver) -> int:
 
 
 def local_only_bytes(log: Log, end_offset: int) -> int:
-    """Return the bytes of log from `end_offset` on, where the bucket's part ends.
+    """Return the size of the local log from `end_offset`, where the bucket's data ends.
 
-    Not those of a segment before it, which are counted there: the segments of two leaders do not begin at the same offsets.
-    Raises KafkaError(KAFKA_STORAGE_ERROR).
+    That offset may lie within a segment, because replicas roll at different offsets. The earlier part of that segment is
+    excluded, because the manifest already counts it. Raises KafkaError(KAFKA_STORAGE_ERROR).
     """
     if end_offset <= log.start_offset:
         return log.size_bytes
@@ -147,7 +145,7 @@ def local_only_bytes(log: Log, end_offset: int) -> int:
 
 
 def bucket_of(config: BrokerConfig) -> tuple[ObjectStore, RequestCounts] | None:
-    """Return the bucket that a broker is configured with and what it counts, None if there is none."""
+    """Open the configured bucket and return it with its request counts, or None if none is configured."""
     if config.tiering_bucket is None:
         return None
     opened = open_bucket(
@@ -162,7 +160,7 @@ def bucket_of(config: BrokerConfig) -> tuple[ObjectStore, RequestCounts] | None:
 
 
 class Tiering:
-    """The bucket, and an archiver for each tiered partition that is led here."""
+    """The bucket, and an archiver for each tiered partition that this broker leads."""
 
     def __init__(
         self,
@@ -177,10 +175,7 @@ class Tiering:
         threads: Threads,
         cache_directory: str | None = None,
     ) -> None:
-        """`incarnation` is that of this process; without `cache_directory` nothing is cached on a disk.
-
-        Raises IdentityError for a cluster id that keys cannot have.
-        """
+        """Without `cache_directory` there is no disk cache. Raises IdentityError if the cluster id is not a UUID."""
         try:
             self.cluster_id = UUID(cluster_id)
         except ValueError as error:
@@ -188,15 +183,15 @@ class Tiering:
         self._config = config
         self.store = store
         self.counts = counts
-        """Requests to it so far."""
+        """Requests sent to the bucket so far."""
         self.prices = config.prices
         self._started_at = clock.monotonic()
         self.capabilities: Capabilities | None = None
-        """What the bucket was found to be able to do; None before it was asked."""
+        """The result of the last probe, or None before the first one."""
         self.usable = asyncio.Event()
         """Set once the probe has succeeded."""
         self.incarnation = incarnation
-        """This start of the broker: it writes nothing under epochs that were given to another one."""
+        """Identifies this run of the broker. It never writes under an epoch that was assigned to another incarnation."""
         self._clock = clock
         self._rng = rng
         self._loop = asyncio.get_running_loop()
@@ -221,7 +216,7 @@ class Tiering:
             bytes_per_second=config.tiering_upload_max_bytes_per_second,
         )
         self.failures = 0
-        """Requests of archivers that have ended which failed."""
+        """Failures counted by archivers that have since been closed."""
 
     def _disk_cache(self, directory: str | None) -> DiskCache | None:
         limit = self._config.tiering_cache_disk_bytes
@@ -233,7 +228,7 @@ class Tiering:
             limit,
             in_thread=lambda work, *arguments: self._loop.run_in_executor(executor, work, *arguments),
         )
-        # Before all other work of that thread. If it fails, so does that, and is counted.
+        # This runs before all other work on that thread. If it fails, later writes fail too and are counted.
         executor.submit(cache.open)
         return cache
 
@@ -249,7 +244,7 @@ class Tiering:
         threads: Threads,
         disk: Disk,
     ) -> Tiering | None:
-        """Return a broker's part in tiered storage, None where there is neither `bucket` nor one in the configuration."""
+        """Create the broker's `Tiering`, or return None if no bucket is passed in or configured."""
         if bucket is not None:
             counting = CountingStore(bucket)
             store: ObjectStore = counting
@@ -282,7 +277,7 @@ class Tiering:
     def roles_changed(
         self, replicas: ReplicaManager, keys: Collection[TopicIdPartition] | None = None
     ) -> None:
-        """Begin what is led here from now on, and end what is not: of these partitions, or of all."""
+        """Start and stop archivers to match the leadership of these partitions, or of all if `keys` is None."""
         led: dict[TopicIdPartition, Partition] = {
             key: partition
             for key, partition in replicas.led(keys)
@@ -319,7 +314,7 @@ class Tiering:
             rng=self._rng,
             may_write=is_new,
             max_uploads=UPLOADS_PER_PARTITION,
-            # To an earlier start's epoch the controller gives a successor.
+            # The controller replaces an epoch of an earlier incarnation without being asked.
             wants_epoch=is_own and not is_new,
         )
         interval_s = self._config.tiering_scrub_interval_ms / 1000
@@ -332,7 +327,7 @@ class Tiering:
         task.add_done_callback(self._closing.pop)
 
     async def close(self) -> None:
-        """End everything; what was sent may still land."""
+        """Stop all archivers and close the bucket. Requests that were already sent may still land."""
         for archiver in self._archivers.values():
             self._close(archiver)
         self._archivers.clear()
@@ -345,7 +340,7 @@ class Tiering:
     # -- upkeep --------------------------------------------------------------------------------------------------------
 
     async def probe(self) -> None:
-        """Find out what the bucket can do, and say it: again and again as long as it is of no use."""
+        """Probe the bucket until it is usable, and log each change of the result."""
         while self.capabilities is None or not self.capabilities.usable:
             if self.capabilities is not None:
                 await asyncio.sleep(PROBE_INTERVAL_S)
@@ -358,7 +353,7 @@ class Tiering:
         self.usable.set()
 
     async def run(self) -> None:
-        """Look after the partitions until cancelled."""
+        """Poll the archivers until cancelled."""
         while True:
             await asyncio.sleep(LOOK_INTERVAL_S)
             self._looks += 1
@@ -375,7 +370,7 @@ class Tiering:
                     logger.exception("%r: tiering failed, it begins again", archiver.partition)
 
     def _restart(self, key: TopicIdPartition, archiver: Archiver) -> None:
-        """Begin again, as after a restart of the broker: the next to write to the bucket does so in an epoch of its own."""
+        """Replace a failed archiver. As after a broker restart, writing resumes only in a new epoch."""
         self._restart_at[key] = self._clock.monotonic() + RESTART_AFTER_S
         del self._archivers[key]
         self.failures += archiver.failures
@@ -446,15 +441,15 @@ class Tiering:
         except ObjectStoreError as error:
             raise RemoteUnavailable(f"{keys.prefix}: {error}") from error
 
-    # -- figures -------------------------------------------------------------------------------------------------------
+    # -- statistics ----------------------------------------------------------------------------------------------------
 
     @property
     def running_s(self) -> float:
-        """Seconds since the first request to the bucket, about."""
+        """The number of seconds that `counts` covers."""
         return self._clock.monotonic() - self._started_at
 
     def figures(self, partition: Partition) -> TierFigures | None:
-        """Return what is known of a partition's tiers; None where it is not led here, or not tiered."""
+        """Return a partition's tiering status, or None if it is not tiered or this broker does not lead it."""
         archiver = self._archivers.get((UUID(bytes=partition.topic_id), partition.index))
         if archiver is None:
             return None
@@ -492,7 +487,7 @@ class Tiering:
 
 
 class BucketKeeper:
-    """What is in the bucket besides segments and their manifests."""
+    """Maintains topic manifests and offset snapshots, and sweeps purged topics."""
 
     def __init__(
         self,
@@ -533,7 +528,7 @@ class BucketKeeper:
         )
 
     def start(self, tasks: Tasks) -> None:
-        """Begin, until `tasks` are cancelled."""
+        """Start the background work, which runs until `tasks` are cancelled."""
         tasks.keep(self.topics.run)
         tasks.every(KEEPER_INTERVAL_S, self.snapshots.look)
         tasks.every(KEEPER_INTERVAL_S, self.sweeper.look)

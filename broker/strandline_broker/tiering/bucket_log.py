@@ -1,11 +1,11 @@
-"""A partition's records in the bucket: what `RemoteLog` and `TierBootstrap` promise, on verified chunks.
+"""Implements `RemoteLog` and `TierBootstrap` on a partition's objects in the bucket.
 
-The manifest tells which object holds an offset, the offset index in that object's tail about where, and the batches
-from there on exactly where. `strandline_tiered.remote_reader` fetches chunks and tails, ahead of sequential readers,
-and keeps them; `BucketCache` keeps pages of old manifest entries.
+A read finds the object in the manifest, an approximate position in the object's offset index, and the exact position by
+scanning batch headers. `strandline_tiered.remote_reader` fetches, verifies and caches chunks and tails. `BucketCache`
+caches manifest pages.
 
-One `BucketReader` serves a broker and makes a `BucketLog` for each led partition. Errors of the store become
-RemoteUnavailable; what cannot be decoded, or has a wrong checksum, RemoteCorrupt.
+Each broker has one `BucketReader`, which creates a `BucketLog` for each partition that it leads. Store errors become
+RemoteUnavailable, and decoding or checksum errors become RemoteCorrupt.
 """
 
 from __future__ import annotations
@@ -56,22 +56,22 @@ T = TypeVar("T")
 V = TypeVar("V")
 
 MIN_MEMORY_BYTES = 24 << 20
-"""The least that a reader makes do with."""
+"""The minimum memory that a reader needs."""
 _CHUNK_BYTES = 4 << 20
 _MAX_REQUESTS = 8
 _PAGE_SHARE = 16
-"""Of the memory, the part for pages of old manifest entries."""
+"""Manifest pages get one part in this many of the memory."""
 _SCANNED_BYTES = 256 << 10
-"""Bytes of one step of who looks for a time."""
+"""Number of bytes per read during a timestamp search."""
 _INDEX_SLACK = 8 << 10
-"""About what lies between two entries of an offset index: read besides, to find where a batch begins."""
+"""Extra bytes per read, because the wanted batch may start about one index interval after the indexed position."""
 
 
 def reader_config(memory_bytes: int, *, has_disk: bool) -> ReaderConfig:
-    """Return bounds for `memory_bytes`, MIN_MEMORY_BYTES at least: fewer requests at once where that is little."""
+    """Derive the reader's limits from `memory_bytes`, which is at least MIN_MEMORY_BYTES."""
     room = memory_bytes - (MAX_PENDING * _CHUNK_BYTES if has_disk else 0)
     requests = max(1, min(_MAX_REQUESTS, room // (2 * _CHUNK_BYTES)))
-    # One reader alone may keep all requests busy: a connection to a bucket is slow, many are not.
+    # A single consumer may use all request slots, because throughput from a bucket depends on parallel connections.
     return ReaderConfig(
         memory_bytes=memory_bytes,
         chunk_bytes=_CHUNK_BYTES,
@@ -81,7 +81,7 @@ def reader_config(memory_bytes: int, *, has_disk: bool) -> ReaderConfig:
 
 
 class BucketReader:
-    """What the readers of one broker share. `memory_bytes` bounds what is kept; `disk` takes what it has no room for."""
+    """The caches shared by a broker's remote reads. Chunks evicted from `memory_bytes` may spill to `disk`."""
 
     def __init__(self, store: ObjectStore, memory_bytes: int, disk: DiskCache | None = None) -> None:
         self._store = store
@@ -94,17 +94,17 @@ class BucketReader:
 
     @property
     def kept_bytes(self) -> int:
-        """Bytes of memory of what is kept."""
+        """The memory used by the caches, in bytes."""
         return self.segments.memory_bytes + self._pages.kept_bytes
 
     async def close(self) -> None:
-        """End all requests, and what is written to the disk."""
+        """Cancel all fetches and wait for pending writes to the disk cache."""
         await self.segments.close()
         if self._disk is not None:
             await self._disk.close()
 
     def log_of(self, keys: PartitionKeys, manifest: Manifest) -> BucketLog:
-        """Return the part of one partition, as its leader's manifest has it."""
+        """Return the remote log that the manifest describes."""
         return BucketLog(self, keys, manifest)
 
     async def page(self, key: str, page: PageRef) -> tuple[Entry, ...]:
@@ -117,7 +117,7 @@ class BucketReader:
         return await self._pages.get(key, load)
 
     async def state_at(self, keys: PartitionKeys, last: Entry | PageRef | None, epochs: History) -> TailState:
-        """Return what came before the end of a manifest, whose last part and history these are.
+        """Return the epochs and producer state at the end of a manifest, given its last part and epoch history.
 
         Raises RemoteUnavailable, RemoteCorrupt.
         """
@@ -151,17 +151,17 @@ class BucketReader:
 
 
 class BucketLog:
-    """See `RemoteLog`: the part of one partition, as its leader's manifest has it."""
+    """A `RemoteLog` over the objects in the leader's manifest."""
 
     def __init__(self, reader: BucketReader, keys: PartitionKeys, manifest: Manifest) -> None:
         self._reader = reader
         self._keys = keys
         self.manifest = manifest
-        """The newest one of its leader; set when it wrote another."""
+        """The leader's newest manifest. The archiver replaces it after each write."""
         self.losses: tuple[Loss, ...] = ()
-        """What is known to be lost of it; set by who looked."""
+        """The known lost ranges. The archiver sets them."""
         self.on_gone: Callable[[], None] | None = None
-        """Called when an object is not there that the manifest names."""
+        """Called when an object that the manifest references is missing."""
 
     @property
     def end_offset(self) -> int:
@@ -194,7 +194,7 @@ class BucketLog:
         return readable_from(self.losses, self.manifest.log_start)
 
     async def _by_the_newest(self, look: Callable[[], Awaitable[T]]) -> T:
-        """Look by one manifest, and by the next if what the former names is gone by then: a page, or deleted records."""
+        """Run a lookup, and retry it if it fails because the manifest was replaced while it ran."""
         while True:
             manifest = self.manifest
             try:
@@ -214,7 +214,7 @@ class BucketLog:
             start, end, needed = _cut(segment.key, position, data, offset, max_bytes)
             if end > start:
                 return data[start:end]
-            # Not even one batch of those asked for is whole in it.
+            # The data holds no complete batch at or after `offset`, so read on.
             position += start
             wanted = max(needed, max_bytes)
         raise RemoteCorrupt(f"{segment.key} has no batch that holds offset {offset}")
@@ -248,11 +248,11 @@ class BucketLog:
 
     @contextlib.contextmanager
     def _errors(self, offset: int) -> Iterator[None]:
-        """Turn what goes wrong with the object that holds `offset` into RemoteError."""
+        """Translate errors from reading the object that holds `offset` into RemoteError."""
         try:
             yield
         except NoSuchObject as error:
-            # Retention was faster, or it is lost.
+            # Either retention deleted the object during the read, or it is lost.
             if offset < self.manifest.log_start:
                 raise NotRemote(
                     f"offset {offset} is below the log start {self.manifest.log_start}"
@@ -311,7 +311,7 @@ class BucketLog:
             return await self._reader.page(part.key(self._keys), part)
 
     async def _first_at(self, entry: Entry, timestamp: int, floor: int) -> OffsetAt | None:
-        """Return the first record of an entry, from `floor` on, that is not before `timestamp`."""
+        """Return the entry's first record at or after offset `floor` whose timestamp is at least `timestamp`."""
         floor = max(floor, entry.start_offset)
         with self._errors(entry.end_offset - 1):
             tail = await self._reader.segments.tail(self._ref(entry))
@@ -325,7 +325,7 @@ class BucketLog:
         return None
 
     async def _latest(self, entry: Entry, floor: int, end: int) -> OffsetAt | None:
-        """Return the first of the records of an entry in [floor, end) that have the highest timestamp."""
+        """Return the entry's first record with the highest timestamp in [floor, end)."""
         floor = max(floor, entry.start_offset)
         best: OffsetAt | None = None
         with self._errors(entry.end_offset - 1):
@@ -377,9 +377,10 @@ def _header(key: str, position: int, data: memoryview, at: int) -> BatchHeader:
 
 
 def _cut(key: str, position: int, data: memoryview, offset: int, max_bytes: int) -> tuple[int, int, int]:
-    """Return where in `data` the batches from the one that holds `offset` on begin and end.
+    """Return (start, end, needed) for the complete batches in `data`, starting with the one that holds `offset`.
 
-    The end is the beginning if not even that one is whole; the third number is then its size, as far as it is known.
+    If that batch is incomplete, `end` equals `start`, and `needed` is the number of bytes known to be required from
+    there.
     """
     start = end = -1
     at = 0
@@ -395,7 +396,7 @@ def _cut(key: str, position: int, data: memoryview, offset: int, max_bytes: int)
                 break
             end = after
         elif after > len(data):
-            # A large batch before the one that is asked for: go on behind it.
+            # Skip a large batch that precedes the requested one.
             return after, after, HEADER_SIZE
         at = after
     return (start, end, 0) if start >= 0 else (at, at, HEADER_SIZE)
@@ -407,7 +408,7 @@ def _itself(batch: memoryview) -> memoryview:
 
 @contextlib.contextmanager
 def _naming(entry: Entry, header: BatchHeader) -> Iterator[None]:
-    """Say which batch it is that cannot be decoded."""
+    """Translate DecodeError into a RemoteCorrupt that identifies the batch."""
     try:
         yield
     except DecodeError as error:
@@ -415,7 +416,7 @@ def _naming(entry: Entry, header: BatchHeader) -> Iterator[None]:
 
 
 class BucketCache(Generic[V]):
-    """The values used last, by key. What is being read is bounded by who asks for it."""
+    """An LRU cache with one load per key. Callers must limit the number of concurrent loads."""
 
     def __init__(self, max_bytes: int) -> None:
         self._max_bytes = max_bytes
@@ -425,7 +426,7 @@ class BucketCache(Generic[V]):
         self.hits = 0
 
     async def get(self, key: str, load: Callable[[], Awaitable[tuple[V, int]]]) -> V:
-        """Return the value of a key; `load` reads it, and says how many bytes it takes. Raises what `load` raises."""
+        """Return the cached value, or call `load` for the value and its size. Errors from `load` propagate."""
         while True:
             kept = self._kept.get(key)
             if kept is not None:
@@ -440,7 +441,7 @@ class BucketCache(Generic[V]):
             except asyncio.CancelledError:
                 if not loading.cancelled():
                     raise
-                # The task that read it was cancelled, not this one, which reads it itself now.
+                # The loading task was cancelled but this one was not, so retry the load here.
 
     async def _load(self, key: str, load: Callable[[], Awaitable[tuple[V, int]]]) -> V:
         future: asyncio.Future[V] = asyncio.get_running_loop().create_future()
@@ -452,7 +453,7 @@ class BucketCache(Generic[V]):
             raise
         except Exception as error:
             future.set_exception(error)
-            future.exception()  # looked at, even if nobody else waits
+            future.exception()  # mark it as retrieved, in case there is no other waiter
             raise
         else:
             future.set_result(value)

@@ -1,10 +1,10 @@
-"""Whether this broker's bucket answers and keeps up, and how full its disk is, as far as people should learn of it.
+"""Reports the health of the bucket, the upload lag and the disk pressure in the broker's Lease.
 
-Looked at every few seconds from what is counted anyway. The Lease says it (`cluster.model.StorageReport`) and changes only
-when something flips; the controller makes conditions of the Cluster from what all brokers say (design section 7.4).
+The watch polls existing counters every few seconds, and updates the Lease only when the `StorageReport` changes. The
+controller combines the reports of all brokers into conditions of the Cluster (design 7.4).
 
-A bucket that has given no answer for a while is asked for an object that nobody has: whoever wants nothing of it for hours
-must learn that it went away, and that it is back. That costs one GET per `QUIET_S` at most, some cents a month.
+If the bucket has not responded for a while, the watch requests a nonexistent object, so that an idle broker also detects
+an outage and its end. For an idle bucket this costs one GET per `QUIET_S`, which is a few cents a month.
 """
 
 from __future__ import annotations
@@ -30,20 +30,20 @@ logger = logging.getLogger(__name__)
 
 LOOK_INTERVAL_S: Final = 5.0
 QUIET_S: Final = 30.0
-"""So long without an answer before the bucket is asked: a storm of 503, or an hour without work, is no outage."""
+"""Time without a response before the bucket is pinged. An idle broker or a burst of 503 errors is not an outage."""
 ASK_TIMEOUT_S: Final = 10.0
 LATE_FACTOR: Final = 2
 LATE_LEAST_MS: Final = 60_000
-"""Records should be in the bucket at twice the age at which segments are sealed, or a minute after it if that is later."""
+"""An upload is late at twice the age at which segments are rolled, or a minute after that age if that is later."""
 IN_TIME_AGAIN: Final = 0.75
-"""Share of that age below which they are in time again."""
+"""Fraction of the late threshold below which uploads count as up to date again."""
 _ANNOUNCE_TIMEOUT_S: Final = 10.0
 _NOBODYS_KEY: Final = f"{PROBE_PREFIX}/nothing"
 _UNAVAILABLE: Final = "Unavailable"
 
 
 class BucketFindings:
-    """What was found so far. Pure: `now` is seconds of a monotonic clock, `now_ms` the wall clock."""
+    """The observed health of the bucket, without I/O. `now` is monotonic seconds, and `now_ms` is wall-clock time."""
 
     __slots__ = (
         "_answered_at",
@@ -59,7 +59,7 @@ class BucketFindings:
     def __init__(self, max_unuploaded_age_ms: int, now: float, now_ms: int) -> None:
         self._late_after_ms = max(LATE_FACTOR * max_unuploaded_age_ms, max_unuploaded_age_ms + LATE_LEAST_MS)
         self._answers = 0
-        # At first, when it could first have answered.
+        # Until the first response, measure from startup.
         self._answered_at, self._answered_at_ms = now, now_ms
         self._away_since = ""
         self._trouble = ("", "")
@@ -67,31 +67,31 @@ class BucketFindings:
         self.stuck = 0
 
     def answers(self, count: int, now: float, now_ms: int) -> None:
-        """Take note of how many requests the bucket has answered since the start."""
+        """Record the total number of responses. An increase ends an outage."""
         if count > self._answers:
             self._answers, self._answered_at, self._answered_at_ms = count, now, now_ms
             self._away_since, self._trouble = "", ("", "")
 
     def must_ask(self, now: float) -> bool:
-        """Say whether nothing was heard of the bucket for so long that it should be asked."""
+        """Whether to ping the bucket, because it is unavailable or has not responded recently."""
         return bool(self._away_since) or now - self._answered_at >= QUIET_S
 
     def no_answer(self, reason: str, message: str) -> None:
-        """Take note that it was asked, and what came of it: one word, and a text for people."""
+        """Record a failed ping with its one-word reason and its message."""
         if not self._away_since:
             self._away_since = _time(self._answered_at_ms)
-            # As it was first: texts differ from try to try, and every other one would be news.
+            # Keep the first message. Messages vary between attempts, and each change would update the Lease.
             self._trouble = reason, message[:MAX_MESSAGE]
 
     def oldest_unprotected(self, age_ms: int, now_ms: int) -> None:
-        """Take note of the age of the oldest record that is led here and not in the bucket; 0 for none."""
+        """Record the age of the oldest record that this broker has yet to upload, or 0 if there is none."""
         if not self._unprotected_since and age_ms > self._late_after_ms:
             self._unprotected_since = _time(now_ms - age_ms)
         elif age_ms <= IN_TIME_AGAIN * self._late_after_ms:
             self._unprotected_since = ""
 
     def report(self, capabilities: Capabilities | None, producers: str) -> StorageReport:
-        """Return what the Lease should say; `capabilities` is None before the bucket was tried."""
+        """Return the report for the Lease. `capabilities` is None before the first probe."""
         if self._away_since:
             reason, message = self._trouble
         elif capabilities is None:
@@ -112,7 +112,7 @@ class BucketFindings:
 
 
 class BucketWatch:
-    """Looks at the bucket and tells people by the Lease. It also has the bucket tried for what it can do, at its start."""
+    """Probes the bucket at startup, and then monitors it and publishes the findings in the Lease."""
 
     def __init__(
         self,
@@ -141,7 +141,7 @@ class BucketWatch:
             await self.look()
 
     async def look(self) -> None:
-        """Look, ask the bucket if need be, and change the Lease if somebody should learn of what was found."""
+        """Update the findings, pinging the bucket if necessary, and publish the report if it changed."""
         tiering, clock = self._tiering, self._clock
         self.findings.answers(tiering.counts.answers, clock.monotonic(), clock.now_ms())
         if self.findings.must_ask(clock.monotonic()):
@@ -159,13 +159,13 @@ class BucketWatch:
             async with asyncio.timeout(ASK_TIMEOUT_S):
                 await tiering.store.get(_NOBODYS_KEY, 0, 1)
         except NoSuchObject:
-            pass  # an answer
+            pass  # the expected response
         except Refused as refused:
             self.findings.no_answer(refused.reason, str(refused))
         except ObjectStoreError as error:
             self.findings.no_answer(_UNAVAILABLE, str(error))
         except TimeoutError:
-            # The store tries for longer than this.
+            # The store is still retrying, so report its most recent error.
             why = tiering.counts.last_failure or f"no answer within {ASK_TIMEOUT_S:.0f} s"
             self.findings.no_answer(_UNAVAILABLE, why)
         self.findings.answers(tiering.counts.answers, clock.monotonic(), clock.now_ms())
@@ -199,9 +199,9 @@ class BucketWatch:
         except TimeoutError:
             logger.warning("the Lease does not say yet how the bucket is; its next renewal will")
         except LeaseLost:
-            pass  # this process is about to end
+            pass  # this process is about to exit
 
 
 def _time(ms: int) -> str:
-    """Return wall-clock milliseconds as RFC 3339, whole seconds: people read it."""
+    """Format wall-clock milliseconds as RFC 3339 with whole seconds."""
     return f"{micro_time(ms).partition('.')[0]}Z"

@@ -1,17 +1,14 @@
-"""Writes snapshots of committed group offsets to the bucket: with them it alone brings consumers back (invariant 6).
+"""Writes snapshots of committed group offsets to the bucket, so that a restore can recover them (invariant 6).
 
-    slot active, epoch given to this start ──changed, and the interval is over──▶ cut ──slices──▶ encoded ──▶ stored
-                      ▲                                                            │                            │
-                      └──────── failed: later, under a higher sequence ◀───────────┴────── now and then: older ◀┘
-                                                                                              ones collected
+A partition is snapshotted when its offsets have changed and the interval has elapsed. A failed write is retried later
+under a higher sequence. Older snapshots are collected periodically.
 
-A snapshot is cut at one moment and encoded in slices of two milliseconds, while commits go on: none of them waits for
-it, or costs more than a copy of its group. One is under way at a time, so memory is bounded by the largest partition
-of `__consumer_offsets`, twice.
+A snapshot captures one instant, but is encoded in slices of 2 ms while commits continue. A commit never waits for it,
+and at most pays for a copy of its group. Only one snapshot is in progress at a time, so memory is limited to twice the
+largest partition of `__consumer_offsets`.
 
-The first snapshot of an epoch is always written, unless the partition was never written to: the last leader may have
-written its own before its last commits. Nor is there a snapshot to compare with, because none is known to be there
-until it is stored.
+The first snapshot of an epoch is always written unless the partition is empty, because the previous leader may have
+accepted commits after its last snapshot.
 """
 
 from __future__ import annotations
@@ -46,17 +43,17 @@ logger = logging.getLogger(__name__)
 
 SLICE_S = 0.002
 COLLECT_EVERY = 10
-"""Snapshots of one leader from one collection of older ones to the next; the first of an epoch collects, too."""
+"""A leader collects older snapshots after its first snapshot, and then once in this many."""
 FIRST_RETRY_S = 1.0
 LONGEST_RETRY_S = 60.0
 _RUN = 4096
-# What the format has no place for: not a position, see `_as_committed`.
+# The format cannot store a larger partition number. See `_as_committed`.
 _MAX_PARTITION = (1 << 31) - 1
 
 
 @dataclass(slots=True)
 class _Progress:
-    """Of one slot. `written_changes`: `offset_changes` of the last snapshot stored, -1 before the first."""
+    """The state of one slot. `written_changes` is `offset_changes` at the last stored snapshot, or -1 before the first."""
 
     due_at: float
     backoff: Backoff
@@ -68,7 +65,7 @@ class _Progress:
 
 
 class OffsetSnapshots:
-    """Writes the snapshots of one broker. `look` is to be called about once a second; counters are for metrics."""
+    """Writes one broker's snapshots. Call `poll` about once a second. The counters are for metrics."""
 
     def __init__(
         self,
@@ -81,7 +78,7 @@ class OffsetSnapshots:
         clock: Clock,
         rng: random.Random,
     ) -> None:
-        """`slots` returns the active ones. `incarnation` is that of this start: only its own epochs are written under."""
+        """`slots` returns the active slots. Snapshots are written only in epochs assigned to this `incarnation`."""
         self._store = store
         self._cluster_id = cluster_id
         self._incarnation = incarnation
@@ -90,22 +87,22 @@ class OffsetSnapshots:
         self._clock = clock
         self._rng = rng
         self._progress: dict[Slot[GroupShard], _Progress] = {}
-        # Of all partitions and epochs together: so that no name is ever used twice by this start.
+        # Shared by all partitions and epochs, so that this incarnation never reuses a name.
         self._sequence = itertools.count(1)
         self._one_at_a_time = asyncio.Lock()
         self.written = 0
         self.written_bytes = 0
         self.failures = 0
-        """Snapshots, and collections of older ones, that failed and are tried again."""
+        """Number of failed writes and collections. Both are retried."""
 
     @property
     def stale_s(self) -> float:
-        """For how many seconds, at most, committed offsets of a led partition have waited for a snapshot."""
+        """The longest time, in seconds, that any partition's committed offsets have been waiting for a snapshot."""
         since = [one.stale_since for one in self._progress.values() if one.stale_since is not None]
         return self._clock.monotonic() - min(since) if since else 0.0
 
     async def look(self) -> None:
-        """Write what is due, one after the other. What fails is due again later, and keeps nobody else waiting."""
+        """Write the due snapshots one at a time. A failed one is deferred and does not block the others."""
         self._follow()
         for slot, progress in list(self._progress.items()):
             if progress.stale_since is None or self._clock.monotonic() < progress.due_at:
@@ -131,14 +128,14 @@ class OffsetSnapshots:
         return delay_s
 
     async def write_all(self) -> None:
-        """Write whatever changed, due or not; the broker is about to stop. Raises ObjectStoreError."""
+        """Write all changed snapshots before shutdown, even if they are not due. Raises ObjectStoreError."""
         self._follow()
         for slot, progress in list(self._progress.items()):
             if progress.stale_since is not None:
                 await self._write(slot, progress)
 
     def _follow(self) -> None:
-        """Take note of slots that came, went or changed."""
+        """Track added, removed and changed slots."""
         now = self._clock.monotonic()
         former, self._progress = self._progress, {}
         for slot in self._slots():
@@ -157,10 +154,10 @@ class OffsetSnapshots:
                 progress.stale_since = now
 
     def _may_write(self, slot: Slot[GroupShard]) -> bool:
-        """Whether the slot's epoch is led here, was given to this start, and what it holds is all there is.
+        """Whether this incarnation leads the slot in an epoch of its own and has its complete state.
 
-        A broker that resumed an epoch does not know which names were used in it. One that recovers
-        reads the newest snapshot first.
+        A broker that resumed an epoch does not know which names were used in it. A recovering broker must first read the
+        newest snapshot.
         """
         leadership = slot.partition.leadership
         return (
@@ -209,8 +206,8 @@ class OffsetSnapshots:
     async def _encode(
         self, slot: Slot[GroupShard], progress: _Progress, name: OffsetsName
     ) -> tuple[bytes, ...] | None:
-        """Return the snapshot in parts, cut now; None if the slot's epoch ended meanwhile."""
-        # In one turn: the cut, and where in the log it is.
+        """Capture and encode a snapshot in parts. Return None if the slot's epoch ends in the meantime."""
+        # Capture the offsets and their log position without yielding in between.
         cut, end_offset = slot.machine.cut_offsets(), slot.settled_through
         turn = _Turn()
         groups: dict[str, list[bytes]] = {}
@@ -251,7 +248,10 @@ def _has_changed(slot: Slot[GroupShard], progress: _Progress) -> bool:
 
 
 def _as_committed(partition: int, value: OffsetValue) -> CommittedOffset | None:
-    """Return a committed offset as snapshots have it; None for one that is no position, which clients may commit."""
+    """Convert an offset for a snapshot.
+
+    Return None for a negative offset or invalid partition, which clients can commit.
+    """
     if value.offset < 0 or not 0 <= partition <= _MAX_PARTITION:
         return None
     return CommittedOffset(
@@ -265,7 +265,7 @@ def _as_committed(partition: int, value: OffsetValue) -> CommittedOffset | None:
 
 
 async def _in_order(ids: Iterable[str], turn: _Turn) -> AsyncIterator[str]:
-    """Yield in ascending order, without a long sort; `ids` may shrink by what was yielded."""
+    """Yield `ids` in order without blocking the loop on one long sort. The caller may remove the yielded ids."""
     left, runs = list(ids), []
     for first in range(0, len(left), _RUN):
         runs.append(sorted(left[first : first + _RUN]))
@@ -276,7 +276,7 @@ async def _in_order(ids: Iterable[str], turn: _Turn) -> AsyncIterator[str]:
 
 
 class _Turn:
-    """Gives the loop to others whenever a slice is used up."""
+    """Yields to the event loop whenever a time slice is used up."""
 
     __slots__ = ("_end", "_loop")
 

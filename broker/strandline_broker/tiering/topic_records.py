@@ -1,21 +1,19 @@
-"""Writes to the bucket what topics are, and sweeps out what is left of purged ones (design 7.1, 7.3).
+"""Writes topic manifests to the bucket, and sweeps the objects of purged topics (design 7.1, 7.3).
 
-`TopicRecorder` writes topic manifests, so that the bucket alone can bring topics back (invariant 6). The broker to
-which the cluster store gave partition 0 writes them, for every topic: also for those that are not tiered, and for
-internal ones, of which restore needs to know how many partitions there were. Each says what slice 0 of the
-PartitionSet says while it gives that broker that epoch; so (epoch, sequence) and the versions of the slice have the
-same order, and a manifest that lands late is not the greatest.
+`TopicRecorder` writes the manifests from which a restore recreates topics (invariant 6). The leader of partition 0
+writes them for every topic, including untiered ones and internal ones, whose partition count a restore needs. Each
+manifest reflects a version of slice 0 of the PartitionSet that assigns that epoch to that broker. The order of (epoch,
+sequence) therefore matches the order of the slice's versions, and a late write is never the newest manifest.
 
-    epoch given to this start ──▶ manifest ──▶ (config, partitions, replicas, deleted or brought back) ──▶ manifest ...
+The first manifest of an epoch is written even if nothing changed, because a write of an earlier leader may still land.
+After that, a manifest is written when the configuration, partition count or replication factor changes, and when the
+topic is deleted or undeleted. If partition 0 of a deleted topic has no leader until the purge, the sweep's final
+tombstone is the topic's only tombstone (ADR 12).
 
-The first manifest of an epoch is always written, not only if something changed: what an earlier leader sent may still
-land, under that leader's epoch. The leader of a hidden topic's partition 0 writes the tombstone. If that partition
-has no leader until the purge, the final tombstone of the sweep is the first one (ADR 12).
-
-`TopicSweeper` removes purged topics, whose ids `ClusterState` names for good. So who sweeps is a question of economy,
-not of safety: the running broker with the lowest id does, and two at once do no harm. It looks at once after each
-purge, then ever more rarely up to the interval of scrubs: requests of brokers that are gone may land late. It begins
-anew when it starts, and needs to remember nothing: the bucket tells what is left.
+`TopicSweeper` removes the topics whose ids `ClusterState` permanently lists as purged. The running broker with the
+lowest id sweeps, but only to save requests, because concurrent sweeps are safe. It sweeps immediately after each purge,
+and then at growing intervals up to the scrub interval, because requests of former brokers may land late. The sweeper
+persists no state, because the bucket's listing shows what remains.
 """
 
 from __future__ import annotations
@@ -48,21 +46,21 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 SECOND_LOOK_S = 60.0
-"""Seconds from the sweep after a purge to the next one; the time doubles from there."""
+"""Delay between the first sweep after a purge and the second. It doubles after each sweep."""
 FIRST_SWEEP_RETRY_S = 5.0
 LONGEST_SWEEP_RETRY_S = 600.0
 
 WRITES_AT_ONCE = 4
 _REST_S = 0.05
-"""Between so many writes and the next. Hundreds are due when another broker has died, and clients wait for this one."""
+"""Pause between batches of writes. Hundreds are due after a broker failure, when clients also need this broker."""
 SETTLE_S = 0.2
-"""Slices of one topic change one after the other: so long is waited for the others."""
+"""Delay before writing, because the slices of a topic change one after another."""
 FIRST_RETRY_S = 1.0
 LONGEST_RETRY_S = 60.0
 
 
 class TopicRecorder:
-    """Writes topic manifests, level-triggered: whatever is not in the bucket as the cluster state has it now is due."""
+    """Writes topic manifests. It is level-triggered, so any topic that differs from its stored manifest is due."""
 
     def __init__(
         self,
@@ -84,16 +82,16 @@ class TopicRecorder:
         self._backoff = Backoff(rng, first_s=FIRST_RETRY_S, cap_s=LONGEST_RETRY_S)
         self._changed = asyncio.Event()
         self._stored: dict[UUID, TopicManifest] = {}
-        # Of the view at the last look, and what was due then.
+        # The view's version at the last check, and the topics that were due then.
         self._version = -1
         self._due_names: set[str] = set()
-        # Of all topics and epochs together: so that no name is ever used twice by this start.
+        # Shared by all topics and epochs, so that this incarnation never reuses a name.
         self._sequence = itertools.count(1)
         self.written = 0
         self.failures = 0
-        """Manifests, and collections of older ones, that failed."""
+        """Number of failed writes and collections."""
         self.pending = 0
-        """Topics that are not in the bucket as they are now."""
+        """Number of topics whose manifest in the bucket is out of date."""
 
     async def run(self) -> None:
         """Write until cancelled."""
@@ -112,12 +110,12 @@ class TopicRecorder:
             stop_listening()
 
     def _on_change(self, change: Change) -> None:
-        # Not for ISRs and the other partitions' leaders, of which there is much news.
+        # Ignore the frequent changes to ISRs and to the leaders of other partitions.
         if change.kind == PARTITION_SET and _recorded_facts(change.old) != _recorded_facts(change.new):
             self._changed.set()
 
     async def record(self) -> None:
-        """Write what is due, a few at once; `pending` says what failed."""
+        """Write the due manifests in small batches. Afterwards, `pending` counts those that are still due."""
         due = self._due()
         for first in range(0, len(due), WRITES_AT_ONCE):
             if first:
@@ -126,7 +124,7 @@ class TopicRecorder:
         self.pending = len(self._due())
 
     def _due(self) -> list[TopicManifest]:
-        """Return what is due, of the topics that changed since the last call or were due then."""
+        """Return the due manifests, considering only topics that changed since the last call or were due then."""
         names = self._changed_names() | self._due_names
         state = self._view.state
         purged = frozenset(state.purged_topic_ids) if state is not None else frozenset()
@@ -171,7 +169,7 @@ class TopicRecorder:
 def topics_to_record(
     sets: Iterable[PartitionSet], purged: Collection[UUID], broker_id: int, incarnation: str
 ) -> dict[UUID, TopicManifest]:
-    """Return what this start of a broker has to say of topics, under its epochs and without sequences. Pure."""
+    """Return the manifests that this broker incarnation is responsible for, with their epochs but no sequences."""
     slices: dict[UUID, dict[int, PartitionSet]] = {}
     for part in sets:
         slices.setdefault(part.topic_id, {})[part.slice_index] = part
@@ -196,7 +194,7 @@ def topics_to_record(
 
 
 def is_recorded(wanted: TopicManifest, stored: TopicManifest | None) -> bool:
-    """Whether a manifest that was stored says it already, in the same epoch. Pure."""
+    """Whether the stored manifest has the wanted content and epoch."""
     return (
         stored is not None
         and stored.name.leader_epoch == wanted.name.leader_epoch
@@ -205,7 +203,7 @@ def is_recorded(wanted: TopicManifest, stored: TopicManifest | None) -> bool:
 
 
 def _recorded_facts(part: object) -> object:
-    """Return what of a slice may find its way into a topic manifest, or decides who writes it."""
+    """Return the fields of a slice that affect a topic manifest or determine its writer."""
     if not isinstance(part, PartitionSet):
         return None
     count = len(part.partitions)
@@ -222,12 +220,12 @@ def _deleted_at_ms(head: PartitionSet) -> int | None:
     try:
         since = datetime.fromisoformat((head.deleting_since or "").replace("Z", "+00:00"))
     except ValueError:
-        return 0  # when is for people; that it is deleted is what counts
+        return 0  # the time is informational, and any value marks the topic as deleted
     return max(round(since.timestamp() * 1000), 0)
 
 
 class TopicSweeper:
-    """Sweeps purged topics out of the bucket. `look` is to be called about once a second; counters are for metrics."""
+    """Sweeps purged topics from the bucket. Call `poll` about once a second. The counters are for metrics."""
 
     def __init__(
         self,
@@ -255,11 +253,11 @@ class TopicSweeper:
         self.failures = 0
 
     async def look(self) -> None:
-        """Sweep if it is this broker's turn, and time."""
+        """Sweep if this broker is the sweeper and a sweep is due."""
         state = self._view.state
         purged = state.purged_topic_ids if state is not None else ()
         if not purged or whose_turn(self._view.leases, self._view.stale_brokers()) != self._broker_id:
-            # The next broker whose turn it is begins at once: it does not know what was swept.
+            # Reset, so that this broker sweeps immediately if it becomes the sweeper later.
             self._purged = ()
             return
         if purged is not self._purged and not self._purged_before(purged):
@@ -291,7 +289,7 @@ class TopicSweeper:
 
 
 def whose_turn(leases: Mapping[int, BrokerLease], silent: Collection[int]) -> int | None:
-    """Return the broker that sweeps: the lowest one that runs. Pure."""
+    """Return the id of the sweeper, which is the running broker with the lowest id."""
     running = (
         broker_id
         for broker_id, lease in leases.items()
