@@ -1,14 +1,14 @@
-"""The listener between brokers: the secret that they share, the authentication of who connects, and connections to others.
+"""Authentication between brokers: the shared token, the inter-broker listener and outgoing connections.
 
-All of it is encrypted (`peer_tls`). A broker needs both: a certificate that its Lease names, and the secret.
+Traffic is encrypted by `peer_tls`. A broker needs both the token and a certificate that is announced in its Lease.
 
-A changed token file counts within seconds. For `FORMER_TOKEN_S` the token before it is accepted, and used, as well:
-replication goes on while the new one reaches every broker. Sessions end after `SESSION_MS`: brokers log in again on the
-same connection, and whoever has only the old token is out by then.
+A changed token file takes effect within seconds. The previous token stays valid for `FORMER_TOKEN_S`, so replication
+continues while the new token reaches every broker. Sessions expire after `SESSION_MS` and reauthenticate on the same
+connection, which eventually locks out a peer that has only the old token.
 
-Keys and the modules of SASL are made and loaded when the first broker connects, or by `warm_up` before: 20 ms in all. A
-broker that comes up has more urgent things to do, but one that is handed a leadership must not stop for them. So what a
-token may look like is checked here, and not in `security.users`, which loads cryptography.
+Importing the SASL modules and deriving keys takes about 20 ms. This happens on the first connection, or earlier in
+`warm_up`, so that it delays neither startup nor a leadership transfer. For the same reason the token's syntax is checked
+here and not in `security.users`, which imports cryptography.
 """
 
 from __future__ import annotations
@@ -43,20 +43,20 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 MIN_TOKEN_CHARACTERS: Final = 32
-"""128 bits where the token is hexadecimal, and more than anybody types."""
+"""128 bits for a hexadecimal token, and long enough to rule out a typed password."""
 MAX_TOKEN_CHARACTERS: Final = 1024
 TOKEN_CHECK_INTERVAL_S = 2.0
 FORMER_TOKEN_S: Final = 600.0
 SESSION_MS: Final = 600_000
 _CONNECT_TIMEOUT_S = 10.0
-# Beyond what the leader may wait for records; as Kafka's replica.socket.timeout.ms.
+# Added to the leader's maximum wait for records. Corresponds to Kafka's replica.socket.timeout.ms.
 _ANSWER_TIMEOUT_S = 30.0
-# An answer for as many partitions as a request may name has 8 MB without records.
+# A response for the maximum number of partitions takes 8 MB even without records.
 _ANSWER_OVERHEAD_BYTES = 16 * 1024 * 1024
 _SALT_BYTES = 16
 _SECRET_BYTES = 32
 _MAX_FILE_BYTES = 2 * MAX_TOKEN_CHARACTERS
-# `encodings.idna`: sockets load it for the first name or address that they are given.
+# The socket module imports `encodings.idna` when it first encodes a host name or address.
 _LATE_MODULES = (
     "strandline_broker.api.sasl",
     "strandline_broker.security.scram",
@@ -67,7 +67,7 @@ _Signature = tuple[int, int, int]
 
 
 class InterBroker:
-    """Both directions of what brokers have to say to each other."""
+    """Authenticates incoming connections from other brokers, and opens outgoing ones."""
 
     def __init__(
         self,
@@ -79,22 +79,22 @@ class InterBroker:
         executor: Executor,
         tls: PeerTls | None = None,
     ) -> None:
-        """`executor` is for short blocking work; it stays its owner's. Without `tls` nothing is encrypted."""
+        """`executor` runs short blocking work and is owned by the caller. Without `tls`, traffic is not encrypted."""
         self.tls = tls
-        # Connections without encryption, where this broker would encrypt.
+        # Plaintext connections that were accepted although this broker has TLS enabled.
         self._plain: WeakSet[Connection] = WeakSet()
         self._executor = executor
         self._config = config
         self._token_file = token_file
         self._clock = clock
         self._rng = rng
-        # The salt is no secret. One for the life of this process lets others derive their keys only once.
+        # The salt is not secret. Keeping it for the life of the process lets peers derive their keys only once.
         self._salt = rng.randbytes(_SALT_BYTES)
         self._spare_secret = rng.randbytes(_SECRET_BYTES)
         self._authenticator: SaslAuthenticator | None = None
         self._mechanisms: tuple[str, ...] = ()
         self._users: tuple[tuple[str, ...], Users] | None = None
-        # The token before this one, and until when it counts.
+        # The previous token and its expiry time.
         self._former: tuple[str, float] | None = None
 
     @classmethod
@@ -107,7 +107,7 @@ class InterBroker:
         executor: Executor,
         tls: PeerTls | None = None,
     ) -> InterBroker:
-        """Read the token. Raises OSError, with a text for the user, if it cannot be used."""
+        """Read the token. Raises OSError with a user-facing message if it is unusable."""
         path = config.inter_broker_token_file
         assert path is not None, "checked by the configuration"
         token_file = await asyncio.get_running_loop().run_in_executor(executor, TokenFile, path)
@@ -115,17 +115,17 @@ class InterBroker:
 
     @property
     def certificate(self) -> str:
-        """What the Lease is to say of this broker's certificate; empty where nothing is encrypted."""
+        """The certificate to announce in the Lease, or an empty string if encryption is disabled."""
         return self.tls.certificate if self.tls is not None else ""
 
     def warm_up(self) -> None:
-        """Load and make what the first connections in either direction need. Blocks; for a thread."""
+        """Import the modules and derive the keys that the first connections need. Blocks, so run it in a thread."""
         for module in _LATE_MODULES:
             importlib.import_module(module)
         self._current_users()
 
     def guard(self, connection: Connection) -> None:
-        """Let nothing but authentication through on a new connection, for now."""
+        """Restrict a new connection to authentication requests until it has authenticated."""
         if self._authenticator is None:
             self._authenticator = self._make_authenticator()
         self._authenticator.guard(connection, self._mechanisms)
@@ -133,9 +133,9 @@ class InterBroker:
             self._plain.add(connection)
 
     def peers(self, network: Network) -> Peers:
-        """Return where connections to other brokers come from."""
+        """Return the factory for connections to other brokers."""
         config = self._config
-        # A leader sends at least one batch, however large: at most as large as a producer may send it.
+        # A leader always sends at least one batch, which can be as large as a produce request.
         largest_batch_bytes = config.socket_request_max_bytes
         return SocketPeers(
             network,
@@ -152,13 +152,13 @@ class InterBroker:
         )
 
     async def check_token(self) -> None:
-        """Take up a changed token file."""
+        """Reload the token file if it changed."""
         former = self._token_file.current
         if await asyncio.get_running_loop().run_in_executor(self._executor, self._token_file.check):
             self._former = (former, self._clock.monotonic() + FORMER_TOKEN_S)
 
     async def end_plain(self) -> None:
-        """End connections without encryption once all brokers encrypt. They begin anew, with it."""
+        """Close plaintext connections once all brokers use TLS. The peers then reconnect with TLS."""
         if self._plain and self.tls is not None and not self.tls.accepts_plain:
             logger.info("all brokers encrypt now: %d connections begin anew", len(self._plain))
             for connection in list(self._plain):
@@ -166,7 +166,7 @@ class InterBroker:
             self._plain.clear()
 
     def _tokens(self) -> tuple[str, ...]:
-        """Return the tokens that count now, the newest first."""
+        """Return the currently valid tokens, newest first."""
         if self._former is not None and self._clock.monotonic() < self._former[1]:
             return self._token_file.current, self._former[0]
         return (self._token_file.current,)
@@ -203,10 +203,10 @@ async def open_inter_broker(
     rng: random.Random,
     executor: Executor,
 ) -> InterBroker | None:
-    """Return what is needed between brokers, whose token `tasks` follow; None where there is no listener for it.
+    """Set up inter-broker authentication and its periodic `tasks`. Return None without an inter-broker listener.
 
-    That is logged as soon as `view` shows other brokers. Raises OSError, with a text for the user, for an unusable token or
-    key.
+    A missing listener is logged once `view` shows other brokers. Raises OSError with a user-facing message if the token
+    or the key is unusable.
     """
     if not any(listener.internal for listener in config.resolve_listeners()):
         warn_once_others_appear(view)
@@ -225,7 +225,7 @@ async def open_inter_broker(
 
 
 def warn_once_others_appear(view: ClusterView) -> None:
-    """Log, once there are other brokers, that this one cannot replicate: it has no listener for them."""
+    """Warn, once another broker joins, that this broker cannot replicate without an inter-broker listener."""
 
     def look(change: Change) -> None:
         if change.kind == LEASE and len(view.leases) > 1:
@@ -239,11 +239,11 @@ def warn_once_others_appear(view: ClusterView) -> None:
 
 
 class TokenError(ValueError):
-    """This is no token; the text quotes nothing of it."""
+    """The token is invalid. The message never quotes it."""
 
 
 def parse_token(data: bytes) -> str:
-    """Return the token in a file: its only word, without the white space around it. Raises TokenError."""
+    """Return the single word in a token file, without surrounding whitespace. Raises TokenError."""
     try:
         token = data.decode("ascii").strip()
     except UnicodeDecodeError:
@@ -259,10 +259,10 @@ def parse_token(data: bytes) -> str:
 
 
 class TokenFile:
-    """The newest usable token of a file. Methods block."""
+    """The last valid token read from a file. All methods block."""
 
     def __init__(self, path: str) -> None:
-        """Read the file. Raises OSError with a text for the user."""
+        """Read the file. Raises OSError with a user-facing message."""
         self._path = Path(path)
         try:
             self._signature: _Signature | None = self._look()
@@ -271,9 +271,9 @@ class TokenFile:
             raise OSError(f"inter_broker_token_file: {path}: {_text(error)}") from None
 
     def check(self) -> bool:
-        """Read the file again if it changed; return whether there is a new token.
+        """Reload the file if it changed, and return whether the token changed.
 
-        A file that cannot be used is logged once, and the token stays as it was.
+        An unusable file is logged once, and the current token is kept.
         """
         signature: _Signature | None = None
         try:

@@ -1,24 +1,20 @@
-"""Encryption between brokers: TLS, by certificates that their Leases name.
+"""Mutual TLS between brokers, with self-signed certificates that are pinned in their Leases.
 
-No authority signs anything, and there is nothing to set up. Each broker makes a key and a certificate once, keeps both in
-`inter-broker.pem` on its volume, and announces the certificate in its Lease. Only brokers of a cluster may write its
-Leases, so a certificate that a Lease names is a broker's. Both sides ask for it: who connects accepts the one in the Lease
-of the broker that it wants, and who is connected to accepts any that a Lease of its cluster names. Names and dates in
-certificates say nothing.
+No CA or setup is needed. Each broker generates a key and a certificate once, stores them in `inter-broker.pem` on its
+volume, and announces the certificate in its Lease. Only a cluster's brokers may write its Leases, so an announced
+certificate identifies a broker. The client accepts only the certificate in the target broker's Lease, and the server
+accepts any certificate in a Lease of its cluster. Names and validity dates are irrelevant.
 
-The key outlives the process because the data plane outlives the control plane (invariant 3): a broker that restarts while
-the cluster store is away could tell nobody of a new one, and would be kept out.
+The key is persistent because the data plane must survive a control plane outage (invariant 3). A broker that restarts
+while the cluster store is unavailable could not announce a new key, and its peers would reject it.
 
-Brokers that do not encrypt (older versions, or `inter_broker_encryption` off) announce no certificate:
+A broker without encryption (an older version, or `inter_broker_encryption` disabled) announces no certificate:
 
-| who connects | who is connected to | they speak |
-|---|---|---|
-| encrypts | announces a certificate | TLS |
-| encrypts | announces none | plain |
-| does not encrypt | encrypts | plain, which is accepted as long as some other broker that runs announces none |
+- A client with encryption uses TLS if the server announces a certificate, and plaintext otherwise.
+- A server with encryption accepts plaintext as long as any other running broker announces no certificate.
 
-So a rolling update goes through in either direction. When the last broker encrypts, plain connections are refused, and
-those that are open end.
+A rolling update therefore works in both directions. Once every broker has encryption enabled, new plaintext connections
+are rejected and existing ones are closed.
 """
 
 from __future__ import annotations
@@ -46,15 +42,15 @@ logger = logging.getLogger(__name__)
 
 KEY_FILE: Final = "inter-broker.pem"
 LOOK_INTERVAL_S: Final = 10.0
-"""Strangers can have the Leases listed anew, but not more often than this."""
+"""Minimum interval between relists of the Leases, which unauthenticated peers can trigger."""
 _MAX_FILE_BYTES: Final = 64 * 1024
 _MFD_CLOEXEC: Final = 1
 
 
 def plain_brokers(leases: Iterable[BrokerLease], own_id: int) -> list[int]:
-    """Return the other brokers that run and announce no certificate; plain connections are accepted while there are any.
+    """Return the other running brokers that announce no certificate. Plaintext is accepted while there are any.
 
-    A broker that was removed has no Lease, and one that stopped does not hold its own.
+    Removed brokers have no Lease and stopped brokers do not hold theirs, so neither kind is included.
     """
     return [
         lease.broker_id
@@ -64,17 +60,18 @@ def plain_brokers(leases: Iterable[BrokerLease], own_id: int) -> list[int]:
 
 
 class PeerTls:
-    """One broker's TLS with the others. It is the `TlsSource` of the listener between them."""
+    """A broker's TLS contexts for its peers. It is the `TlsSource` of the inter-broker listener."""
 
     def __init__(self, pem: bytes, own_id: int, view: ClusterView, tasks: Tasks) -> None:
-        """`pem` is what `load_or_make_key` returns. Raises ssl.SSLError, ValueError."""
+        """`pem` is the result of `load_or_make_key`. Raises ssl.SSLError, ValueError."""
         self._pem = pem
         self._own_id = own_id
         self._view = view
         self._tasks = tasks
         self.certificate = _text_of(pem)
-        """This broker's certificate, as its Lease names it."""
-        # The certificate of the other side is compared as a whole once it has shown that it has the key.
+        """This broker's certificate, as announced in its Lease."""
+        # Instead of verifying a chain, the client compares the server's whole certificate with the Lease after the
+        # handshake.
         self.client_context = self._context(ssl.PROTOCOL_TLS_CLIENT)
         self.client_context.check_hostname = False
         self.client_context.verify_mode = ssl.CERT_NONE
@@ -84,8 +81,8 @@ class PeerTls:
 
     @property
     def current(self) -> ssl.SSLContext:
-        """See `TlsSource.current`; it trusts what the Leases name now."""
-        # Also those of brokers that stopped: while the store is away, nobody hears that they run again.
+        """See `TlsSource.current`. The context trusts the certificates that are currently in the Leases."""
+        # Stopped brokers are trusted too, because their restart is not visible while the cluster store is unavailable.
         trusted = frozenset(lease.certificate for lease in self._view.leases.values() if lease.certificate)
         if trusted != self._trusted:
             self._server_context = self._make_server_context(trusted)
@@ -114,7 +111,7 @@ class PeerTls:
         return f"TLS handshake failed: {error}"
 
     def look_again(self) -> None:
-        """List the Leases anew, since somebody is not as they say: the watch may be late."""
+        """Relist the Leases, because a peer does not match them and the watch may be lagging."""
         now = asyncio.get_running_loop().time()
         if now - self._looked_at >= LOOK_INTERVAL_S:
             self._looked_at = now
@@ -126,7 +123,7 @@ class PeerTls:
     def _context(self, protocol: int) -> ssl.SSLContext:
         context = ssl.SSLContext(protocol)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
-        # `ssl` takes keys from files only. This one is in memory, so that a disk that hangs stops nobody here.
+        # `ssl` loads keys only from files. An in-memory file keeps a hung disk from blocking the event loop.
         with open(_file_in_memory(), "wb") as file:
             file.write(self._pem)
             file.flush()
@@ -137,7 +134,7 @@ class PeerTls:
         context = self._context(ssl.PROTOCOL_TLS_SERVER)
         context.verify_mode = ssl.CERT_REQUIRED
         context.verify_flags |= ssl.VerifyFlags.VERIFY_X509_PARTIAL_CHAIN
-        context.num_tickets = 0  # connections last: nobody resumes a session
+        context.num_tickets = 0  # connections are long-lived, so sessions are never resumed
         for certificate in sorted(trusted):
             try:
                 context.load_verify_locations(cadata=base64.b64decode(certificate, validate=True))
@@ -149,7 +146,7 @@ class PeerTls:
 
 
 def _file_in_memory() -> int:
-    """Return the descriptor of a new one. Conda's Python lacks `os.memfd_create`. Raises OSError."""
+    """Create an in-memory file. Uses ctypes because Conda's Python lacks `os.memfd_create`. Raises OSError."""
     descriptor: int = ctypes.CDLL(None, use_errno=True).memfd_create(KEY_FILE.encode(), _MFD_CLOEXEC)
     if descriptor < 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
@@ -157,9 +154,9 @@ def _file_in_memory() -> int:
 
 
 def load_or_make_key(data_dir: str, broker_id: int) -> bytes:
-    """Return the key and certificate of this volume, in PEM; a volume without a usable file gets new ones.
+    """Return this volume's key and certificate in PEM, and generate them if the file is missing or invalid.
 
-    Blocks. Raises OSError, with a text for the user, if the file can neither be read nor written.
+    Blocks. Raises OSError with a user-facing message if the file cannot be read or written.
     """
     path = Path(data_dir, KEY_FILE)
     try:
@@ -190,8 +187,8 @@ def load_or_make_key(data_dir: str, broker_id: int) -> bytes:
 
 
 def make_key(name: str) -> bytes:
-    """Return a new key and a certificate for it, in PEM. The certificate is valid at any time: no clock decides."""
-    # Once in the life of a volume: loading it takes longer than all else here.
+    """Generate a key and a self-signed certificate in PEM. It is always valid, so clock skew does not matter."""
+    # These imports are slow, and are needed only once per volume.
     from datetime import datetime
 
     from cryptography import x509
@@ -209,7 +206,7 @@ def make_key(name: str) -> bytes:
         .serial_number(x509.random_serial_number())
         .not_valid_before(datetime(1970, 1, 1))  # noqa: DTZ001 - as the builder wants it: UTC
         .not_valid_after(datetime(9999, 12, 31, 23, 59, 59))  # noqa: DTZ001
-        # It vouches for nobody else.
+        # The certificate must not be able to sign others.
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .sign(key, hashes.SHA256())
     )
@@ -219,7 +216,7 @@ def make_key(name: str) -> bytes:
 
 
 def _text_of(pem: bytes) -> str:
-    """Return the certificate in a PEM file as Leases have it: DER in base64."""
+    """Return the certificate of a PEM file in the format of a Lease: base64-encoded DER."""
     text = pem.decode("ascii")
     der = ssl.PEM_cert_to_DER_cert(text[text.index(ssl.PEM_HEADER) :])
     return base64.b64encode(der).decode("ascii")

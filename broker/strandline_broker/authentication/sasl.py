@@ -1,11 +1,10 @@
-"""What a broker with SASL listeners needs: its users, a thread for key derivations, and who guards connections.
+"""SASL authentication of clients: the users, a thread pool for key derivation, and the connection guards.
 
-Users come from two places, and one of the cluster wins over one of the same name in the file:
+Users come from two sources. If both define a name, the cluster's user takes precedence.
 
-- the *users file* is read again when it changes; a version that cannot be used changes nothing. `security.users` describes
-  its format;
-- the *cluster's users* are made by Kafka clients and by User resources. `cluster.user_credentials` says where they are kept
-  and how brokers hear of changes.
+- The *users file* is reloaded when it changes, and an invalid version is ignored. `security.users` describes its format.
+- The *cluster's users* are created by Kafka clients and User resources. `cluster.user_credentials` describes where they
+  are stored and how brokers are notified of changes.
 """
 
 from __future__ import annotations
@@ -52,9 +51,9 @@ _Signature = tuple[int, int, int]
 USERS_CHECK_INTERVAL_S = 2.0
 _MAX_THREADS = 4
 LOOK_INTERVAL_S: Final = 30.0
-"""The cluster's users are read again after so long, although nobody told of a change."""
+"""Interval at which the cluster's users are reloaded even without a change notification."""
 _RETRY_S: Final = 2.0
-# So long a start waits for the cluster store; then it takes what the pod has.
+# How long startup waits for the cluster store before it falls back to the copy mounted in the pod.
 _FIRST_LOOK_S: Final = 2.0
 
 
@@ -73,8 +72,8 @@ class SaslService:
     ) -> None:
         self._users = users
         self.issuer = issuer
-        """Whose tokens are taken, if any listener takes some."""
-        # Guessing passwords costs us time as well: never all cores.
+        """The token issuer, if any listener enables OAUTHBEARER."""
+        # Password guessing also costs the broker CPU time, so limit the threads that it can occupy.
         self._executor = threads.pool("sasl", max(1, min(_MAX_THREADS, (os.cpu_count() or 1) // 2)))
         settings = SaslSettings(
             max_receive_bytes=config.sasl_server_max_receive_size,
@@ -104,11 +103,10 @@ class SaslService:
         rng: random.Random,
         threads: Threads,
     ) -> SaslService:
-        """Read the users. `on_removed` is called with the names of those that are no more.
+        """Load the users. Raises OSError with a user-facing message if the users file is unusable.
 
-        `objection` says why whom a token names may not log in, if there is a reason.
-
-        Raises OSError, with a text for the user, if the users file cannot be used.
+        `on_removed` is called with the names of deleted users. `objection` returns the reason why a token's subject may
+        not authenticate, or an empty string.
         """
         file = None
         if config.sasl_users_file is not None:
@@ -124,7 +122,7 @@ class SaslService:
         return cls(config, users, issuer, clock=clock, rng=rng, threads=threads)
 
     def guard_of(self, listener: ResolvedListener) -> Callable[[Connection], None]:
-        """Return what guards the new connections of a listener."""
+        """Return the function that guards each new connection of a listener."""
         mechanisms = listener.sasl_mechanisms
         if not len(self._users.current) and OAUTHBEARER not in mechanisms:
             logger.warning(
@@ -144,15 +142,15 @@ class SaslService:
         return lambda connection: self._authenticator.guard(connection, mechanisms)
 
     async def check_users(self) -> None:
-        """Take up a changed users file."""
+        """Reload the users file if it changed."""
         await self._users.check_file()
 
     async def follow_cluster(self) -> None:
-        """Take up changed users of the cluster until cancelled."""
+        """Track changes to the cluster's users until cancelled."""
         await self._users.follow_cluster()
 
     def close(self) -> None:
-        """Give up what waits; the connections are closed."""
+        """Cancel pending key derivations. Call it after the connections are closed."""
         self._executor.shutdown(cancel_futures=True)
 
 
@@ -177,7 +175,7 @@ async def _open_issuer(
 
 
 class KnownUsers:
-    """The users of the file and of the cluster together, as `current`."""
+    """Merges the users of the file and of the cluster into `current`."""
 
     def __init__(
         self,
@@ -188,7 +186,7 @@ class KnownUsers:
         backup: str | None,
         on_removed: Callable[[frozenset[str]], None],
     ) -> None:
-        """`backup` is a folder with what the store has, for a start while the store is away."""
+        """`backup` is a directory with a copy of the cluster's users, used if the store is unavailable at startup."""
         self._file = file
         self._store = store
         self._view = view
@@ -200,7 +198,7 @@ class KnownUsers:
         self.current = self._joined()
 
     async def begin(self) -> None:
-        """Read the cluster's users for the first time, from wherever they can be had."""
+        """Load the cluster's users from the store, or else from the backup."""
         with contextlib.suppress(Unavailable, TimeoutError):
             async with asyncio.timeout(_FIRST_LOOK_S):
                 await self._read_cluster()
@@ -211,12 +209,12 @@ class KnownUsers:
             )
 
     async def check_file(self) -> None:
-        """Take up a changed users file."""
+        """Reload the users file if it changed."""
         if self._file is not None and await asyncio.to_thread(self._file.check):
             self._replace()
 
     async def follow_cluster(self) -> None:
-        """Read the cluster's users whenever somebody tells of a change, and now and then."""
+        """Reload the cluster's users on each change notification, and periodically."""
         away = False
         while True:
             version = self._version()
@@ -261,14 +259,14 @@ class KnownUsers:
 
 
 def _users_in(data: Mapping[str, str], spare_secret: bytes) -> tuple[Users, list[str]]:
-    """Return the users of a Secret's `data`, and what is wrong with others. A User resource wins over a client's."""
+    """Return the valid users in a Secret's `data` and the errors of the others. User resources take precedence."""
     entries = sorted(entries_of(data).items())  # "client." comes before "user."
     secret = base64.b64decode(data[SALT_SECRET]) if SALT_SECRET in data else spare_secret
     return stored_users(((entry.name, entry.credentials) for _, entry in entries), secret)
 
 
 def _read_folder(folder: Path) -> dict[str, str]:
-    """Return the `data` of a Secret that is mounted, empty where it is missing."""
+    """Return the `data` of a mounted Secret, or an empty dict if it cannot be read."""
     try:
         files = [file for file in folder.iterdir() if not file.name.startswith(".") and file.is_file()]
         return {file.name: base64.b64encode(file.read_bytes()).decode() for file in files}
@@ -278,10 +276,10 @@ def _read_folder(folder: Path) -> dict[str, str]:
 
 
 class UsersFile:
-    """Users of the newest version of a file that can be used. All methods block: call them in a thread."""
+    """The users in the last valid version of a file. All methods block, so call them in a thread."""
 
     def __init__(self, path: str, rng: random.Random) -> None:
-        """Read the file. Raises OSError, and UsersError with a text for the user."""
+        """Read the file. Raises OSError, or UsersError with a user-facing message."""
         self._path = Path(path)
         self._spare_secret = rng.randbytes(SECRET_BYTES)
         self._signature: _Signature | None = self._look()
@@ -291,9 +289,9 @@ class UsersFile:
         self.current = self._users(document)
 
     def check(self) -> bool:
-        """Read the file again if it changed; return whether there are new users.
+        """Reload the file if it changed, and return whether it was reloaded.
 
-        A file that cannot be used is logged once, and the users stay as they were.
+        An unusable file is logged once, and the current users are kept.
         """
         signature: _Signature | None = None
         try:

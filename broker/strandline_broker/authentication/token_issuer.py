@@ -1,11 +1,12 @@
-"""Whose tokens are taken at logins by OAUTHBEARER, and with which keys they are checked.
+"""Discovers the issuer of OAUTHBEARER tokens and fetches its signing keys.
 
-The issuer is named by URL, or it is the Kubernetes cluster that the broker runs in. Its name and keys come from its
-discovery document (`/.well-known/openid-configuration`). Kubernetes answers these questions only to who shows a token, and
-with a media type of their own; its document may name an address that no pod reaches, so the API server is asked directly.
+The issuer is either configured by URL or is the Kubernetes cluster in which the broker runs. Its name and keys come from
+its discovery document (`/.well-known/openid-configuration`). Kubernetes requires a bearer token and a special media type
+for these requests. Its document may contain an address that pods cannot reach, so the keys are fetched directly from the
+API server.
 
-What was found last is kept in the data directory: clients log in while the issuer is away, also after a restart. Keys are
-asked for again every ten minutes, and soon after a token came with a key that nobody has seen.
+The last result is cached in the data directory, so clients can authenticate while the issuer is unavailable, even after
+a restart. The keys are refreshed every ten minutes, and soon after a token with an unknown key arrives.
 """
 
 from __future__ import annotations
@@ -34,16 +35,16 @@ KUBERNETES_KEYS: Final = "/openid/v1/jwks"
 _REFRESH_S: Final = 600.0
 _TIMEOUT_S: Final = 5.0
 _MAX_ANSWER_BYTES: Final = 1 << 20
-# The API server refuses `application/json` for its keys.
+# The API server rejects `application/json` for its key set.
 _ACCEPT: Final = {"Accept": "application/jwk-set+json, application/json;q=0.9, */*;q=0.1"}
 
 
 class TokenIssuerError(Exception):
-    """The issuer cannot be asked, or answers something else. The text is for the user."""
+    """The issuer is unreachable or returned an invalid response. The message is user-facing."""
 
 
 class IssuerSettings(NamedTuple):
-    """What the configuration says. Without `issuer` and `keys_url`, Kubernetes is the issuer."""
+    """The issuer's configuration. Without `issuer` and `keys_url`, Kubernetes is the issuer."""
 
     audience: str
     issuer: str | None = None
@@ -54,9 +55,9 @@ class IssuerSettings(NamedTuple):
 
 
 class TokenIssuer:
-    """The issuer of one broker. `verifier` is None until its keys were found once.
+    """A broker's view of the token issuer. `verifier` is None until keys have been loaded.
 
-    `refresh` is to be called every `interval_s`; it asks only when there is a reason.
+    Call `refresh` every `interval_s`. It contacts the issuer only when necessary.
     """
 
     interval_s: Final = 10.0
@@ -80,7 +81,7 @@ class TokenIssuer:
         self.verifier: Verifier | None = None
 
     async def open(self) -> None:
-        """Take what was kept, and ask the issuer."""
+        """Load the cached keys, and then refresh them from the issuer."""
         try:
             known = orjson.loads(await asyncio.to_thread(self._disk.read_bytes, self._file))
             if known["for"] == self._identity():
@@ -93,7 +94,7 @@ class TokenIssuer:
         await self.refresh()
 
     async def refresh(self) -> None:
-        """Ask for the keys again if it is time to; a failure is logged, and changes nothing."""
+        """Fetch the keys if a refresh is due. A failure is logged, and the current keys are kept."""
         now = self._monotonic()
         if now - self._asked_at < _REFRESH_S and self.verifier is not None and not self._key_is_missing:
             return
@@ -120,7 +121,7 @@ class TokenIssuer:
         return [self._settings.issuer, self._settings.keys_url]
 
     def _use(self, found: Mapping[str, Any]) -> None:
-        """Check tokens by this issuer and these keys. Raises ValueError."""
+        """Verify tokens with this issuer and these keys from now on. Raises ValueError."""
         keys = parse_keys(found["keys"])
         if self.verifier is None or self._known.get("issuer") != found["issuer"]:
             logger.info("clients log in with tokens of %s for %s", found["issuer"], self._settings.audience)
@@ -196,7 +197,7 @@ async def _get(
         if access.token is not None:
             headers["Authorization"] = f"Bearer {access.token.current()}"
     try:
-        # An answer that sends us elsewhere might send our token there.
+        # Redirects are not followed, because they could leak the bearer token.
         async with session.get(url, headers=headers, ssl=tls or True, allow_redirects=False) as answer:
             if answer.status != 200:
                 raise TokenIssuerError(f"{url} answers {answer.status}")

@@ -1,13 +1,11 @@
-"""The one configuration of a broker: every key with its type, default, limits and documentation.
+"""The broker's configuration: every key with its type, default, limits and documentation.
 
-A value comes from `--set`, else from the environment (`STRANDLINE_<KEY>`), else from the YAML file, else it is the
-default. Keys are written as here or under Kafka's name for the same setting (`socket.request.max.bytes`). `load` reads
-the sources as they are written, and only then decides what spellings and values mean; the result is frozen.
+In order of precedence, a value comes from `--set`, the environment (`STRANDLINE_<KEY>`), the YAML file or the default. A
+key may also be spelled with Kafka's name for the setting (`socket.request.max.bytes`). `load` parses and validates all
+sources, and returns an immutable configuration.
 
-Which topics are tiered is said by `remote.storage.enable` of the Cluster's defaults and of Topics; here is where to.
-
-What is *not* here: defaults for topic configurations (`retention.ms`, `min.insync.replicas`, ...). They belong to the
-cluster, not to one broker: `Cluster.spec.config`.
+Defaults for topic configurations (`retention.ms`, `min.insync.replicas`, `remote.storage.enable`, ...) are not defined
+here. They apply to the whole cluster and belong in `Cluster.spec.config`.
 """
 
 from __future__ import annotations
@@ -44,12 +42,12 @@ _SERVICE_ADDRESS = re.compile(r"(tcp|udp|sctp)://.*")
 DIRECTORY_PREFIX = "dir:"
 S3_PREFIX = "s3://"
 
-# Kafka's names of the two ways to choose a replica for a consumer; `replica_selector_class` is one of them or unset.
+# Kafka's class names for the two replica selectors that `replica_selector_class` accepts.
 LEADER_SELECTOR = "org.apache.kafka.common.replica.LeaderSelector"
 RACK_AWARE_REPLICA_SELECTOR = "org.apache.kafka.common.replica.RackAwareReplicaSelector"
-# Kafka's name of the one authorizer that there is; `authorizer_class_name` is it or unset.
+# Kafka's class name for the only authorizer that `authorizer_class_name` accepts.
 STANDARD_AUTHORIZER = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
-# Certificates' names have commas, so users are separated by semicolons; a YAML list arrives with commas.
+# Users are separated by semicolons, because certificate subjects contain commas. A YAML list arrives joined by commas.
 _BETWEEN_USERS = re.compile(r"(?<!\\);|,\s*(?=User:)")
 
 _REQUIRED = ("broker_id", "data_dir", "store")
@@ -63,7 +61,7 @@ _TOPIC_KEYS = {
 
 @dataclass(frozen=True, slots=True)
 class KeySpec:
-    """What is known of a key besides its type and default.
+    """The documentation and limits of a key.
 
     `kafka` is Kafka's name for the same setting, which DescribeConfigs shows and files may use.
     """
@@ -180,16 +178,16 @@ class TieringConfig:
 
     @property
     def path_style(self) -> bool | None:
-        """`tiering_path_style` as `S3Config` takes it."""
+        """`tiering_path_style` in the form that `S3Config` expects."""
         return {"true": True, "false": False}.get(self.tiering_path_style)
 
     @property
     def prices(self) -> Prices:
-        """What the bucket costs."""
+        """The parsed `tiering_prices`."""
         return Prices.parse(self.tiering_prices)
 
     def check_tiering(self) -> None:
-        """Raise ValueError for keys that do not go together."""
+        """Raise ValueError if the tiering settings are invalid or conflict."""
         try:
             Prices.parse(self.tiering_prices)
         except ValueError as error:
@@ -515,7 +513,7 @@ class BrokerConfig(TieringConfig):
         kafka="replica.selector.class",
     )
 
-    # Limits: what happens at each is back-pressure or a clear error, never growth
+    # Limits. Reaching one causes backpressure or a clear error, never unbounded growth.
     socket_request_max_bytes: int = key(
         100 << 20,
         "Largest request; a larger one closes its connection.",
@@ -677,7 +675,7 @@ class BrokerConfig(TieringConfig):
     log_level: str = key("INFO", "What is logged.", choices=("DEBUG", "INFO", "WARNING", "ERROR"))
 
     def __post_init__(self) -> None:
-        """Check what one key alone does not show."""
+        """Validate required keys and the constraints between keys."""
         problems = [f"{name}: needed, and not set" for name in _REQUIRED if getattr(self, name) in ("", -1)]
         if self.store and self.store != "kubernetes" and not self.store.removeprefix("sqlite:").strip():
             problems.append("store: sqlite: needs a path, as in sqlite:/var/lib/strandline/cluster.db")
@@ -727,7 +725,7 @@ class BrokerConfig(TieringConfig):
 
     @property
     def authorization(self) -> Authorization | None:
-        """What this configuration says about rights of clients."""
+        """The authorization settings, or None if no authorizer is configured."""
         if self.authorizer_class_name is None:
             return None
         return Authorization(frozenset(self._super_users), self.allow_everyone_if_no_acl_found)
@@ -798,7 +796,7 @@ class BrokerConfig(TieringConfig):
         )
 
     def net_limits(self) -> Limits:
-        """Return the bounds of the network part."""
+        """Return the limits of the network layer."""
         return Limits(
             max_frame_bytes=self.socket_request_max_bytes,
             max_connections=self.max_connections,
@@ -819,7 +817,7 @@ def _text(value: object) -> str | None:
 
 
 def convert(name: str, kind: type, spec: KeySpec, raw: object) -> int | bool | str | None:
-    """Return the value of `raw` (text, or a scalar or list from YAML); raises ValueError for the user."""
+    """Convert `raw` (text, or a YAML scalar or list) to the key's type. Raises ValueError with a user-facing message."""
     if isinstance(raw, Sequence) and not isinstance(raw, str):
         raw = ",".join(str(item) for item in raw)
     if isinstance(raw, dict):
@@ -855,7 +853,7 @@ def _integer(name: str, spec: KeySpec, text: str) -> int:
 
 
 def _known() -> dict[str, str]:
-    """Return the field behind every accepted spelling."""
+    """Map every accepted spelling to its field name."""
     known = {entry.name: entry.name for entry in fields(BrokerConfig)}
     for entry in fields(BrokerConfig):
         kafka = spec_of(entry.metadata).kafka
@@ -871,7 +869,7 @@ _FIELDS = {entry.name: entry for entry in fields(BrokerConfig)}
 
 
 class ConfigError(ValueError):
-    """The configuration cannot be used; the text names every problem that was found."""
+    """The configuration is invalid. The message lists every problem that was found."""
 
 
 def load(
@@ -901,7 +899,7 @@ def load(
 
 
 def parse_setting(spelling: str, raw: object) -> dict[str, object]:
-    """Return the field that a key means, with its value. Raises ValueError, whose text is for the user."""
+    """Return {field name: value} for one setting. Raises ValueError with a user-facing message."""
     name = _field_name(spelling)
     entry = _FIELDS[name]
     value = convert(name, _TYPES[str(entry.type)], spec_of(entry.metadata), raw)
@@ -910,7 +908,7 @@ def parse_setting(spelling: str, raw: object) -> dict[str, object]:
 
 def from_file(path: str | Path) -> dict[str, object]:
     """Return the keys of a YAML file. Raises ConfigError, OSError."""
-    # Here, because a broker without a file does not pay for the parser.
+    # Imported lazily, so that a broker without a file does not load the parser.
     from strandline_broker.yaml_text import TextError, decode, load_documents
 
     try:
@@ -927,7 +925,7 @@ def from_file(path: str | Path) -> dict[str, object]:
 
 
 def from_environment(environment: Mapping[str, str]) -> dict[str, object]:
-    """Return the variables that are meant as keys: those that Kubernetes sets for Services are not, nor a client's."""
+    """Return the `STRANDLINE_` variables, except client options and those that Kubernetes sets for Services."""
     values: dict[str, object] = {}
     for variable, text in sorted(environment.items()):
         name = variable.removeprefix(ENVIRONMENT_PREFIX)
@@ -943,7 +941,7 @@ def from_environment(environment: Mapping[str, str]) -> dict[str, object]:
 
 
 def from_assignments(assignments: Sequence[str]) -> dict[str, object]:
-    """Return what `key=value` texts say. Raises ConfigError."""
+    """Parse `key=value` assignments. Raises ConfigError."""
     values: dict[str, object] = {}
     for assignment in assignments:
         name, equals, text = assignment.partition("=")

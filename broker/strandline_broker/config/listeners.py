@@ -1,8 +1,7 @@
-"""Kafka-style listener strings, parsed and checked: where a broker listens and what it tells clients.
+"""Parses and validates Kafka-style listener settings, which define where a broker listens and what it advertises.
 
-`NAME://host:port,NAME://host:port` as in Kafka's `listeners` and `advertised.listeners`, `NAME:PROTOCOL,...`
-as in `listener.security.protocol.map`, and `NAME=value,...` (or one value for all) for certificate files.
-Pure.
+`listeners` and `advertised.listeners` have the form `NAME://host:port,...`, and `listener.security.protocol.map` has the
+form `NAME:PROTOCOL,...`. Certificate files are given as `NAME=value,...`, or as one value for all listeners.
 
 Source: Apache Kafka 4.2, `SocketServerConfigs.listenerListToEndPoints`, `KafkaConfig.validateValues`.
 """
@@ -48,10 +47,10 @@ class ListenAddress:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ResolvedListener:
-    """One listener as the network layer needs it.
+    """A fully resolved listener.
 
-    `advertised_port` 0 means the port that was bound. `internal` marks the listener between brokers, which log in and
-    encrypt in their own way (`authentication.inter_broker`). Clients of a listener with `sasl_mechanisms` must use
+    An `advertised_port` of 0 means the bound port. `internal` marks the inter-broker listener, which has its own
+    authentication and encryption (`authentication.inter_broker`). If `sasl_mechanisms` is not empty, clients must use
     one of them.
     """
 
@@ -70,15 +69,15 @@ class ResolvedListener:
 
     @property
     def tls(self) -> bool:
-        """Say whether connections are encrypted."""
+        """Whether the security protocol uses TLS."""
         return self.security_protocol in _TLS
 
     def config(
         self, connected: Callable[[Connection], None] | None, tls: TlsConfig | TlsSource | None = None
     ) -> ListenerConfig:
-        """Return what the network layer is to open; `connected` is called with every new connection.
+        """Return the network layer's configuration. `connected` is called with every new connection.
 
-        `tls` is for the listener between brokers, which has no files of its own.
+        `tls` is for the inter-broker listener, which has no configured certificate files.
         """
         if self.tls:
             assert self.certificate_file is not None
@@ -137,7 +136,7 @@ def parse_protocol_map(text: str) -> dict[str, str]:
 
 
 def parse_per_listener(text: str | None, key: str, names: tuple[str, ...]) -> dict[str, str]:
-    """Parse `NAME=value,...`; one value without a name holds for every listener. Raises ValueError."""
+    """Parse `NAME=value,...`. A single value without a name applies to every listener. Raises ValueError."""
     if not text:
         return {}
     if "=" not in text:
@@ -176,7 +175,7 @@ def parse_mechanisms(text: str, protocols: Mapping[str, str]) -> dict[str, tuple
 def parse_client_auth(text: str, protocols: Mapping[str, str]) -> dict[str, str]:
     """Parse `required` for all SSL listeners, or `NAME=required,...`. Raises ValueError.
 
-    As in Kafka, SASL_SSL listeners ask for certificates only where they are named.
+    As in Kafka, a SASL_SSL listener requests client certificates only if it is named explicitly.
     """
     key = "ssl_client_auth"
     found = parse_per_listener(text, key, tuple(name for name in protocols if protocols[name] in _TLS))
@@ -192,7 +191,7 @@ def parse_client_auth(text: str, protocols: Mapping[str, str]) -> dict[str, str]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ListenerSettings:
-    """The broker's keys that listeners are made of, as text."""
+    """The unparsed settings that define the listeners."""
 
     listeners: str
     advertised_listeners: str | None
@@ -208,7 +207,7 @@ class ListenerSettings:
 def resolve(settings: ListenerSettings, default_host: str) -> tuple[ResolvedListener, ...]:
     """Return the listeners, checked against each other.
 
-    `default_host` is advertised for a listener without a host. Raises ValueError with a text for the user.
+    `default_host` is advertised for a listener without a host. Raises ValueError with a user-facing message.
     """
     endpoints = parse_endpoints(settings.listeners, "listeners")
     if not endpoints:
@@ -253,7 +252,7 @@ def resolve(settings: ListenerSettings, default_host: str) -> tuple[ResolvedList
         result.append(
             ResolvedListener(
                 name=name,
-                host=endpoint.host,  # as Kafka: none means every address, IPv4 and IPv6
+                host=endpoint.host,  # as in Kafka, an empty host means all IPv4 and IPv6 addresses
                 port=endpoint.port,
                 advertised_host=shown.host or default_host,
                 advertised_port=shown.port,

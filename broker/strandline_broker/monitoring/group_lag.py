@@ -1,9 +1,9 @@
-"""How many records consumer groups are behind, by group and topic.
+"""Computes consumer lag by group and topic.
 
-A coordinator knows what its groups have committed. It takes the ends of partitions from the replicas on this broker, which
-hear of their leader's high watermark with every fetch; without a replica here it asks the leader, with one connection and
-one ListOffsets a thousand partitions. All this happens when somebody asks, at most every `KEPT_S`; produce, fetch and
-commit do nothing for it.
+The coordinator has its groups' committed offsets. It takes each partition's high watermark from the local replica, which
+receives it with every fetch. Without a local replica it queries the leader, using one connection and one ListOffsets
+request per thousand partitions. Lag is computed on demand, at most every `KEPT_S`, and adds no work to produce, fetch or
+commit requests.
 
 Lag is the number of records that a consumer has yet to receive, summed over the partitions for which the group has
 committed an offset. Leaders count the records that follow each committed offset (`replica.record_count`), and any offsets
@@ -37,12 +37,12 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 KEPT_S: Final = 5.0
-"""How old the figures may be: finding them costs about a second for a million committed offsets."""
+"""How long the result is cached. Computing it takes about a second per million committed offsets."""
 MAX_LAGS: Final = 10_000
-"""Pairs of group and topic that are shown; those that are most behind come first."""
+"""Maximum number of (group, topic) pairs reported. The largest lags are kept."""
 ANSWER_S: Final = 2.0
-"""Time that a leader has to say where its partitions end; what it said before counts otherwise."""
-_SLICE = 1_000  # committed offsets looked at before others have their turn: about a millisecond
+"""Timeout for querying a leader. After a timeout, its previous response is used."""
+_SLICE = 1_000  # committed offsets processed before yielding to the event loop, about a millisecond
 _ASKED_AT_ONCE = 1_000
 _VERSION = 7
 MAX_COUNTS: Final = 2_000
@@ -72,7 +72,7 @@ class _Counted(NamedTuple):
 
 
 class GroupLag(NamedTuple):
-    """A group and a topic that it reads; `lag` in records, over the partitions with a committed offset."""
+    """A group's lag on a topic in records, summed over the partitions with a committed offset."""
 
     group: str
     topic: str
@@ -80,7 +80,7 @@ class GroupLag(NamedTuple):
 
 
 class Lags(NamedTuple):
-    """What is shown, the largest lag first, and how many more pairs of group and topic there are."""
+    """The reported lags, largest first, and the number of omitted (group, topic) pairs."""
 
     shown: list[GroupLag]
     left_out: int
@@ -91,13 +91,13 @@ class GroupLags:
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
-        # High watermarks of partitions without a replica here, as their leaders told them last.
+        # The last high watermarks that leaders reported for partitions without a local replica.
         self._told: dict[_Partition, int] = {}
         self._counted: dict[_Position, _Counted] = {}
         self._round = 0
 
     async def look(self) -> Lags:
-        """Return the lags as they are now. A pair is left out while the end of one of its partitions is not known."""
+        """Compute the current lags. A pair is omitted if the end offset of any of its partitions is unknown."""
         await self._ask_leaders()
         await self._count()
         found: list[GroupLag] = []
@@ -110,7 +110,7 @@ class GroupLags:
             if looked_at >= _SLICE:
                 looked_at = 0
                 await asyncio.sleep(0)
-        # In a thread: there may be a hundred thousand.
+        # Use a thread, because there may be a hundred thousand pairs.
         shown = await asyncio.to_thread(heapq.nsmallest, MAX_LAGS, found, _most_behind)
         return Lags(shown, len(found) - len(shown))
 
@@ -203,7 +203,7 @@ class GroupLags:
         return self._told.get((topic, index), -1)
 
     async def _ask_leaders(self) -> None:
-        """Learn the ends of partitions that have no replica here."""
+        """Fetch the high watermarks of partitions without a local replica."""
         broker = self._broker
         if len(broker.view.leases) <= 1:
             return

@@ -1,12 +1,12 @@
-"""The broker's HTTP port: `/healthz`, `/readyz`, `/metrics` (Prometheus), and as JSON `/v1/{partitions,storage,tiers}`.
+"""The broker's HTTP port: `/healthz`, `/readyz`, `/metrics` (Prometheus) and `/v1/{partitions,storage,tiers}` (JSON).
 
-At `/` is a page for people, `page.html`, which shows `/v1/overview` and `/v1/topics/NAME` (see `monitoring.overview`).
+`/` serves the status page, `page.html`, which displays `/v1/overview` and `/v1/topics/NAME` (see `monitoring.overview`).
 
-It starts once the Kafka listeners are up, so that importing aiohttp delays no record. It only reads. Not
-authenticated: bind it where only the cluster's own tools reach it.
+The server starts after the Kafka listeners, so that importing aiohttp does not delay them. It is read-only but
+unauthenticated, so bind it to an address that only the cluster's own tools can reach.
 
-Whoever asks often costs no more than who asks once a second: answers are kept for that long, and made in slices, between
-which records go on. Connections are few, and the oldest makes room for a new one, so that nobody keeps out the probes.
+Responses are cached for a second, so frequent polling costs nothing extra. They are built in slices that yield to the
+event loop. At the connection limit the oldest connection is closed, so that no client can lock out the probes.
 """
 
 from __future__ import annotations
@@ -45,11 +45,11 @@ _T = TypeVar("_T")
 
 MAX_HTTP_CONNECTIONS: Final = 64
 HTTP_IDLE_S: Final = 60.0
-"""Time that a connection has for its first request, and for the next one."""
+"""Idle timeout of a connection, both before its first request and between requests."""
 KEPT_S: Final = 1.0
-"""How old an answer may be."""
+"""How long a response is cached."""
 _SAMPLE_INTERVAL_S = 5.0
-# Partitions looked at before others have their turn: less than a millisecond.
+# Partitions processed before yielding to the event loop. A slice takes less than a millisecond.
 _SLICE = 100
 _SHUTDOWN_S = 1.0
 _MAX_REASONS = 20
@@ -58,7 +58,7 @@ _PROMETHEUS_TEXT = "text/plain; version=0.0.4; charset=utf-8"
 
 
 class _Kept(Generic[_T]):
-    """The last answer of one kind. One is made at a time; who asks meanwhile gets the same."""
+    """Caches one response. Concurrent callers share a single computation."""
 
     def __init__(
         self,
@@ -67,7 +67,7 @@ class _Kept(Generic[_T]):
         kept_s: float,
         rest_s: Callable[[], float] = lambda: 0.0,
     ) -> None:
-        """Keep an answer for `kept_s` seconds, or for what `rest_s` returns after it was made, if that is longer."""
+        """Cache the response for `kept_s` seconds, or for `rest_s()` seconds if that is longer."""
         self._make = make
         self._now = now
         self._kept_s = kept_s
@@ -77,7 +77,7 @@ class _Kept(Generic[_T]):
         self._making = asyncio.Lock()
 
     async def get(self) -> _T:
-        """Return an answer that is not too old."""
+        """Return the cached response, and recompute it if it has expired."""
         async with self._making:
             if self._answer is None or self._now() >= self._until:
                 self._answer = await self._make()
@@ -86,7 +86,7 @@ class _Kept(Generic[_T]):
 
 
 class HttpServer:
-    """Serves one broker; `start`, and in the end `stop`."""
+    """The HTTP server of one broker."""
 
     def __init__(self, broker: Broker, *, kept_s: float = KEPT_S) -> None:
         self._broker = broker
@@ -95,7 +95,7 @@ class HttpServer:
         self._runner: web.AppRunner | None = None
         self._listening: asyncio.Server | None = None
         self._sampling: asyncio.Task[None] | None = None
-        # Connections without a request so far, and since when.
+        # Connections that have not sent a request yet, with the time at which they were opened.
         self._silent: dict[web.RequestHandler, float] = {}
         now = broker.clock.monotonic
         self._reasons = _Kept(self._find_reasons, now, kept_s)
@@ -142,7 +142,7 @@ class HttpServer:
         return str(address[0]), int(address[1])
 
     def _connected(self, runner: web.AppRunner) -> asyncio.BaseProtocol:
-        """Return what serves a new connection."""
+        """Return the handler for a new connection, and close the oldest connections if the limit is reached."""
         server = runner.server
         assert server is not None, "the runner is set up"
         connections = server.connections
@@ -159,7 +159,7 @@ class HttpServer:
         return await handler(request)
 
     async def stop(self) -> None:
-        """Stop listening; requests under way get a moment to end."""
+        """Stop listening, and give requests in flight a moment to finish."""
         if self._sampling is not None:
             self._sampling.cancel()
             await asyncio.gather(self._sampling, return_exceptions=True)
@@ -174,13 +174,13 @@ class HttpServer:
             try:
                 self._sampler.sample(self._broker.replicas, self._broker.clock.monotonic())
             except Exception:
-                # Rates are of no use to anybody but people: the next sample may do.
+                # Rates are only informational, so continue with the next sample.
                 logger.exception("rates of partitions could not be sampled")
             self._close_silent()
             await asyncio.sleep(_SAMPLE_INTERVAL_S)
 
     def _close_silent(self) -> None:
-        """Close the connections that had time enough for a first request, and forget those that are gone."""
+        """Close connections that sent no first request in time, and stop tracking closed ones."""
         server = self._runner.server if self._runner is not None else None
         open_now = frozenset(server.connections) if server is not None else frozenset()
         begun_by = asyncio.get_running_loop().time() - HTTP_IDLE_S
@@ -221,7 +221,7 @@ class HttpServer:
         return web.Response(body=await asyncio.to_thread(share.to_json), content_type="application/json")
 
     async def _healthz(self, _: web.Request) -> web.Response:
-        """Answer: that says that the process and its event loop live."""
+        """Respond unconditionally. Any response proves that the process and its event loop are alive."""
         return web.Response(text="ok\n")
 
     async def _readyz(self, _: web.Request) -> web.Response:
@@ -240,7 +240,7 @@ class HttpServer:
         return reasons
 
     async def _not_ready(self) -> AsyncIterator[str]:
-        """Yield why this broker should not count as ready: not serving, or not in sync (design section 4)."""
+        """Yield the reasons why this broker is not ready: it is not serving or not in sync (design section 4)."""
         if not self._broker.ready:
             yield "starting or stopping"
             return
@@ -258,7 +258,7 @@ class HttpServer:
                     *state.adding,
                     *state.removing,
                 )
-                # Named with an earlier log generation it counts for nothing.
+                # An ISR entry with an earlier log generation does not count.
                 if wanted and own not in state.isr:
                     yield f"{topic.topic_name}-{index}: not in the in-sync replicas"
                 looked_at += 1
@@ -322,7 +322,7 @@ class HttpServer:
 
 
 async def _slices(partitions: Iterable[Partition]) -> AsyncIterator[list[Partition]]:
-    """Yield some partitions at a time, and let others have their turn in between."""
+    """Yield the partitions in slices, and let other tasks run in between."""
     whole = list(partitions)
     for start in range(0, len(whole), _SLICE):
         yield whole[start : start + _SLICE]
@@ -331,7 +331,7 @@ async def _slices(partitions: Iterable[Partition]) -> AsyncIterator[list[Partiti
 
 @functools.cache
 def _load_page() -> tuple[bytes, str]:
-    """Return the page and its Content-Security-Policy, which lets nothing run or load but what is in the page itself."""
+    """Return the page and its Content-Security-Policy, which allows only the page's own inline script and style."""
     text = resources.files(__package__).joinpath("page.html").read_text("utf-8")
 
     def hashed(tag: str) -> str:

@@ -1,15 +1,15 @@
-"""Prometheus metrics of a broker: one table, read when somebody scrapes.
+"""The broker's Prometheus metrics, defined in tables and read at scrape time.
 
-A row of the table says all of a metric: its name, type and help, and how its value is read from the part of the broker
-that counts it. Parts count in integers of their own, so nothing here runs on the hot path. A scrape has two steps:
+Each row has a metric's name, type and help text, and a function that reads its value. Components keep plain integer
+counters, so nothing here runs on the hot path. A scrape has two steps:
 
-- on the event loop `begin_snapshot` and `count_partitions` copy the values, which takes microseconds for each partition;
-- `MetricsRegistry.render` makes text of the copy, for which a thread is fine.
+- `begin_snapshot` and `count_partitions` copy the values on the event loop, in microseconds per partition.
+- `MetricsRegistry.render` formats the copy, and may run in a thread.
 
-Metrics are by topic, not by partition: a broker with ten thousand partitions stays scrapable, and `/v1/partitions` has the
-details. What is counted at leaders only can be summed up over brokers, which gives the figure of the topic.
+Metrics are labelled by topic instead of partition, so that a broker with ten thousand partitions can still be scraped.
+`/v1/partitions` has the details. A metric that only leaders report can be summed across brokers to get a topic's total.
 
-prometheus_client takes its time to load, so a broker imports this module only once its Kafka listeners are up.
+prometheus_client is slow to import, so a broker imports this module only after its Kafka listeners are up.
 """
 
 from __future__ import annotations
@@ -54,11 +54,9 @@ _PRESSURE: Final = {Pressure.FREE: 0, Pressure.THROTTLED: 1, Pressure.REFUSED: 2
 
 @dataclass(frozen=True, slots=True)
 class _Row(Generic[_Source]):
-    """One metric. `read` returns its value, or one for each value of `label`; None for a metric that is not shown now.
+    """One metric. `read` returns its value, a mapping from label values to values, or None to omit the metric.
 
-    Where `label` names several labels, their values are tuples.
-
-    The value of a histogram is what `add_metric` takes: buckets that each include the one before, and the sum.
+    If `label` is a tuple, so are the mapping's keys. A histogram's value is its cumulative buckets and its sum.
     """
 
     name: str
@@ -75,7 +73,7 @@ _Histogram = tuple[list[tuple[str, float]], float]
 
 
 def _durations(metrics: NetMetrics) -> dict[str, _Histogram]:
-    """Return a histogram for each API that was asked for; of two classes that are counted apart it shows one."""
+    """Return a histogram for each API that has received requests, with only every second bucket exported."""
     shown = {}
     for key, durations in metrics.durations.items():
         below = list(accumulate(durations.counts))
@@ -133,7 +131,7 @@ _BROKER: Final[tuple[_Row[Broker], ...]] = (
     ),
 )
 
-# Shown once the disk was measured.
+# Exported after the first measurement of the disk.
 _DISK: Final[tuple[_Row[DiskSpace], ...]] = (
     _Row(
         "strandline_disk_size_bytes",
@@ -839,7 +837,7 @@ _GROUPS: Final[tuple[_Row[Lags], ...]] = (
     ),
 )
 
-# What this broker keeps in the bucket besides segments, and what it removes from there.
+# Offset snapshots, topic manifests and sweeps.
 _KEEPER: Final[tuple[_Row[BucketKeeper], ...]] = (
     _Row(
         "strandline_tier_offsets_snapshots",
@@ -932,7 +930,7 @@ class TopicTotals:
         if leadership is not None:
             self.leaders += 1
             state = leadership.state
-            # As Kafka counts: who is only being added is not missed yet.
+            # As in Kafka, a replica that is still being added does not make the partition under-replicated.
             self.under_replicated += len(state.isr) < len(state.replicas) - len(state.adding)
             self.under_min_isr += partition.isr_size < partition.min_isr
             self.at_min_isr += partition.isr_size == partition.min_isr
@@ -956,7 +954,7 @@ class TopicTotals:
 
 @dataclass(slots=True)
 class Snapshot:
-    """Everything that one scrape shows, as plain values in the order of the text."""
+    """The values of one scrape, in output order."""
 
     broker: list[_Reading]
     topics: dict[str, TopicTotals] = field(default_factory=dict)
@@ -967,12 +965,12 @@ class Snapshot:
     groups: list[_Reading] = field(default_factory=list)
 
     def add_lags(self, lags: Lags) -> None:
-        """Show how far groups are behind."""
+        """Add the consumer lag metrics."""
         self.groups = _read(_GROUPS, lags)
 
 
 def take_snapshot(broker: Broker) -> Snapshot:
-    """Copy every value; runs on the event loop, for some microseconds a partition."""
+    """Copy every value. Runs on the event loop and takes a few microseconds per partition."""
     snapshot = begin_snapshot(broker)
     count_partitions(snapshot, broker.replicas)
     return snapshot
@@ -1046,13 +1044,13 @@ class MetricsRegistry:
 
 
 class _SnapshotCollector(Collector):
-    """Shows one snapshot."""
+    """Exposes one snapshot."""
 
     def __init__(self, snapshot: Snapshot) -> None:
         self._snapshot = snapshot
 
     def describe(self) -> Iterable[Metric]:
-        """Return nothing: the registry need not collect to learn the names."""
+        """Return nothing, so that the registry does not call `collect` to discover the names."""
         return ()
 
     def collect(self) -> Iterator[Metric]:

@@ -1,15 +1,15 @@
-"""What the page at `/` shows: the whole cluster in one JSON answer.
+"""Builds the cluster overview that the status page displays.
 
-The broker that is asked knows the cluster's objects, and asks the others over HTTP for what only they know:
+The broker that receives the request knows the cluster's objects, and queries the other brokers for their local data:
 
     page ──/v1/overview──▶ broker ──/v1/share──▶ every other broker
 
-A share has the bytes and rates of the replicas on that broker, its disk, and the lags of the groups that it coordinates. A
-broker that does not answer in time is named in the overview, and missing in its sums. All this happens only while somebody
-looks: an answer is kept for a second, and longer where making it took long, however many pages are open.
+A *share* holds a broker's replica sizes and rates, its disk usage and the lags of the groups that it coordinates. A
+broker that does not respond in time is flagged in the overview and omitted from the totals. The overview is built on
+demand and cached for at least a second, regardless of how many pages are open.
 
-Topics' conditions are in their objects, and plans of moves in Rebalances. Brokers follow neither: they are listed every
-`CONDITIONS_S`, and less often where that takes long. The details of a topic are an answer of their own, `/v1/topics/NAME`.
+Brokers do not watch Topics or Rebalances, so their conditions and plans are listed every `CONDITIONS_S`, or less often
+if listing is slow. `/v1/topics/NAME` serves the details of one topic.
 """
 
 from __future__ import annotations
@@ -55,25 +55,25 @@ logger = logging.getLogger(__name__)
 CONDITIONS_S: Final = 5.0
 _CONDITIONS_REST: Final = 100
 ANSWER_S: Final = 2.0
-"""Time that another broker has to tell its share."""
+"""Timeout for fetching another broker's share."""
 SILENT_S: Final = 0.5
-"""The same for one that was silent the last time: a broker that hangs must not hold up the page on a failover."""
+"""Shorter timeout for a broker that failed to respond last time, so that it cannot stall the page during a failover."""
 REST: Final = 10
-"""An overview that takes this broker 100 ms to make is made every second, one that takes longer less often."""
+"""An overview is cached for this multiple of the time that it took to build."""
 MAX_SHARE_BYTES: Final = 16 << 20
 MAX_LAGS: Final = 500
-"""Groups' topics that each broker tells, and that the page shows; those that are most behind come first."""
+"""Maximum number of (group, topic) pairs per share and on the page. The largest lags are kept."""
 MAX_MOVES: Final = 100
 MAX_CONDITIONS: Final = 100
 MAX_REBALANCES: Final = 10
-"""Plans that the page shows; the newest come first."""
+"""Maximum number of Rebalances on the page, newest first."""
 MAX_PARTITIONS: Final = 1_000
-"""Partitions of a topic whose details the page shows."""
+"""Maximum number of partitions in a topic's details."""
 _SLICE = 1_000
 _PIECE_BYTES = 1 << 16
 
 POSITIVE: Final = ("TieringReachable", "TieringProtected")
-"""Conditions that are False while something is wrong; all others are True then."""
+"""Conditions that are False when there is a problem. All others are True in that case."""
 _SUMMARIES = ("Ready", "Reconciling", "Stalled")
 
 NEXT_STEPS: Final[Mapping[str, str]] = {
@@ -120,11 +120,11 @@ NEXT_STEPS: Final[Mapping[str, str]] = {
     "VolumesGrowing": "Wait: the volumes are being expanded.",
     "WaitingForBrokers": "Wait for the brokers to start; if it lasts, look at their logs.",
 }
-"""What to do about a condition, by its type or else its reason."""
+"""Advice for a condition, looked up by its type and then by its reason."""
 
 
 class Encoded(NamedTuple):
-    """An overview as JSON. `tag` is another one for each that is made."""
+    """An overview as JSON. `tag` is its ETag."""
 
     plain: bytes
     compressed: bytes
@@ -132,7 +132,7 @@ class Encoded(NamedTuple):
 
 
 class TopicShare(NamedTuple):
-    """What one broker has of a topic: bytes, and bytes per second. Those of the bucket are of what it leads."""
+    """One broker's sizes and byte rates for a topic. The bucket sizes cover only the partitions that it leads."""
 
     volume_bytes: float = 0
     bucket_bytes: float = 0
@@ -143,7 +143,7 @@ class TopicShare(NamedTuple):
 
 @dataclass(slots=True)
 class Share:
-    """What one broker tells of itself."""
+    """The data that one broker contributes to the overview."""
 
     disk: tuple[int, int] = (-1, -1)
     """Size and free bytes of its volume, -1 for unknown."""
@@ -152,7 +152,7 @@ class Share:
     lags_left_out: int = 0
 
     def to_json(self) -> bytes:
-        """Return what `/v1/share` answers."""
+        """Return the body of `/v1/share`."""
         return orjson.dumps(
             {
                 "disk": self.disk,
@@ -160,12 +160,12 @@ class Share:
                 "lags": self.lags,
                 "lagsLeftOut": self.lags_left_out,
             },
-            default=tuple,  # orjson knows no named ones
+            default=tuple,  # orjson cannot serialize named tuples
         )
 
     @classmethod
     def from_json(cls, body: bytes | bytearray) -> Share:
-        """Read another broker's answer, which may say more than this version knows. Raises ValueError."""
+        """Parse another broker's share, ignoring fields that a newer version added. Raises ValueError."""
         try:
             found = orjson.loads(body)
             size, free = found["disk"]
@@ -181,7 +181,7 @@ class Share:
 
 @dataclass(slots=True)
 class _Layout:
-    """What the partitions' states say, as of one version of the view."""
+    """The partition layout at one version of the cluster view."""
 
     version: int = -1
     topics: list[dict[str, Any]] = field(default_factory=list)
@@ -192,7 +192,7 @@ class _Layout:
 
 
 class Overview:
-    """Makes both answers for one broker; `close` in the end."""
+    """Builds a broker's share and the cluster overview. Call `close` when done."""
 
     def __init__(
         self,
@@ -208,19 +208,19 @@ class Overview:
         self._session: aiohttp.ClientSession | None = None
         self._silent: set[int] = set()
         self.rest_s = 0.0
-        """How long the last overview is to be kept, by the time that it took without the wait for other brokers."""
+        """How long to cache the last overview, based on its build time without the wait for other brokers."""
         self._layout = _Layout()
         self._conditions: list[dict[str, str]] = []
         self._rebalances: list[Rebalance] = []
         self._conditions_until = float("-inf")
 
     async def close(self) -> None:
-        """End the connections to other brokers."""
+        """Close the connections to other brokers."""
         if self._session is not None:
             await self._session.close()
 
     async def share(self) -> Share:
-        """Return what this broker alone knows."""
+        """Return this broker's share."""
         broker = self._broker
         lags = await self._lags()
         sums: dict[str, list[float]] = defaultdict(lambda: [0.0] * 5)
@@ -260,15 +260,15 @@ class Overview:
         await self._look_at_objects()
         if self._layout.version != broker.view.version:
             self._layout = await self._lay_out()
-        # In a thread: thousands of topics would hold up records.
+        # Use a thread, because encoding thousands of topics would block the event loop.
         encoded = await asyncio.to_thread(_encode, self._body(shares), self._layout.topics, shares)
         self.rest_s = REST * (broker.clock.monotonic() - answered + asked - began)
         return encoded
 
     async def _ask(self, lease: BrokerLease) -> Share | None:
-        """Return another broker's share, None if it does not tell it now.
+        """Fetch another broker's share, or return None on failure.
 
-        Its address is from its Lease, as that of its listener is, which brokers connect to anyway.
+        The address comes from its Lease, which brokers already trust for replication.
         """
         internal = next((one.name for one in self._broker.config.resolve_listeners() if one.internal), "")
         endpoint = http_endpoint(lease, internal)
@@ -317,7 +317,7 @@ class Overview:
         )
 
     async def _look_at_objects(self) -> None:
-        """Now and then, find what is wrong with the Topics, and what Rebalances do."""
+        """Refresh the Topics' conditions and the active Rebalances, if that is due."""
         clock = self._broker.clock
         began = clock.monotonic()
         if began < self._conditions_until:
@@ -336,7 +336,7 @@ class Overview:
         self._conditions_until = ended + max(CONDITIONS_S, _CONDITIONS_REST * (ended - began))
 
     async def _list(self, kind: str) -> list[Object] | None:
-        """Return the objects of this cluster, None if the store does not tell them now."""
+        """List this cluster's objects of a kind, or return None if the store is unavailable."""
         try:
             objects, _ = await self._broker.store.list(kind)
         except StoreError as error:
@@ -410,7 +410,7 @@ class Overview:
         }
 
     def _rebalance_row(self, one: Rebalance) -> dict[str, Any]:
-        """Return how far a Rebalance is; its own status tells that later than the partitions do."""
+        """Return a Rebalance's progress. It is counted from the partitions, because the status lags behind them."""
         states = [(move, self._broker.view.partition(move.topic, move.partition)) for move in one.plan or ()]
         there = sum(
             state is None or (state.replicas == move.after and not transitions.is_reassigning(state))
@@ -427,7 +427,10 @@ class Overview:
         }
 
     def _current_lags(self, shares: Mapping[int, Share]) -> list[tuple[str, str, int]]:
-        """Return every lag once: for some seconds after a failover the former coordinator tells it, too."""
+        """Return the lags without duplicates.
+
+        For a few seconds after a failover, the former coordinator reports them too.
+        """
         found: dict[tuple[str, str], tuple[int, int]] = {}
         for broker_id, share in shares.items():
             for group, topic, lag in share.lags:
@@ -471,7 +474,7 @@ def _at_work(objects: Iterable[Object]) -> Iterator[Rebalance]:
 
 
 def problems(name: str, status: Mapping[str, Any]) -> Iterator[dict[str, str]]:
-    """Yield what the conditions of an object say is wrong, each problem once, with what to do."""
+    """Yield each distinct problem in an object's conditions, with advice."""
     conditions: list[Object] = list(status.get("conditions") or ())
     wrong = [one for one in conditions if one.get("type") == "Ready" and one.get("status") == "False"]
     said = {one.get("reason") for one in wrong}

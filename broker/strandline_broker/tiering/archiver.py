@@ -116,9 +116,7 @@ class Archiver:
         max_uploads: int,
         wants_epoch: bool = False,
     ) -> None:
-        """With `wants_epoch`, the leader must request a writable epoch itself, because the controller will not assign
-        one.
-        """
+        """`wants_epoch` makes the leader request a writable epoch, because the controller will not assign one."""
         assert partition.tier is not None, "only tiered partitions are archived"
         self.partition = partition
         self.leader_epoch = partition.leader_epoch
@@ -430,8 +428,7 @@ class Archiver:
         return False
 
     async def _prepare_start(self) -> None:
-        """Upload the active segment, so that new replicas can start at the bucket's end and replicate only newer
-        records.
+        """Upload the active segment, so that new replicas can start at the bucket's end and copy only newer records.
 
         The state at that offset comes from the local log, so the replicas do not need the bucket. If the bucket is
         unavailable, they start at an earlier offset instead of waiting.
@@ -469,8 +466,7 @@ class Archiver:
         )
 
     async def _start_here(self) -> TierStart | None:
-        """Return the end offset of the tiered data and the state at that offset, or None if the state is too large to
-        send.
+        """Return the end offset of the tiered data and the state there, or None if the state is too large to send.
 
         Everything below the local start offset is known to be tiered, even while the manifest cannot be loaded. Raises
         OSError, CorruptBatch.
@@ -501,9 +497,7 @@ class Archiver:
             await self._compare(manifest, event.names)
 
     async def _compare(self, manifest: Manifest, names: tuple[Name, ...]) -> None:
-        """Find the objects that a manifest references but a later listing lacks, unless a successor may have deleted
-        them.
-        """
+        """Find the objects that a manifest references but a later listing lacks, unless there is a successor."""
         if RULES.shows_successor(names, self.leader_epoch):
             return
         there = frozenset(names)
