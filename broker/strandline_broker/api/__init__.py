@@ -1,1 +1,1 @@
-"""One handler module per Kafka API key; the file list is the support matrix."""
+"""The Kafka request layer: dispatch, authorization, quotas and one handler per API key."""

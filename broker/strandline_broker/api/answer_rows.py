@@ -1,7 +1,7 @@
-"""Answers with a row for each thing that a request names: each thing once, one after the other, up to a stated size.
+"""Size-limited responses with one row for each resource that a request names.
 
-A few bytes of a request may ask for kilobytes. So a row is encoded as soon as it is made, and when the answer is full, the
-rest of it are refusals.
+A request of a few bytes can cause a response of kilobytes. Each row is therefore encoded as soon as it is built, and once
+the response is full, the remaining rows carry an error.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from strandline_broker.wire.primitives import EncodedRow
 
 MAX_ANSWER_BYTES = 64 << 20
 _AT_ONCE = 10
-"""Rows made at one go; other connections get their turn between two of more."""
+"""Most rows that are built without yielding. A larger response yields to the event loop after each row."""
 
 _Wish = TypeVar("_Wish")
 _Row = Mapping[str, Any]
@@ -33,9 +33,10 @@ def in_rows(
     refuse: Callable[[_Wish, KafkaError], _Row],
     whole: Callable[[list[EncodedRow]], Mapping[str, Any]],
 ) -> Mapping[str, Any] | Awaitable[Mapping[str, Any]]:
-    """Return what `whole` makes of the rows of `wishes`, which are different from each other.
+    """Encode one row for each of the distinct `wishes`, and return the response that `whole` builds from the rows.
 
-    `path` is the array that they are for (`topics.partitions`). `refuse` makes the rows that the answer has no room for.
+    `path` names the response array, such as `topics.partitions`. `refuse` builds the error row for an item that no longer
+    fits.
     """
     rows = _encode(request, path, wishes, describe, refuse)
     if len(wishes) <= _AT_ONCE:

@@ -1,21 +1,24 @@
-"""Who may do what on this broker, asked for each thing that a request names.
+"""Authorizes each resource that a request names.
 
-`Access` says it by the cluster's rules (`security.acl`), which it takes from the view. Nobody is asked for a right
+`Access` applies the cluster's ACLs (`security.acl`), which it reads from the cluster view. It allows everything in three
+cases:
 
-- where no authorizer is on: neither `Cluster.spec.authorization` nor the broker's `authorizer_class_name` is set;
-- on the listener between brokers: whoever logged in there is a broker. No rule can make somebody one, nor a name;
-- who is a super user.
+- Authorization is off: neither `Cluster.spec.authorization` nor the broker's `authorizer_class_name` is set.
+- The connection uses the inter-broker listener, where only brokers can authenticate. No ACL or principal name gives a
+  client that status.
+- The principal is a super user.
 
 Authorization fails closed. Until the broker has read the ACLs, it serves only super users. The settings of a deleted
 Cluster stay in effect. A broker that has not seen the final version of a deleted Cluster cannot know that authorization was
 off, so it allows only what ACLs allow. Administrative requests must also pass `Cluster.spec.kafkaAdmin`.
 
-Whoever lacks a right must not learn what exists. So handlers ask before they look anything up, and leave out what a client
-did not name itself. A refusal has Kafka's error code, is counted, and is logged at a bounded rate.
+An unauthorized client must not learn which resources exist. Handlers therefore authorize before they look anything up, and
+omit unauthorized resources that the client did not name. A denial uses Kafka's error code, is counted, and is logged at a
+limited rate.
 
 `Rights` holds the permissions of one connection. Produce and Fetch need a decision for every topic, so the connection
-caches grants until the ACLs change. It never caches a denial, or a topic that does not exist: the client chooses those
-names. Responses also report permissions as bit fields (KIP-430).
+caches grants until the ACLs change. It never caches a denial, or a topic that does not exist, because the client chooses
+those names. Responses also report permissions as bit fields (KIP-430).
 
 Source: Apache Kafka 4.2, `AuthHelper`, `KafkaApis`, `ControllerApis`.
 """
@@ -48,7 +51,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 NOT_REQUESTED: Final = -(1 << 31)
-"""Authorized operations that the client did not ask for."""
+"""Value of an authorized operations field that the client did not request."""
 MAX_DECISIONS: Final = 20_000
 """Existing topics that one connection caches as readable, and as writable."""
 MAX_RECENT_GRANTS: Final = 32
@@ -96,7 +99,7 @@ DESCRIBE_TRANSACTIONAL_ID: Final = Right(Operation.DESCRIBE, ResourceType.TRANSA
 ALL_OPERATIONS: Final = {
     kind: sum(1 << operation for operation in operations) for kind, operations in OPERATIONS.items()
 }
-"""What there is to do with a resource, as a bit field."""
+"""Bit field of all operations that each resource type supports."""
 _REFUSALS: Final = {
     ResourceType.TOPIC: ErrorCode.TOPIC_AUTHORIZATION_FAILED,
     ResourceType.GROUP: ErrorCode.GROUP_AUTHORIZATION_FAILED,
@@ -110,7 +113,7 @@ _SERVICE_ACCOUNT: Final = re.compile("system:serviceaccount:([^:]+):([^:]+)")
 
 
 class Rights:
-    """What one connection may do, as long as neither the rules nor its principal change."""
+    """The permissions of one connection. Valid until the ACLs or the connection's principal change."""
 
     __slots__ = ("_granted", "_host", "authorizer", "has_all", "principal", "readable", "writable")
 
@@ -121,11 +124,11 @@ class Rights:
         self._host = host
         self._granted: set[tuple[Right, str]] = set()
         self.readable: set[TopicKey] = set()
-        """Topics that are known to be allowed, as requests name them."""
+        """Cached topics that the connection may read, by name or id as requests give them."""
         self.writable: set[TopicKey] = set()
 
     def may(self, right: Right, name: str) -> bool:
-        """Say whether the connection has a right on the resource of that name."""
+        """Return whether the connection has the permission on the named resource."""
         if (right, name) in self._granted:
             return True
         if not self.authorizer.allows(self.principal, self._host, right.operation, right.resource_type, name):
@@ -137,24 +140,24 @@ class Rights:
         return True
 
     def may_some(self, right: Right) -> bool:
-        """Say whether there may be a resource on which the connection has a right."""
+        """Return whether the ACLs could grant the permission on at least one resource of its type."""
         return self.authorizer.allows_some(self.principal, self._host, right.operation, right.resource_type)
 
 
 class Access:
-    """The judge of one broker. `configured` is what the broker's own configuration says; the Cluster's spec wins."""
+    """The authorizer of one broker. The Cluster's spec takes precedence over the broker's `configured` settings."""
 
     def __init__(self, view: ClusterView, configured: Authorization | None, now: Callable[[], float]) -> None:
         self._view = view
         self._configured = configured
-        # None where nobody needs rights, and while what decides has changed and nobody has asked since.
+        # None if authorization is off, or from a change of the ACLs until the next check rebuilds it.
         self._authorizer: Authorizer | None = None
         self._is_current = False
         self._log = RateLimitedLog(logger, now)
         self.is_on = True
-        """Whether rights may have to be asked for; False only where everybody may do everything."""
+        """False only if authorization is known to be off. Hot paths test this flag to skip all checks."""
         self.refusals: Counter[tuple[str, str]] = Counter()
-        """How often rights were missing, by operation and type of resource."""
+        """Number of denials by operation and resource type."""
         view.on_change(self._on_change)
 
     def _on_change(self, change: Change) -> None:
@@ -178,7 +181,7 @@ class Access:
         rules = (rule for part in found or () for rule in part.rules)
         allow_if_no_rule = wanted.allow_if_no_rule and found is not None
         self._authorizer = Authorizer(rules, wanted.super_users, allow_if_no_rule=allow_if_no_rule)
-        # That there are no rules is no change that anybody is told of: look again until it is known.
+        # The view sends no notification when it finds that there are no ACLs, so rebuild until the ACLs are loaded.
         self._is_current = found is not None
 
     @property
@@ -189,7 +192,7 @@ class Access:
         return self._authorizer is not None
 
     def rights(self, connection: Connection) -> Rights | None:
-        """Return what a connection may do; None for everything."""
+        """Return the permissions of a connection, or None if it is unrestricted."""
         rights: Rights | None = connection.rights
         if (
             rights is None
@@ -211,14 +214,15 @@ class Access:
         return rights
 
     def may(self, connection: Connection, right: Right, name: str = CLUSTER_NAME) -> bool:
-        """Say whether a connection has a right, where the lack of it is no refusal: something is left out, or shown."""
+        """Return whether a connection has a permission, without logging or counting a denial. Use this for filtering."""
         rights = self.rights(connection)
         return rights is None or rights.may(right, name)
 
     def objection(self, name: str) -> str:
-        """Say what to apply for a ServiceAccount that may do nothing at all; empty for everybody else.
+        """Return instructions for a ServiceAccount that has no permissions at all, or an empty string.
 
-        Its login fails with that, because clients show the text of a failed login, and none for most missing rights.
+        Authentication fails with this text, because clients display the message of a failed authentication, but no message
+        for most authorization errors.
         """
         account = _SERVICE_ACCOUNT.fullmatch(name)
         if account is None or not self.enabled or not self._is_current:
@@ -232,17 +236,17 @@ class Access:
         )
 
     def refusal(self, connection: Connection, right: Right, name: str = CLUSTER_NAME) -> KafkaError | None:
-        """Return the refusal for a lack of a right, or None for who has it."""
+        """Return the authorization error if the connection lacks the permission, or None. Logs and counts a denial."""
         return None if self.may(connection, right, name) else self._refused(connection, right, name)
 
     def check(self, connection: Connection, right: Right, name: str = CLUSTER_NAME) -> None:
-        """Refuse who lacks a right. Raises KafkaError."""
+        """Raise KafkaError if the connection lacks the permission."""
         refusal = self.refusal(connection, right, name)
         if refusal is not None:
             raise refusal
 
     def is_known_to_write(self, connection: Connection, topics: Iterable[tuple[TopicKey, object]]) -> bool:
-        """Say whether a connection was found to have the right to write to these topics; if not, ask `refused_topics`."""
+        """Return whether write permission is cached for all these topics. If it is not, call `refused_topics`."""
         rights = self.rights(connection)
         if rights is not None:
             for key, _ in topics:
@@ -255,7 +259,7 @@ class Access:
     ) -> Mapping[TopicKey, KafkaError]:
         """Return the topics among `keys` that a connection may not read (`READ_TOPIC`) or write (`WRITE_TOPIC`).
 
-        An id that no topic has is not among them: there is nothing to refuse, nor to tell.
+        Unknown topic ids are omitted, because they have no name to authorize and reveal nothing.
         """
         rights = self.rights(connection)
         if rights is None:
@@ -287,7 +291,7 @@ class Access:
     def operations(
         self, connection: Connection, resource_type: ResourceType, name: str = CLUSTER_NAME
     ) -> int:
-        """Return what a connection may do with a resource, as a bit field."""
+        """Return the operations that a connection may perform on a resource, as a bit field."""
         rights = self.rights(connection)
         if rights is None:
             return ALL_OPERATIONS[resource_type]
@@ -298,7 +302,7 @@ class Access:
         )
 
     def cluster_operations(self, connection: Connection) -> int:
-        """Return what a connection may do with the cluster; nothing for who may not describe it."""
+        """Return the connection's authorized operations on the cluster, or 0 if it lacks Describe."""
         if not self.may(connection, DESCRIBE_CLUSTER):
             return 0
         return self.operations(connection, ResourceType.CLUSTER)
@@ -312,7 +316,7 @@ class Access:
             f"refused {quoted(connection.principal)} from {connection.peer[0]}: it lacks {operation} on {resource_type} "
             f"{quoted(name)}",
         )
-        # Without the name: who asked by a topic's id must not learn it.
+        # Omit the resource name, because a client that sent a topic id must not learn the topic's name.
         return KafkaError(
             _REFUSALS[right.resource_type], f"Authorization failed: this needs the right {right}."
         )

@@ -1,12 +1,12 @@
-"""Which brokers clients are told of. Pure.
+"""Selects the brokers that responses advertise to clients. All functions are pure.
 
-A broker is named when its Lease is held and its state is `running` or `draining`, and under the address of
-the listener that the client came in by. Nobody here judges liveness by time: a broker that died leaves the
-ISR and its leaderships by the controller's doing, and a client that tries it finds the next one. Only what is shown as an
-offline replica looks at Leases that stand still, and then only where the controller does not say otherwise.
+A broker is advertised if its Lease is held and its state is `running` or `draining`. Its address is that of the listener
+which the client connected to. Liveness does not depend on time here: the controller removes a dead broker from the ISR and
+moves its leaderships, and a client that cannot reach it tries another broker. Only `offline_replicas` considers stale
+Leases, and only for replicas that the controller does not list as in sync.
 
-The broker that answers (`own_id`) always names itself: it evidently lives, although the store may still show its last
-life or its start. A client that is told of no broker at all forgets the one it talks to; librdkafka never recovers.
+The responding broker (`own_id`) always lists itself, although the store may still show its previous run or its startup. A
+client that receives an empty broker list drops the broker it is connected to, and librdkafka never recovers from that.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _SERVING = (BrokerPhase.RUNNING, BrokerPhase.DRAINING)
 
 
 class BrokerAddress(NamedTuple):
-    """A broker and how to reach it."""
+    """A broker's advertised address and rack."""
 
     broker_id: int
     host: str
@@ -31,12 +31,12 @@ class BrokerAddress(NamedTuple):
 
 
 def is_live(lease: BrokerLease | None) -> bool:
-    """Say whether a broker is up and past its recovery, as far as its Lease tells."""
+    """Return whether a broker's Lease shows that it is running and has finished recovery."""
     return lease is not None and lease.held and lease.state in _SERVING
 
 
 def live_brokers(view: ClusterCache, listener: str, own_id: int = -1) -> list[BrokerAddress]:
-    """Return the brokers that can be reached by `listener`, in order of their ids."""
+    """Return the live brokers that advertise `listener`, sorted by id."""
     return [
         BrokerAddress(broker_id, *lease.listeners[listener], lease.rack)
         for broker_id, lease in sorted(view.leases.items())
@@ -45,9 +45,9 @@ def live_brokers(view: ClusterCache, listener: str, own_id: int = -1) -> list[Br
 
 
 def transaction_version(view: ClusterCache) -> int:
-    """Return the version of transactions that every broker has: 0 while one of them runs an older version without any.
+    """Return the highest transaction version that all brokers support, or 0 if any has no transaction support.
 
-    A broker that has stopped does not count: nobody knows what it comes back as.
+    Stopped brokers are ignored, because they may restart with any version.
     """
     return min((lease.transaction_version for lease in view.leases.values() if lease.held), default=0)
 
@@ -55,24 +55,24 @@ def transaction_version(view: ClusterCache) -> int:
 def controller_id(view: ClusterCache, listener: str, own_id: int = -1) -> int:
     """Return the broker that clients send admin requests to, or -1.
 
-    Every broker takes them, so it is the lowest live one.
+    Every broker accepts admin requests, so this is the live broker with the lowest id.
     """
     brokers = live_brokers(view, listener, own_id)
     return brokers[0].broker_id if brokers else -1
 
 
 def leader_endpoints(view: ClusterCache, listener: str, leaders: Collection[int]) -> list[BrokerAddress]:
-    """Return where the named leaders are, for the hints of KIP-951; clients skip a leader without an address."""
+    """Return the addresses of `leaders` for the hints of KIP-951. Clients ignore a leader without an address."""
     return [broker for broker in live_brokers(view, listener) if broker.broker_id in leaders]
 
 
 def offline_replicas(
     state: PartitionState, reachable: AbstractSet[int], silent: AbstractSet[int]
 ) -> list[int]:
-    """Return the replicas of a partition that clients should take for dead.
+    """Return the replicas of a partition to report as offline.
 
-    `silent` are the brokers whose Leases stand still (`ClusterView.stale_brokers`); whoever is in the ISR of a partition
-    that has a leader counts as alive all the same.
+    `silent` holds the brokers that have stopped renewing their Leases (`ClusterView.stale_brokers`). Such a broker is
+    still reported as online if it is in the ISR and the partition has a leader.
     """
     vouched_for = state.isr_ids if state.leader != NO_LEADER else ()
     return [

@@ -1,21 +1,20 @@
-"""Carries out what Kafka clients administer: each change is written into an object of the cluster store.
+"""Applies the admin requests of Kafka clients by writing objects to the cluster store.
 
-Kafka's controller would append a record to its log. Here the cluster's intent stands in objects, and the object that a
-request changes says who acts on it:
+Kafka's controller would append a record to its metadata log. Strandline keeps the desired state in these objects:
 
-- *Topic*: creating, growing, configuring and deleting topics, and their number of replicas. The operator carries it out.
-  A topic without a Topic object (it was lost, or removed with the policy Retain) gets one first: intent has one place only,
-  and a deletion is on record like any other.
-- *PartitionSet*: elections and reassignments, which are no part of a Topic's spec, and the throttles of internal topics,
-  which have no Topic: `kafka-reassign-partitions --throttle` sets them on whatever it moves, and clears them afterwards.
-- *ClusterState*: dynamic configurations of brokers and groups.
-- *AccessRules*: rules about who may do what, and quotas. Clients have objects of their own, and leave those of other
-  sources alone.
+- *Topic*: creating, growing, configuring and deleting topics, and their replication factor. The operator applies the
+  change. If a topic has no Topic object (it was lost, or deleted with the policy Retain), the object is created first, so
+  that the desired state has a single source and every deletion is recorded.
+- *PartitionSet*: elections and reassignments, which are not part of a Topic's spec. It also holds the throttles of internal
+  topics, which have no Topic object; `kafka-reassign-partitions --throttle` sets and later clears throttles on every topic
+  that it moves.
+- *ClusterState*: dynamic broker and group configurations.
+- *AccessRules*: ACLs and quotas. Those of Kafka clients are kept in separate objects from those of other sources.
 
-Everything is compare-and-swap, and `_change` is the one loop for it: read the newest object, decide, write under a test of
-what was decided from, and begin again when somebody else was quicker. What is written is intent, so a change then waits
-until this broker's view shows the effect, and the client that asks next sees it. Brokers do not follow Topic objects: only
-while nothing comes, the object is read again, because the operator may have refused.
+Every write is a compare-and-swap in `_change`: read the latest object, compute the change, write it with a precondition,
+and retry on a conflict. The request then waits until this broker's view shows the effect, so that the client reads its own
+write. Brokers do not watch Topic objects. While the effect is missing, the request polls the Topic in case the operator has
+rejected it.
 """
 
 from __future__ import annotations
@@ -81,28 +80,29 @@ from strandline_broker.security.quotas import MAX_QUOTAS, Entity, Limit, Quota
 
 _Result = TypeVar("_Result")
 
-# From an object as it is to what is to change in it. All are called again after somebody else's change, and may raise
-# KafkaError. A Topic: the patch, without operations where nothing is to change. A partition, by its slice and number: its
-# new state, or the very same one. The configuration of one broker, group or internal topic: the new one.
+# Callbacks that compute a change from the current object. They run again after a conflict and may raise KafkaError.
+# DecideTopic returns a JSON patch, which is empty if nothing changes. DecidePartition receives a slice and a partition
+# index, and returns the new state or the identical object. DecideConfigs returns the new configuration of one broker, group
+# or internal topic.
 DecideTopic = Callable[[Topic], list[Operation]]
 DecidePartition = Callable[[PartitionSet, int], PartitionState]
 DecideConfigs = Callable[[Mapping[str, str]], dict[str, str]]
 
 BROKER_SECTION, GROUP_SECTION = "brokerConfigs", "groupConfigs"
-"""Where a ClusterState has the configurations of brokers and of groups."""
+"""The fields of a ClusterState's spec that hold broker and group configurations."""
 MAX_GROUPS = 500
-"""Groups with settings of their own: they stand in one object of the cluster store."""
+"""Most groups with their own configuration. All of them are stored in a single object."""
 MAX_NAME_BYTES = 249
-"""Length of their names, as of topics'."""
+"""Longest name of such a group, the same as for topics."""
 
 MAX_RULES_OF_CLIENTS = 10_000
-"""Access rules that Kafka clients may make."""
+"""Most ACLs that Kafka clients may create."""
 
 _FIRST_LOOK_S = 0.1
 _LONGEST_LOOK_S = 1.0
 _SEEN_S = 2.0
 _THROTTLES = frozenset(("follower.replication.throttled.replicas", "leader.replication.throttled.replicas"))
-# Conditions by which the operator says that a Topic will not come to be.
+# Error codes for the condition reasons with which the operator rejects a Topic.
 _REFUSALS = {
     "ResourceConflict": ErrorCode.TOPIC_ALREADY_EXISTS,
     "InvalidConfig": ErrorCode.INVALID_CONFIG,
@@ -110,7 +110,7 @@ _REFUSALS = {
     "NotSupported": ErrorCode.POLICY_VIOLATION,
     "TooManyPartitions": ErrorCode.POLICY_VIOLATION,
 }
-# What shows that a topic's object is another one by now; it may also have been deleted, or made, meanwhile.
+# Errors which show that the object was modified, deleted or created concurrently.
 _TOPIC_CHANGED = (Conflict, NotFound, AlreadyExists)
 _RULES_CHANGED = (Conflict, NotFound, AlreadyExists)
 
@@ -120,10 +120,10 @@ async def _change(
     attempt: Callable[[], Awaitable[_Result]],
     changed: tuple[type[StoreError], ...] = (Conflict,),
 ) -> _Result:
-    """Do what `retry_on_conflict` does for a client.
+    """Run `attempt` with `retry_on_conflict`, and translate conflicts and outages into Kafka errors.
 
-    Raises KafkaError: what the attempt raises, or REQUEST_TIMED_OUT when others are always quicker or the store is away.
-    Other errors of the store go to the caller, because each kind of object has its own codes for them.
+    Raises the attempt's KafkaError, or REQUEST_TIMED_OUT if conflicts persist or the store is unavailable. Other store
+    errors propagate, because their error codes depend on the kind of object.
     """
     try:
         return await retry_on_conflict(attempt, changed=changed)
@@ -134,7 +134,7 @@ async def _change(
 
 
 def unreachable(error: Unavailable) -> KafkaError:
-    """Return what clients are told while the cluster store is away; they may try again."""
+    """Return the retriable error that clients receive while the cluster store is unavailable."""
     return KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"the cluster's control plane cannot be reached: {error}")
 
 
@@ -144,7 +144,7 @@ def _invalid_topic(error: Invalid) -> KafkaError:
 
 
 async def _wait_until_seen(broker: BrokerApi, seen: Callable[[ClusterCache], bool]) -> None:
-    """Wait a moment so that the client that asks this broker next sees its change; what is stored stays stored."""
+    """Wait briefly until this broker's view shows a change. A timeout is not an error, because the change is stored."""
     with contextlib.suppress(TimeoutError):
         await broker.view.wait_until(seen, _SEEN_S)
 
@@ -154,11 +154,11 @@ async def create_topic(
 ) -> TopicView:
     """Create a topic and return it once every partition has a leader; `deadline` is in loop time.
 
-    `gate` bounds what is asked of the store at once, but not how many topics wait for the operator: it makes all that are
-    there in one go.
+    `gate` limits concurrent requests to the store. It is released while waiting for the operator, which creates all pending
+    topics in one pass.
 
-    Raises KafkaError: the operator's refusal, TOPIC_ALREADY_EXISTS, or REQUEST_TIMED_OUT, after which the
-    topic may still come to be.
+    Raises KafkaError: the operator's rejection, TOPIC_ALREADY_EXISTS, or REQUEST_TIMED_OUT. After a timeout the topic may
+    still be created.
     """
     gate = gate if gate is not None else asyncio.Semaphore()
 
@@ -167,7 +167,7 @@ async def create_topic(
             refusal = await _refusal(broker, created)
         if refusal is not None:
             with contextlib.suppress(StoreError):
-                # Leave nothing behind that could come to life later.
+                # Delete the rejected Topic, so that the operator cannot create it later.
                 await broker.store.delete_if(TOPIC, created.name, uid=created.uid)
             raise refusal
 
@@ -209,14 +209,14 @@ async def _create_object(broker: BrokerApi, plan: NewTopic, deadline: float) -> 
             except AlreadyExists:
                 existing = await _get(broker, object_name)
             if existing is None:
-                continue  # it went away in this moment
+                continue  # the object was deleted after our create failed
             if (existing.cluster, existing.topic_name) != (cluster, plan.name):
-                break  # the name is another topic's: take the next one
+                break  # another topic uses this object name, so try the next one
             if not existing.deleting or asyncio.get_running_loop().time() >= deadline:
                 refusal = refusal_of(existing)
                 why = f" It is not served: {refusal.message}" if refusal is not None else ""
                 raise KafkaError(ErrorCode.TOPIC_ALREADY_EXISTS, f"Topic '{plan.name}' already exists.{why}")
-            # The predecessor was deleted and its object waits for the operator: soon the name is free.
+            # A deleted Topic of this name is waiting for the operator to finalize it.
             await asyncio.sleep(pause_s)
             pause_s = min(pause_s * 2, 0.5)
     raise KafkaError(
@@ -248,9 +248,9 @@ async def _wait_for_operator(
     deadline: float,
     unfinished: str,
 ) -> None:
-    """Return once `done` holds in this broker's view; while nothing comes, `raise_refusal` looks for a reason.
+    """Wait until `done` returns True, and poll `raise_refusal` for a rejection in the meantime.
 
-    Raises KafkaError REQUEST_TIMED_OUT with the text `unfinished` at `deadline`, and what `raise_refusal` raises.
+    Raises KafkaError: the error of `raise_refusal`, or REQUEST_TIMED_OUT with the message `unfinished` at `deadline`.
     """
     loop = asyncio.get_running_loop()
     look_s = _FIRST_LOOK_S
@@ -266,7 +266,7 @@ async def _wait_for_operator(
 
 
 async def _refusal(broker: BrokerApi, written: Topic) -> KafkaError | None:
-    """Return what the operator says against a Topic as it was written. Raises KafkaError if it is gone, StoreError."""
+    """Return the operator's rejection of a Topic, if any. Raises KafkaError if the Topic was deleted, or StoreError."""
     topic = await _get(broker, written.name)
     if topic is None or topic.uid != written.uid:
         raise KafkaError(
@@ -276,7 +276,7 @@ async def _refusal(broker: BrokerApi, written: Topic) -> KafkaError | None:
 
 
 def refusal_of(topic: Topic) -> KafkaError | None:
-    """Return the operator's refusal of a Topic as a Kafka error, if its conditions hold one."""
+    """Return the Kafka error for a Topic whose current generation is Stalled, or None."""
     for condition in topic.status.get("conditions") or ():
         if condition.get("type") != "Stalled" or condition.get("status") != "True":
             continue
@@ -288,10 +288,10 @@ def refusal_of(topic: Topic) -> KafkaError | None:
 
 
 async def find_room(broker: BrokerApi, wanted: int) -> PartitionCapacity:
-    """Return how many partitions there may be beside those that there are, and those that Topics ask for.
+    """Return the remaining partition capacity, after existing partitions and those that Topic objects request.
 
-    Topics that were written a moment ago have no partitions yet. They are read only where `wanted` partitions more use up
-    much of the room. While the store is away they do not count: nothing can be created either.
+    A newly written Topic has no partitions yet. Topic objects are listed only if `wanted` more partitions would use much of
+    the capacity. They are ignored while the store is unavailable, because nothing can be created then.
     """
     view = broker.view
     room = room_of(view)
@@ -299,7 +299,7 @@ async def find_room(broker: BrokerApi, wanted: int) -> PartitionCapacity:
         return room
     with contextlib.suppress(Unavailable):
         for obj in (await broker.store.list(TOPIC))[0]:
-            with contextlib.suppress(*MALFORMED):  # the operator has logged it
+            with contextlib.suppress(*MALFORMED):  # the operator logs malformed Topics
                 topic = Topic.from_object(obj)
                 if topic.cluster == view.cluster_name and not topic.deleting and refusal_of(topic) is None:
                     served = view.topic_by_name(topic.topic_name)
@@ -309,17 +309,17 @@ async def find_room(broker: BrokerApi, wanted: int) -> PartitionCapacity:
 
 
 class Written(NamedTuple):
-    """A Topic object as a change left it. `changed`: whether anything was written."""
+    """A Topic object after a change, and whether the change wrote anything."""
 
     topic: Topic
     changed: bool
 
 
 async def write_topic(broker: BrokerApi, topic: TopicView, decide: DecideTopic) -> Written:
-    """Patch the Topic object behind `topic` with what `decide` makes of its newest state.
+    """Patch the Topic object of `topic` with the operations that `decide` computes from its latest state.
 
-    Raises KafkaError: what `decide` raises, POLICY_VIOLATION where clients may not change this topic, INVALID_REQUEST or
-    INVALID_CONFIG where the schema refuses, REQUEST_TIMED_OUT when the store is away.
+    Raises KafkaError: the error of `decide`, POLICY_VIOLATION if clients may not change this topic, INVALID_REQUEST or
+    INVALID_CONFIG if the schema rejects the result, or REQUEST_TIMED_OUT if the store is unavailable.
     """
 
     async def attempt() -> Written:
@@ -335,7 +335,7 @@ async def write_topic(broker: BrokerApi, topic: TopicView, decide: DecideTopic) 
         check_change(broker.view, found)
         if found is None:
             found = await _create_missing_object(broker, topic)
-        # The generation stands for all of the spec that was decided from; a status may change meanwhile.
+        # Test the generation, which covers the whole spec but tolerates concurrent status updates.
         tests = [("/metadata/generation", found.meta.generation)]
         stored = await broker.store.patch_if(
             TOPIC, found.name, uid=found.uid, tests=tests, operations=operations
@@ -354,7 +354,7 @@ async def current_topic(broker: BrokerApi, topic: TopicView) -> Topic:
 
 
 async def check_topic(broker: BrokerApi, topic: TopicView, decide: DecideTopic) -> None:
-    """Do every check of `write_topic` and write nothing. Raises KafkaError."""
+    """Run the checks of `write_topic` without writing. Raises KafkaError."""
     found = await _stored_topic(broker, topic)
     if decide(found if found is not None else _unstored_topic(broker, topic)):
         check_change(broker.view, found)
@@ -370,15 +370,15 @@ async def _stored_topic(broker: BrokerApi, topic: TopicView) -> Topic | None:
 async def wait_until_done(
     broker: BrokerApi, written: Topic, done: Callable[[], bool], deadline: float, unfinished: str
 ) -> None:
-    """Return once `done` holds in this broker's view; `deadline` is in loop time.
+    """Wait until `done` returns True. `deadline` is in loop time.
 
-    Raises KafkaError: what the operator says against the Topic as it was written, or REQUEST_TIMED_OUT with
-    the text `unfinished`, after which the change may still come.
+    Raises KafkaError: the operator's rejection of the written Topic, or REQUEST_TIMED_OUT with the message `unfinished`.
+    After a timeout the change may still take effect.
     """
 
     async def raise_refusal() -> None:
         refusal = None
-        with contextlib.suppress(StoreError):  # the deadline ends this
+        with contextlib.suppress(StoreError):  # keep polling until the deadline
             refusal = await _refusal(broker, written)
         if refusal is not None:
             raise refusal
@@ -389,7 +389,7 @@ async def wait_until_done(
 async def delete_topic(broker: BrokerApi, topic: TopicView, deadline: float) -> None:
     """Delete a topic; return once it is hidden from clients. `deadline` is in loop time.
 
-    Raises KafkaError POLICY_VIOLATION, or REQUEST_TIMED_OUT, after which the topic may still go away.
+    Raises KafkaError: POLICY_VIOLATION, or REQUEST_TIMED_OUT. After a timeout the topic may still be deleted.
     """
     if is_internal(topic.topic_name):
         raise KafkaError(
@@ -406,7 +406,7 @@ async def delete_topic(broker: BrokerApi, topic: TopicView, deadline: float) -> 
 
 
 async def delete_unserved_topic(broker: BrokerApi, name: str) -> None:
-    """Delete a Topic object that has no partitions, such as one that the operator refused.
+    """Delete a Topic object that has no partitions, such as one that the operator rejected.
 
     Raises KafkaError UNKNOWN_TOPIC_OR_PARTITION, POLICY_VIOLATION, REQUEST_TIMED_OUT.
     """
@@ -414,9 +414,9 @@ async def delete_unserved_topic(broker: BrokerApi, name: str) -> None:
 
 
 async def _delete_object(broker: BrokerApi, name: str, topic: TopicView | None) -> None:
-    """Delete the Topic object, with everything that its deletion needs written into it first.
+    """Set the deletion policy and the finalizer of a Topic object, then delete it.
 
-    `topic`: what is served under that name, if anything.
+    `topic` is the topic that is served under this name, if any.
     """
 
     async def attempt() -> None:
@@ -447,9 +447,9 @@ async def _delete_object(broker: BrokerApi, name: str, topic: TopicView | None) 
 
 
 async def _create_missing_object(broker: BrokerApi, topic: TopicView) -> Topic:
-    """Make a Topic object for a topic that has none and return it as stored.
+    """Create a Topic object for a topic that has none, and return it as stored.
 
-    Raises AlreadyExists where every name is taken at the moment, StoreError.
+    Raises AlreadyExists if all candidate names are taken, or another StoreError.
     """
     for object_name in object_names(broker.view.cluster_name, topic.topic_name):
         with contextlib.suppress(AlreadyExists):
@@ -459,7 +459,7 @@ async def _create_missing_object(broker: BrokerApi, topic: TopicView) -> Topic:
 
 
 def _unstored_topic(broker: BrokerApi, topic: TopicView) -> Topic:
-    """Return the Topic that would stand for a topic without one."""
+    """Return the Topic that would be created for a topic without a Topic object."""
     name = next(object_names(broker.view.cluster_name, topic.topic_name))
     return Topic.from_object(_object_of(broker, topic, name))
 
@@ -474,7 +474,7 @@ def _object_of(broker: BrokerApi, topic: TopicView, object_name: str) -> dict[st
         topic.topic_name,
         partitions=topic.partition_count,
         replicas=overridden or max(len(transitions.target_of(state)) for state in states),
-        # What the topic only inherits must go on following the cluster.
+        # Omit inherited values, so that they keep following the cluster's defaults.
         config={name: text for name, text in topic.config.items() if inherited.get(name) != text},
         finalizers=(FINALIZER,),
     )
@@ -483,9 +483,9 @@ def _object_of(broker: BrokerApi, topic: TopicView, object_name: str) -> dict[st
 async def change_partitions(
     broker: BrokerApi, part: PartitionSet, wishes: Mapping[int, DecidePartition], *, guarded: bool
 ) -> dict[int, KafkaError | None]:
-    """Change partitions of one slice, by number; return what was said against each, None for nothing.
+    """Change partitions of one slice in a single write, and return the error or None for each partition index.
 
-    One write for all. `guarded`: only where `Cluster.spec.kafkaAdmin` lets clients change the topic.
+    If `guarded` is set, `Cluster.spec.kafkaAdmin` must allow clients to change the topic.
     """
     new_states: dict[int, PartitionState] = {}
 
@@ -527,7 +527,7 @@ async def change_partitions(
 def _decide_each(
     part: PartitionSet, wishes: Mapping[int, DecidePartition], new_states: dict[int, PartitionState]
 ) -> dict[int, KafkaError | None]:
-    """Put the states that are to be written into `new_states`; return what was said against each wish."""
+    """Add the changed states to `new_states`, and return the error or None for each partition index."""
     results: dict[int, KafkaError | None] = {}
     for number, decide in wishes.items():
         try:
@@ -544,9 +544,9 @@ def _decide_each(
 async def change_internal_topic(
     broker: BrokerApi, topic: TopicView, decide: DecideConfigs, *, validate_only: bool
 ) -> None:
-    """Change the throttles of an internal topic, the one thing about it that clients change; the same again is fine.
+    """Change the throttles of an internal topic. Other settings may be repeated but not changed.
 
-    Raises KafkaError: what `decide` raises, POLICY_VIOLATION, UNKNOWN_TOPIC_OR_PARTITION, REQUEST_TIMED_OUT.
+    Raises KafkaError: the error of `decide`, POLICY_VIOLATION, UNKNOWN_TOPIC_OR_PARTITION or REQUEST_TIMED_OUT.
     """
     for part in topic.slices:
         if not _changes_throttles(part, decide(part.config)):
@@ -571,7 +571,7 @@ async def _write_throttles(broker: BrokerApi, slice_name: str, decide: DecideCon
 
 
 def _changes_throttles(part: PartitionSet, new: Mapping[str, str]) -> bool:
-    """Say whether there is something to change. Raises KafkaError if it is anything else."""
+    """Return whether `new` changes a throttle. Raises KafkaError if it changes any other setting."""
     changed = {name for name in part.config.keys() | new.keys() if part.config.get(name) != new.get(name)}
     if not changed <= _THROTTLES:
         raise KafkaError(
@@ -581,10 +581,10 @@ def _changes_throttles(part: PartitionSet, new: Mapping[str, str]) -> bool:
 
 
 async def write_configs(broker: BrokerApi, section: str, key: str, decide: DecideConfigs) -> None:
-    """Store what `decide` makes of the newest configuration, and return when this broker's view has it.
+    """Store the configuration that `decide` computes from the latest one, and wait until this broker's view shows it.
 
-    Raises KafkaError: what `decide` and `check_group_room` raise, POLICY_VIOLATION where the schema's bounds refuse,
-    REQUEST_TIMED_OUT when the store is away.
+    Raises KafkaError: the error of `decide` or `check_group_room`, POLICY_VIOLATION if a limit of the schema is exceeded,
+    or REQUEST_TIMED_OUT if the store is unavailable.
     """
     name = cluster_state_name(broker.view.cluster_name)
 
@@ -616,14 +616,14 @@ async def write_configs(broker: BrokerApi, section: str, key: str, decide: Decid
 
 
 def configs_in(state: ClusterState | None, section: str, key: str) -> Mapping[str, str]:
-    """Return what is set for one broker id (or all brokers) or one group."""
+    """Return the dynamic configuration of one broker, of all brokers, or of one group."""
     if state is None:
         return {}
     return (state.broker_configs if section == BROKER_SECTION else state.group_configs).get(key, {})
 
 
 def check_group_name(section: str, key: str) -> None:
-    """Refuse the name of a group that is too long to be kept. Raises KafkaError(POLICY_VIOLATION)."""
+    """Raise KafkaError(POLICY_VIOLATION) if a group name is too long to store."""
     if section == GROUP_SECTION and len(key.encode()) > MAX_NAME_BYTES:
         raise LimitReached(
             "configured_group_name",
@@ -633,7 +633,7 @@ def check_group_name(section: str, key: str) -> None:
 
 
 def check_group_room(state: ClusterState | None, section: str, key: str, new: Mapping[str, str]) -> None:
-    """Refuse settings for one more group where there are too many. Raises KafkaError(POLICY_VIOLATION)."""
+    """Raise KafkaError(POLICY_VIOLATION) if configuring this group would exceed `MAX_GROUPS`."""
     if section != GROUP_SECTION or not new or state is None or key in state.group_configs:
         return
     if len(state.group_configs) >= MAX_GROUPS:
@@ -645,9 +645,9 @@ def check_group_room(state: ClusterState | None, section: str, key: str, new: Ma
 
 
 async def create_rules(broker: BrokerApi, rules: Collection[AclRule]) -> None:
-    """Store access rules for Kafka clients, and return when this broker obeys them. One that is there stays as it is.
+    """Store ACLs for a Kafka client, skipping existing ones, and wait until this broker enforces them.
 
-    Raises KafkaError(POLICY_VIOLATION) for too many, REQUEST_TIMED_OUT when the store is away.
+    Raises KafkaError: POLICY_VIOLATION if there would be too many, or REQUEST_TIMED_OUT if the store is unavailable.
     """
 
     async def attempt() -> None:
@@ -682,7 +682,7 @@ async def create_rules(broker: BrokerApi, rules: Collection[AclRule]) -> None:
 
 
 async def delete_rules(broker: BrokerApi, rules: Collection[AclRule]) -> None:
-    """Delete access rules of Kafka clients, and return when this broker knows it. Raises KafkaError(REQUEST_TIMED_OUT)."""
+    """Delete ACLs that Kafka clients created, and wait until the view shows it. Raises KafkaError(REQUEST_TIMED_OUT)."""
 
     async def attempt() -> None:
         for part in (await _rules_of_clients(broker))[0]:
@@ -700,9 +700,9 @@ def _rules_in(view: ClusterCache, managed_by: str | None = None) -> set[AclRule]
 
 
 async def write_quotas(broker: BrokerApi, changes: Mapping[Entity, Mapping[Limit, float | None]]) -> None:
-    """Set limits that Kafka clients ask for, None for no limit, and return when this broker obeys them.
+    """Store quota changes, in which None removes a limit, and wait until this broker enforces them.
 
-    Raises KafkaError: POLICY_VIOLATION for too many quotas, REQUEST_TIMED_OUT when the store is away.
+    Raises KafkaError: POLICY_VIOLATION if there would be too many, or REQUEST_TIMED_OUT if the store is unavailable.
     """
     name = access_rules_name(broker.view.cluster_name, CLIENT_QUOTAS_MANAGER)
 
@@ -741,7 +741,7 @@ async def write_quotas(broker: BrokerApi, changes: Mapping[Entity, Mapping[Limit
 
 
 async def _write_quotas(broker: BrokerApi, part: AccessRules, quotas: tuple[Quota, ...]) -> None:
-    """Store other quotas, if nobody changed the object since it was read."""
+    """Replace the quotas of an AccessRules object, unless it has changed since it was read."""
     if not part.uid:
         await broker.store.create(ACCESS_RULES, dataclasses.replace(part, quotas=quotas).to_object())
         return
@@ -752,21 +752,21 @@ async def _write_quotas(broker: BrokerApi, part: AccessRules, quotas: tuple[Quot
 
 
 async def _rules_of_clients(broker: BrokerApi) -> tuple[list[AccessRules], set[str]]:
-    """Return the objects of rules that clients made, and the names of all objects of rules."""
+    """Return the AccessRules objects that hold the ACLs of Kafka clients, and the names of all AccessRules objects."""
     objects, _ = await broker.store.list(ACCESS_RULES)
     found = []
     for obj in objects:
         try:
             part = AccessRules.from_object(obj)
         except MALFORMED:
-            continue  # of a newer version, or of nobody's making: it stays as it is
+            continue  # written by a newer version or corrupt, so leave it untouched
         if (part.cluster, part.managed_by) == (broker.view.cluster_name, CREATED_BY_KAFKA_ADMIN):
             found.append(part)
     return found, {obj["metadata"]["name"] for obj in objects}
 
 
 async def _write_rules(broker: BrokerApi, part: AccessRules, rules: tuple[AclRule, ...]) -> None:
-    """Store one part with other rules, if nobody changed it since it was read."""
+    """Replace the ACLs of an AccessRules object, unless it has changed since it was read."""
     new = dataclasses.replace(part, rules=rules)
     if not part.uid:
         await broker.store.create(ACCESS_RULES, new.to_object())

@@ -1,14 +1,14 @@
-"""Slows clients down that use more of this broker than their quota (`security.quotas`).
+"""Throttles clients that exceed their quota on this broker (`security.quotas`).
 
-Quotas stand in the AccessRules of the cluster store, which every broker follows. A client over its quota is served, told
-for how long it has to wait (`throttle_time_ms`), and its connection is muted for that time (KIP-219). Other brokers have no
-quotas.
+Quotas are stored in AccessRules objects, which every broker watches. A client over its quota is still served, but the
+response reports a delay (`throttle_time_ms`) and the connection is muted for that time (KIP-219). Inter-broker connections
+are exempt.
 
-Muting alone would not limit a client that reconnects. So a fetch that would exceed the quota gets an empty response, as in
-Kafka. For the other limits, a new connection first waits out the pause of the quota that it shares (`holds`).
+Muting alone would not limit a client that reconnects. A fetch that would exceed the quota therefore gets an empty response,
+as in Kafka. For the other limits, a new connection first waits out the pause of the quota that it shares (`holds`).
 
-Where nobody has a quota, a request pays for one look at `on_produce`, `on_fetch` or `on_request`. Each connection keeps its
-meters until the quotas change.
+If no quota is set, a request only tests `on_produce`, `on_fetch` or `on_request`. Each connection caches its meters until
+the quotas change.
 """
 
 from __future__ import annotations
@@ -31,19 +31,19 @@ if TYPE_CHECKING:
     from strandline_broker.net.connection import Connection
 
 FIRST_STRICT_VERSION: Final = {ApiKey.CREATE_TOPICS: 6, ApiKey.CREATE_PARTITIONS: 3, ApiKey.DELETE_TOPICS: 5}
-"""The first version of each mutation that is rejected over the quota (KIP-599). Older ones are only delayed."""
+"""The first version of each mutation that is rejected over the quota (KIP-599). Older versions are only delayed."""
 _MAX_REQUEST_PAUSE_S: Final = 1.0
 
 
 def quotas_in(view: ClusterCache) -> list[Quota]:
-    """Return the quotas that count, one for each entity; that of a User resource wins over one from Kafka's tools."""
+    """Return the effective quota of each entity. A User resource overrides a quota that a Kafka client set."""
     parts = sorted(view.access_rules() or (), key=lambda part: part.managed_by)
     found = {quota.entity: quota for part in parts for quota in part.quotas}
     return list(found.values())
 
 
 class _Metered:
-    """The meters of one connection, as long as neither the quotas nor its names change."""
+    """The meters of one connection. Valid until the quotas, the principal or the client id change."""
 
     __slots__ = (
         "client_id",
@@ -77,18 +77,18 @@ _NO_QUOTAS = QuotaBook()
 
 
 class ClientQuotas:
-    """The quotas of one cluster, kept by one broker."""
+    """Enforces the cluster's quotas on one broker."""
 
     def __init__(self, view: ClusterView, now: Callable[[], float]) -> None:
         self._view = view
         self._now = now
         self._book = QuotaBook()
-        # None until somebody asks: only then the view has what the broker knew before its start.
+        # None until first use, because the view has not loaded the broker's saved state yet.
         self._edition: object | None = None
         self.on_produce = self.on_fetch = self.on_request = True
-        """Whether anybody may have such a quota."""
+        """Whether a quota of each kind may exist."""
         self.delays: Counter[tuple[Limit, Entity]] = Counter()
-        """How often a quota slowed a client down."""
+        """Number of times that each quota has throttled a client."""
         view.on_change(self._on_change)
 
     def _on_change(self, change: Change) -> None:
@@ -131,7 +131,7 @@ class ClientQuotas:
         return delay_s
 
     def produced(self, connection: Connection, byte_count: int) -> float:
-        """Count produce requests of so many bytes; return for how many seconds their connection has to pause."""
+        """Record the bytes of produce requests, and return the connection's throttle time in seconds."""
         return self._delay_s(Limit.PRODUCE, self._metered(connection).produce, byte_count)
 
     def holds(self, connection: Connection, limit: Limit) -> bool:
@@ -164,20 +164,21 @@ class ClientQuotas:
         return admitted, ceil(1000 * delay_s)
 
     def most_fetched(self, connection: Connection, wanted: int) -> int:
-        """Return how many bytes a consumer may get at once: what it may have in a whole window, as in Kafka."""
+        """Return `wanted`, capped as in Kafka at the bytes that the consumer's quota allows in one full window."""
         meter = self._metered(connection).fetch
         return wanted if meter is None else min(wanted, max(int(meter.limit * WHOLE_SECONDS), 1))
 
     def worked(self, connection: Connection, seconds: float) -> None:
-        """Count the time that requests of a connection took, and let it pause; as in Kafka for a second at most."""
+        """Record request handling time, and throttle the connection for at most one second, as Kafka does."""
         delay_s = self._delay_s(Limit.REQUEST, self._metered(connection).request, 100 * seconds)
         if delay_s:
             connection.throttle(min(delay_s, _MAX_REQUEST_PAUSE_S))
 
     def mutate(self, connection: Connection, partitions: int, *, strict: bool) -> None:
-        """Count partitions that a request is about to create or delete; `pause_after` is to end that request.
+        """Record partitions that a request is about to create or delete. The caller must finish with `pause_after`.
 
-        `strict`: the client knows THROTTLING_QUOTA_EXCEEDED, and gets it (KafkaError) until it may go on; others pause.
+        If `strict` is set, the client supports THROTTLING_QUOTA_EXCEEDED, which is raised as KafkaError while the quota is
+        exhausted. Other clients are only throttled.
         """
         metered = self._metered(connection)
         bucket = metered.mutation
@@ -194,7 +195,7 @@ class ClientQuotas:
                 )
 
     def pause_after(self, connection: Connection) -> timedelta:
-        """Let a connection pause as `mutate` found, and return for how long."""
+        """Throttle the connection for the time that `mutate` computed, and return that time."""
         metered = self._metered(connection)
         pause_s, metered.pause_s = metered.pause_s, 0.0
         if pause_s:

@@ -1,14 +1,14 @@
 """Describes and alters the configurations of topics, brokers and groups.
 
-*Altering.* A request names whole configurations (AlterConfigs) or steps (IncrementalAlterConfigs); `ConfigChange` is either
-of them for one resource, and each resource is changed on its own. A topic's changes go into its Topic object, those of
-brokers and groups into ClusterState. What is changed of a topic is what it sets itself: what it inherits from the cluster
-stays inherited.
+*Altering.* A request holds either complete configurations (AlterConfigs) or operations on single keys
+(IncrementalAlterConfigs). `ConfigChange` represents both for one resource, and resources are changed independently. Topic
+changes are written to the Topic object, and broker and group changes to ClusterState. Only a topic's own overrides change;
+inherited values keep following the cluster.
 
-`Cluster.spec.kafkaAdmin` says who may change what. Defaults of topics and settings of running brokers need `All`, because
-they reach every topic or client; throttles and settings of groups need anything but `None`.
+`Cluster.spec.kafkaAdmin` limits the changes. Topic defaults and dynamic broker settings require `All`, because they affect
+every topic or client. Throttles and group settings require any policy but `None`.
 
-*Describing.* A `ConfigEntry` is a value with its meaning and its source, and with the synonyms that would be next in line.
+*Describing.* A `ConfigEntry` holds a value with its documentation, its source and its synonyms in order of precedence.
 
 Source: Apache Kafka 4.2, `ConfigurationControlManager`, `ConfigAdminManager`, `ConfigHelper`, `ConfigResource.Type`,
 `DescribeConfigsResponse.ConfigSource`; KIP-339.
@@ -60,20 +60,19 @@ from strandline_broker.errors import ErrorCode, KafkaError
 if TYPE_CHECKING:
     from strandline_broker.net.connection import Connection
 
-# The value that a list has before it is appended to or subtracted from while it is not set; None for keys
-# that are no lists.
+# Returns the value that APPEND and SUBTRACT start from if a key is unset, or None if the key is not a list.
 ListDefault = Callable[[str], str | None]
 MAX_RESOURCES = 5_000
-"""Resources that one request may change."""
-# A broker's settings as `BrokerSettings.kafka_configs` has them: value, type name, documentation, default.
+"""Most resources that one request may change."""
+# A broker's settings as `BrokerSettings.kafka_configs` returns them: value, type name, documentation, default.
 Settings = Mapping[str, tuple[str | None, str, str, str | None]]
 _PATIENCE_S = 15.0
-"""How long a change may take to reach the partitions; these requests name no time themselves."""
+"""Time to wait for a change to reach the partitions. These requests have no timeout field."""
 _AT_ONCE = 16
 
 
 class ResourceType(IntEnum):
-    """Kinds of resources, numbered as on the wire."""
+    """Config resource types, with their wire values."""
 
     TOPIC = 2
     BROKER = 4
@@ -91,7 +90,7 @@ _RIGHTS: Mapping[int, tuple[Right, Right]] = {
 def check_right(
     broker: BrokerApi, connection: Connection, resource_type: int, name: str, *, alter: bool
 ) -> None:
-    """Refuse who may not describe, or `alter`, the configuration of a resource. Raises KafkaError."""
+    """Raise KafkaError unless the connection may describe the resource's configuration, or change it if `alter` is set."""
     if resource_type in _RIGHTS:
         broker.access.check(connection, _RIGHTS[resource_type][alter], name)
     else:
@@ -99,7 +98,7 @@ def check_right(
 
 
 def unsupported(resource_type: int) -> KafkaError:
-    """Return the refusal of a kind of resources that has no configurations here."""
+    """Return the error for a resource type that Strandline does not support."""
     if resource_type == ResourceType.BROKER_LOGGER:
         return KafkaError(
             ErrorCode.INVALID_REQUEST,
@@ -112,9 +111,9 @@ def unsupported(resource_type: int) -> KafkaError:
 
 
 def check_broker_name(name: str, broker_id: int) -> None:
-    """Refuse the name of a broker that is not this one; the empty name, for all brokers, is fine.
+    """Raise KafkaError(INVALID_REQUEST) unless `name` is this broker's id, or empty for all brokers.
 
-    Raises KafkaError(INVALID_REQUEST): clients send these requests to the broker that they are about.
+    Clients must send the request to the broker that it names.
     """
     if not name:
         return
@@ -132,7 +131,7 @@ def check_broker_name(name: str, broker_id: int) -> None:
 
 
 class ConfigOperation(IntEnum):
-    """What to do with one key, numbered as on the wire."""
+    """Operations on a single key, with their wire values."""
 
     SET = 0
     DELETE = 1
@@ -141,7 +140,7 @@ class ConfigOperation(IntEnum):
 
 
 class Step(NamedTuple):
-    """One key of a request."""
+    """One operation on one key."""
 
     name: str
     operation: int
@@ -150,7 +149,7 @@ class Step(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ConfigChange:
-    """A change of one resource. `replace`: keys that no step names go back to their defaults (AlterConfigs)."""
+    """A change to one resource. If `replace` is set (AlterConfigs), all other keys revert to their defaults."""
 
     resource_type: int
     resource_name: str
@@ -158,7 +157,7 @@ class ConfigChange:
     replace: bool
 
     def check(self) -> None:
-        """Refuse what makes no sense whatever the resource. Raises KafkaError(INVALID_REQUEST)."""
+        """Raise KafkaError(INVALID_REQUEST) for duplicate keys, unknown operations and missing values."""
         times = Counter(step.name for step in self.steps)
         if any(count > 1 for count in times.values()):
             raise KafkaError(ErrorCode.INVALID_REQUEST, "Error due to duplicate config keys")
@@ -172,9 +171,9 @@ class ConfigChange:
             )
 
     def apply(self, current: Mapping[str, str], list_default: ListDefault) -> dict[str, str]:
-        """Return the configuration after the change of `current`; values are not checked.
+        """Return `current` with this change applied. Values are not validated.
 
-        Raises KafkaError(INVALID_CONFIG) for appending to what is no list.
+        Raises KafkaError(INVALID_CONFIG) for APPEND or SUBTRACT on a key that is not a list.
         """
         result = {} if self.replace else dict(current)
         for name, operation, value in self.steps:
@@ -221,7 +220,7 @@ def changes_of(resources: Iterable[Any], *, replace: bool) -> list[ConfigChange]
 async def alter(
     broker: BrokerApi, connection: Connection, changes: Sequence[ConfigChange], *, validate_only: bool
 ) -> list[dict[str, Any]]:
-    """Make each change on its own, or only check them; return one row of the response for each."""
+    """Apply or validate each change independently, and return one response row per change."""
     if len(changes) > MAX_RESOURCES:
         excess = KafkaError(
             ErrorCode.POLICY_VIOLATION, f"At most {MAX_RESOURCES} resources can be changed with one request."
@@ -235,7 +234,7 @@ async def alter(
             why = "Each resource must appear at most once."
             return _row(change, KafkaError(ErrorCode.INVALID_REQUEST, why))
         async with gate:
-            await asyncio.sleep(0)  # other connections get their turn between two resources
+            await asyncio.sleep(0)  # yield to other connections between resources
             try:
                 check_right(broker, connection, change.resource_type, change.resource_name, alter=True)
                 await _alter(broker, change, validate_only=validate_only)
@@ -277,10 +276,10 @@ def _row(change: ConfigChange, refusal: KafkaError) -> dict[str, Any]:
 
 
 async def alter_topic(broker: BrokerApi, change: ConfigChange, *, validate_only: bool) -> None:
-    """Change a topic's configuration and return when this broker's view has it.
+    """Change a topic's configuration, and wait until this broker's view shows it.
 
-    Raises KafkaError INVALID_CONFIG, UNKNOWN_TOPIC_OR_PARTITION, POLICY_VIOLATION, or REQUEST_TIMED_OUT, after
-    which the change may still come.
+    Raises KafkaError: INVALID_CONFIG, UNKNOWN_TOPIC_OR_PARTITION, POLICY_VIOLATION or REQUEST_TIMED_OUT. After a timeout
+    the change may still take effect.
     """
     defaults, tiering = config_defaults(broker.view), has_tiering(broker.view)
     topic = broker.view.topic_by_name(change.resource_name)
@@ -325,7 +324,7 @@ async def alter_topic(broker: BrokerApi, change: ConfigChange, *, validate_only:
 def changed_config(
     change: ConfigChange, current: Mapping[str, str], defaults: ConfigDefaults, *, tiering: bool
 ) -> dict[str, str]:
-    """Return what a topic sets itself after the change; keys that it leaves alone keep their spelling.
+    """Return a topic's overrides after the change. Unchanged values keep their original spelling.
 
     Raises KafkaError(INVALID_CONFIG). Pure.
     """
@@ -416,7 +415,7 @@ def _broker_configs(
             static = config_defaults(broker.view).static
             topic_config.validate({**static, **defaults}, tiering=has_tiering(broker.view))
     except InvalidTopicConfig as error:
-        # As Kafka: a broker's configuration that is not valid is an invalid request (KAFKA-13609).
+        # Kafka reports an invalid broker configuration as INVALID_REQUEST (KAFKA-13609).
         raise KafkaError(ErrorCode.INVALID_REQUEST, str(error)) from error
     return new
 
@@ -426,7 +425,7 @@ def _list_default(known: TopicConfig | None) -> str | None:
 
 
 class ConfigSource(IntEnum):
-    """Where a value comes from, numbered as on the wire."""
+    """Sources of a value, with their wire values."""
 
     UNKNOWN = 0
     TOPIC_CONFIG = 1
@@ -441,7 +440,7 @@ class ConfigSource(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Synonym:
-    """One place that a value may come from, in order of precedence."""
+    """A value from one source. An entry lists its synonyms in order of precedence."""
 
     name: str
     value: str | None
@@ -450,9 +449,9 @@ class Synonym:
 
 @dataclass(frozen=True, slots=True)
 class ConfigEntry:
-    """One configuration of a resource.
+    """One setting of a resource.
 
-    None is sensitive: secrets are files, and only their paths are settings.
+    No entry is sensitive, because secrets are kept in files and settings hold only their paths.
     """
 
     name: str
@@ -465,12 +464,12 @@ class ConfigEntry:
 
 
 def topic_entries(configs: Mapping[str, str], defaults: ConfigDefaults) -> Iterable[ConfigEntry]:
-    """Return every configuration of a topic; `configs` are the topic's, and may repeat the defaults."""
+    """Return all settings of a topic. `configs` holds the topic's values, which may repeat the defaults."""
     return (inherited_entries(defaults) | own_entries(configs, defaults)).values()
 
 
 def inherited_entries(defaults: ConfigDefaults) -> dict[str, ConfigEntry]:
-    """Return, by name, what a topic has that sets nothing itself."""
+    """Return the settings of a topic without overrides, by name."""
     entries = {}
     for known in TOPIC_CONFIGS.values():
         if not known.internal:
@@ -482,7 +481,7 @@ def inherited_entries(defaults: ConfigDefaults) -> dict[str, ConfigEntry]:
 
 
 def own_entries(configs: Mapping[str, str], defaults: ConfigDefaults) -> dict[str, ConfigEntry]:
-    """Return, by name, what a topic sets itself, other than the defaults."""
+    """Return a topic's overrides that differ from the defaults, by name."""
     entries = {}
     inherited = defaults.merged
     for name, value in configs.items():
@@ -505,7 +504,7 @@ def _topic_default_synonyms(known: TopicConfig, defaults: ConfigDefaults) -> Ite
 
 
 def group_entries(configs: Mapping[str, str]) -> Iterator[ConfigEntry]:
-    """Yield every configuration of a group; `configs` are those that were set for it."""
+    """Yield all settings of a group. `configs` holds the group's overrides."""
     for known in GROUP_CONFIGS.values():
         synonyms = [Synonym(known.name, known.default, ConfigSource.DEFAULT_CONFIG)]
         if known.name in configs:
@@ -525,10 +524,10 @@ def default_broker_entries(for_all: Mapping[str, str]) -> Iterator[ConfigEntry]:
 def broker_entries(
     settings: Settings, defaults: ConfigDefaults, own: Mapping[str, str], for_all: Mapping[str, str]
 ) -> Iterator[ConfigEntry]:
-    """Yield every configuration of a broker: its own, throttles that are set, then the defaults of topics.
+    """Yield all settings of a broker: its own settings, any throttles, and then the topic defaults.
 
-    `own` are the dynamic ones of this broker, `for_all` those of all brokers. What cannot be altered for one
-    broker is read-only, even where it can be altered for all.
+    `own` holds this broker's dynamic values, and `for_all` the cluster-wide ones. A setting that cannot be altered per
+    broker is read-only here, even if it can be altered cluster-wide.
     """
     for name, (value, type_name, documentation, default) in settings.items():
         dynamic = name in broker_config.RUNNING

@@ -1,7 +1,7 @@
-"""What handlers get: the request, and the broker as far as they may see it.
+"""The interfaces between handlers and the rest of the broker.
 
-Handlers of cold APIs see nothing else of the broker: no sockets, no files, no replica manager. So tests put fakes behind
-these protocols. Everything runs on the event loop's thread.
+Handlers of cold APIs use only these protocols and never touch sockets, files or the replica manager, so tests can
+substitute fakes. Everything runs on the event loop's thread.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _MILLISECOND = timedelta(milliseconds=1)
 class Request:
     """A decoded request.
 
-    `body` is the kio entity of its version: fields that this version lacks are not there.
+    `body` is the kio entity for the request's version, so it lacks the fields of other versions.
     """
 
     __slots__ = ("api_key", "body", "client_id", "connection", "correlation_id", "version")
@@ -61,13 +61,13 @@ class Request:
         return int(self.body.timeout / _MILLISECOND)
 
     def milliseconds(self, field: str, missing: int) -> int:
-        """Return a duration of the body in milliseconds, `missing` where this version has no such field."""
+        """Return a duration field in milliseconds, or `missing` if this version lacks the field."""
         value = getattr(self.body, field, None)
         return missing if value is None else int(value / _MILLISECOND)
 
 
 class LogDirReplica(NamedTuple):
-    """A partition's log in a directory; `offset_lag` is what it lacks of the high watermark, -1 if unknown."""
+    """A replica in a log directory. `offset_lag` is its distance from the high watermark, or -1 if unknown."""
 
     topic: str
     partition: int
@@ -76,7 +76,7 @@ class LogDirReplica(NamedTuple):
 
 
 class LogDir(NamedTuple):
-    """A directory with logs. `error` is KAFKA_STORAGE_ERROR when it cannot be used; bytes are -1 then."""
+    """A log directory. If it is unusable, `error` is KAFKA_STORAGE_ERROR and both sizes are -1."""
 
     path: str
     error: ErrorCode
@@ -86,11 +86,11 @@ class LogDir(NamedTuple):
 
 
 class Producer(Protocol):
-    """What a partition remembers of one producer; numbers are -1 where there are none."""
+    """The state that a partition keeps for one producer. Absent values are -1."""
 
     @property
     def producer_id(self) -> int:
-        """Its id."""
+        """The producer id."""
         ...
 
     @property
@@ -129,22 +129,22 @@ class PartitionHandle(Protocol):
 
     @property
     def leader_epoch_start_offset(self) -> int:
-        """Log end when the current epoch began; below it the high watermark may not be known yet."""
+        """Log end offset at the start of the current epoch. A high watermark below it may be stale."""
         ...
 
     @property
     def log_start_offset(self) -> int:
-        """First offset that can be read, in whatever tier."""
+        """First readable offset in any tier."""
         ...
 
     @property
     def earliest_offset(self) -> int:
-        """The log start as clients may be told. Raises KafkaError(LEADER_NOT_AVAILABLE) while it is not known."""
+        """The log start offset to report to clients. Raises KafkaError(LEADER_NOT_AVAILABLE) while it is unknown."""
         ...
 
     @property
     def local_log_start_offset(self) -> int:
-        """First offset on a local disk; the log start without tiering."""
+        """First offset on the local disk. Equals the log start offset without tiering."""
         ...
 
     @property
@@ -154,7 +154,7 @@ class PartitionHandle(Protocol):
 
     @property
     def earliest_pending_upload_offset(self) -> int:
-        """First offset that is to go to the bucket, or -1. Raises KafkaError(LEADER_NOT_AVAILABLE)."""
+        """First offset that awaits upload to the bucket, or -1. Raises KafkaError(LEADER_NOT_AVAILABLE)."""
         ...
 
     @property
@@ -174,7 +174,7 @@ class PartitionHandle(Protocol):
 
     @property
     def producers(self) -> Iterable[Producer]:
-        """The producers that are remembered for checking sequences and for open transactions."""
+        """The producers that the partition tracks for sequence checks and open transactions."""
         ...
 
     def epoch_at(self, offset: int) -> int:
@@ -182,9 +182,9 @@ class PartitionHandle(Protocol):
         ...
 
     async def offset_for_timestamp(self, timestamp: int, end: int) -> OffsetAt | None:
-        """Return the first record whose timestamp is not below `timestamp` (ms), if its offset is below `end`.
+        """Return the first record below offset `end` whose timestamp is at least `timestamp` (ms), or None.
 
-        Raises KafkaError LEADER_NOT_AVAILABLE, KAFKA_STORAGE_ERROR where the bucket has to be read and cannot be.
+        Raises KafkaError: LEADER_NOT_AVAILABLE, or KAFKA_STORAGE_ERROR if a required read from the bucket fails.
         """
         ...
 
@@ -201,16 +201,16 @@ class PartitionHandle(Protocol):
         ...
 
     async def delete_records(self, before_offset: int) -> int:
-        """Raise the log start to `before_offset` and return the low watermark once all live replicas have it.
+        """Advance the log start offset to `before_offset`, and return the low watermark once all live replicas have it.
 
-        Raises KafkaError OFFSET_OUT_OF_RANGE beyond the high watermark, POLICY_VIOLATION where
-        `cleanup.policy` does not contain `delete`, NOT_LEADER_OR_FOLLOWER, KAFKA_STORAGE_ERROR.
+        Raises KafkaError: OFFSET_OUT_OF_RANGE above the high watermark, POLICY_VIOLATION if `cleanup.policy` does not
+        contain `delete`, NOT_LEADER_OR_FOLLOWER or KAFKA_STORAGE_ERROR.
         """
         ...
 
 
 class TransactionGate(Protocol):
-    """Asks the coordinator of a transactional id which partitions belong to its open transaction (KIP-890)."""
+    """Verifies with a transaction coordinator that partitions belong to an open transaction (KIP-890)."""
 
     async def admit(
         self,
@@ -223,9 +223,9 @@ class TransactionGate(Protocol):
     ) -> Mapping[TxnPartition, ErrorCode]:
         """Return NONE for each partition that belongs to the producer's open transaction.
 
-        `add`: add them first, for clients that leave that to the broker (Produce from version 12 on). The errors are the
-        coordinator's own, such as INVALID_TXN_STATE, CONCURRENT_TRANSACTIONS, INVALID_PRODUCER_EPOCH or NOT_COORDINATOR;
-        Produce translates them for its clients. It never raises, and ends in time: a coordinator that does not answer is
+        If `add` is set, the partitions are added first, as Produce v12 and later require. Errors come unchanged from the
+        coordinator, such as INVALID_TXN_STATE, CONCURRENT_TRANSACTIONS, INVALID_PRODUCER_EPOCH or NOT_COORDINATOR; Produce
+        translates them for clients. The call never raises or hangs. An unresponsive coordinator yields
         COORDINATOR_NOT_AVAILABLE.
         """
         ...
@@ -236,22 +236,22 @@ class BrokerSettings(Protocol):
 
     @property
     def broker_id(self) -> int:
-        """Number of this broker."""
+        """This broker's id."""
         ...
 
     @property
     def auto_create_topics_enable(self) -> bool:
-        """Whether unknown topics are created when a client asks for them."""
+        """Whether a Metadata request for an unknown topic creates the topic."""
         ...
 
     @property
     def num_partitions(self) -> int:
-        """Partitions of a topic created without a number."""
+        """Default partition count of a new topic."""
         ...
 
     @property
     def default_replication_factor(self) -> int:
-        """Replicas of a topic created without a number."""
+        """Default replication factor of a new topic."""
         ...
 
     @property
@@ -274,37 +274,37 @@ class BrokerApi(Protocol):
 
     @property
     def cluster_id(self) -> str:
-        """Id of the cluster, as clients are told it."""
+        """The cluster id that clients see."""
         ...
 
     @property
     def clock(self) -> Clock:
-        """Time."""
+        """The broker's clock."""
         ...
 
     @property
     def rng(self) -> random.Random:
-        """Randomness."""
+        """The broker's random number generator."""
         ...
 
     @property
     def store(self) -> ClusterStore:
-        """Where admin requests are written as intent."""
+        """The cluster store, to which admin requests write the desired state."""
         ...
 
     @property
     def view(self) -> ClusterView:
-        """The newest known cluster state."""
+        """The latest known cluster state."""
         ...
 
     @property
     def access(self) -> Access:
-        """Who may do what."""
+        """The authorizer."""
         ...
 
     @property
     def quotas(self) -> ClientQuotas:
-        """Who may use how much of this broker."""
+        """The client quotas."""
         ...
 
     @property
@@ -324,33 +324,33 @@ class BrokerApi(Protocol):
 
     @property
     def gate(self) -> TransactionGate:
-        """Who knows which partitions a transaction has, whichever broker coordinates it."""
+        """Verifies transactions with their coordinator, which may be another broker."""
         ...
 
     def write_marker(self, partition: TxnPartition, marker: Marker, ticket: Ticket) -> None:
-        """End a transaction in a partition that this broker leads; `ticket` hears when that is committed, or why not."""
+        """Append a transaction marker to a partition that this broker leads. `ticket` gets the commit or the error."""
         ...
 
     def partition(self, topic: str, index: int, current_leader_epoch: int = -1) -> PartitionHandle:
         """Return a partition that this broker leads.
 
-        Raises KafkaError UNKNOWN_TOPIC_OR_PARTITION, NOT_LEADER_OR_FOLLOWER, KAFKA_STORAGE_ERROR; and, with a
-        `current_leader_epoch` of 0 or more that is not the leader's, FENCED_LEADER_EPOCH (older) or
-        UNKNOWN_LEADER_EPOCH (newer), KIP-320.
+        Raises KafkaError: UNKNOWN_TOPIC_OR_PARTITION, NOT_LEADER_OR_FOLLOWER or KAFKA_STORAGE_ERROR. A non-negative
+        `current_leader_epoch` raises FENCED_LEADER_EPOCH if it is older than the leader's epoch, and UNKNOWN_LEADER_EPOCH
+        if it is newer (KIP-320).
         """
         ...
 
     def replica(self, topic: str, index: int) -> PartitionHandle:
-        """Return a partition that has a replica here, led or not. Raises KafkaError as `partition` does."""
+        """Return a local replica, whether leader or follower. Raises KafkaError as `partition` does."""
         ...
 
     async def describe_log_dirs(self) -> Sequence[LogDir]:
-        """Return the directories that hold logs, with every replica in them."""
+        """Return the log directories with their replicas."""
         ...
 
     async def allocate_producer_id(self) -> int:
-        """Return a producer id that nobody was given before.
+        """Return a producer id that has never been issued.
 
-        Raises KafkaError COORDINATOR_LOAD_IN_PROGRESS (retriable) while none can be had.
+        Raises the retriable KafkaError(COORDINATOR_LOAD_IN_PROGRESS) while no id is available.
         """
         ...

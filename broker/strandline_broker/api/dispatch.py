@@ -1,14 +1,14 @@
-"""From a frame to its handler and back, and the one table of APIs that this broker serves.
+"""Routes request frames to handlers, and defines the table of APIs that this broker serves.
 
-What has no handler in the table is not advertised, and what the registry does not accept never reaches a handler; on SASL
-listeners neither does what comes before authentication (`api.sasl`). There are three kinds of handlers:
+An API without a handler in the table is not advertised. A request that the registry does not accept never reaches a
+handler, and neither does an unauthenticated request on a SASL listener (`api.sasl`). There are three kinds of handlers:
 
-- *hot* ones (Produce, Fetch) run on their own straight-line path;
-- *frame* handlers (ApiVersions, Metadata, SASL) are objects that take frames, and answer from cached bytes where they
-  can;
-- *cold* modules (`handle(broker, request) -> Mapping`, a coroutine of it, or a ticket that is answered later):
-  `wire.cold` decodes their requests and encodes their answers. A module is imported at its first request, so that
-  start-up pays for none. While a coroutine waits, its connection is muted.
+- *Hot* handlers (Produce, Fetch) have their own optimized code path.
+- *Frame* handlers (ApiVersions, Metadata, SASL) are objects that decode raw frames and respond from cached bytes where
+  possible.
+- *Cold* handlers are modules with a function `handle(broker, request)`, which returns a mapping, a coroutine or a ticket
+  that is completed later. `wire.cold` decodes their requests and encodes their responses. Each module is imported on first
+  use to keep startup fast. The connection is muted while a coroutine waits.
 """
 
 from __future__ import annotations
@@ -172,40 +172,40 @@ RIGHTS: Mapping[ApiKey, tuple[tuple[Right, ...], ...]] = {
     ApiKey.CREATE_ACLS: ((ALTER_CLUSTER,),),
     ApiKey.DELETE_ACLS: ((ALTER_CLUSTER,),),
 }
-"""What a client needs for each API: one right of every group, on what it names. Handlers ask for them."""
+"""The permissions that each API requires: one from each inner tuple, on the named resources. Handlers check them."""
 _loaded: dict[ApiKey, ColdHandler] = {}
 MAX_WAITING_BYTES = 16 << 20
-"""Requests whose handlers wait, as they came; decoded they take several times as much."""
+"""Most bytes of requests whose handlers are waiting, by wire size. Decoded requests are several times larger."""
 _SMALL_REQUEST = 4 << 10
 _PRODUCE = int(ApiKey.PRODUCE)
 _FETCH = int(ApiKey.FETCH)
 _API_VERSIONS = int(ApiKey.API_VERSIONS)
 _COLD_TIMEOUT_S = 5.0
-"""So long a request without a timeout of its own waits for a leader."""
+"""Time that a request without a timeout field waits for this broker to become the leader."""
 
 
 class FrameHandler(Protocol):
-    """Answers an API that needs no generic codec."""
+    """Handles an API without the generic codec."""
 
     def handle(
         self, connection: Connection, header: RequestHeader, frame: memoryview
     ) -> Response | Pending | None:
-        """Return the whole response frame, or what it comes with later. Raises DecodeError."""
+        """Return the complete response frame, or a `Pending` that delivers it later. Raises DecodeError."""
         ...
 
     def close(self) -> None:
-        """Cancel what is under way in the background."""
+        """Cancel any background work."""
         ...
 
 
 def build_registry() -> Registry:
-    """Return the registry of what is served."""
+    """Return the registry of implemented APIs."""
     assert RIGHTS.keys() == set(IMPLEMENTED), "say in RIGHTS what a client needs for each API"
     return Registry(IMPLEMENTED)
 
 
 def cold_handler(api_key: ApiKey) -> ColdHandler:
-    """Return the handler of a cold API, importing its module at first. Raises KeyError for other APIs."""
+    """Return the handler of a cold API, importing its module on first use. Raises KeyError for other APIs."""
     handler = _loaded.get(api_key)
     if handler is None:
         module = importlib.import_module(f"strandline_broker.api.handlers.{COLD[api_key]}")
@@ -215,7 +215,7 @@ def cold_handler(api_key: ApiKey) -> ColdHandler:
 
 
 def frame_handlers(broker: BrokerApi) -> dict[ApiKey, FrameHandler]:
-    """Return the handlers that take frames, for one broker."""
+    """Create the frame handlers of one broker."""
     from strandline_broker.api.handlers.api_versions import ApiVersionsHandler
     from strandline_broker.api.handlers.metadata import MetadataHandler
     from strandline_broker.api.handlers.sasl_authenticate import SaslAuthenticateHandler
@@ -248,20 +248,20 @@ class Dispatcher:
         self._held = held
         self._frame_handlers = frame_handlers(broker)
         self._max_waiting = max_waiting
-        # Tasks of handlers that wait. Kept here because the loop itself keeps only weak references.
+        # Running handler tasks with their request sizes. The event loop keeps only weak references to tasks.
         self._waiting: dict[asyncio.Task[None], int] = {}
         self._waiting_bytes = 0
-        # Connections whose next request waits until one of those is answered, in order.
+        # Connections whose next request is held until one of those tasks finishes, oldest first.
         self._resting: dict[Connection, None] = {}
         self.end_of_burst = produce.end_of_burst
         self._quotas = broker.quotas
-        # Whose requests are timed, and how long they took in this burst; only while somebody's time is limited.
+        # The connection being timed and its handling time in this burst. Used only if a request quota exists.
         self._is_timing = False
         self._timed: Connection | None = None
         self._timed_s = 0.0
 
     def handle(self, connection: Connection, frame: memoryview, /) -> Response | Pending | None:
-        """Handle one request frame. Raises ValueError for one that cannot be answered: its connection is closed."""
+        """Handle one request frame. Raises ValueError for a malformed request, which closes the connection."""
         if self._quotas.on_request and not self._is_timing:
             return self._handle_timed(connection, frame)
         gate: SaslGate | None = connection.context
@@ -270,7 +270,7 @@ class Dispatcher:
         header = decode_request_header(frame)
         api_key = header.api_key
         if not self._accepts(api_key, header.api_version) and api_key != _API_VERSIONS:
-            # As Kafka does: whoever asks without ApiVersions could not read an answer.
+            # Close as Kafka does. A client that skipped ApiVersions could not parse an error response.
             connection.close(self._unserved(api_key, header.api_version))
             return None
         if connection.client_id is None:
@@ -288,7 +288,7 @@ class Dispatcher:
         return self._cold(key, connection, header, frame)
 
     def _handle_timed(self, connection: Connection, frame: memoryview) -> Response | Pending | None:
-        """Handle a request whose time counts. A burst may end without `end_of_burst`, if its only request is held."""
+        """Handle a request and measure its time. A burst whose only request is held ends without `end_of_burst`."""
         if self._timed is not connection:
             self._timed, self._timed_s = connection, 0.0
         now = self._broker.clock.monotonic
@@ -301,7 +301,7 @@ class Dispatcher:
             self.end_of_burst = self._end_timed_burst
 
     def _end_timed_burst(self) -> None:
-        """End a burst whose time counts, and count it."""
+        """End a timed burst, and charge its time to the connection's request quota."""
         connection, self._timed = self._timed, None
         self.end_of_burst = self._produce.end_of_burst
         began = self._broker.clock.monotonic()
@@ -317,7 +317,7 @@ class Dispatcher:
         return f"the client asked for {name} v{version}; served are v{first} to v{last}: use a client of another release"
 
     def connection_lost(self, connection: Connection, /) -> None:
-        """Forget what waits for this connection."""
+        """Discard the pending requests of a closed connection."""
         self._resting.pop(connection, None)
         self._fetch.connection_lost(connection)
         self._held.connection_lost(connection)
@@ -325,7 +325,7 @@ class Dispatcher:
             connection.context.closed()
 
     async def close(self) -> None:
-        """End the handlers that still wait; their clients see the connection close."""
+        """Cancel the handlers that are still waiting. Their clients see the connection close."""
         for handler in self._frame_handlers.values():
             handler.close()
         await self._fetch.close()
@@ -359,7 +359,7 @@ class Dispatcher:
             self._waiting_bytes and size > _SMALL_REQUEST and self._waiting_bytes + size > MAX_WAITING_BYTES
         ):
             if inspect.iscoroutine(answer):
-                answer.close()  # nothing of it was done yet; it comes again when another one is answered
+                answer.close()  # not started yet; the request is retried when a task finishes
             note_reached(
                 "waiting_requests",
                 f"{len(self._waiting)} slow requests wait, with {self._waiting_bytes} bytes",
@@ -374,7 +374,7 @@ class Dispatcher:
         return pending
 
     def _awaited(self, key: ApiKey, connection: Connection, body: Any) -> Iterable[PartitionName]:
-        """Return the partitions that a request may have to wait for; who may not use them is refused at once."""
+        """Return the partitions that a request may wait for. Unauthorized partitions are omitted and fail at once."""
         named, access = NAMED_BY[key](body), self._broker.access
         if not access.is_on:
             return named
@@ -397,7 +397,7 @@ class Dispatcher:
             _refuse_answer(request, error)
             return
         except Exception:
-            # A bug of ours ends this connection, so that its client retries instead of waiting for ever.
+            # Close the connection on an internal error, so that the client retries instead of waiting forever.
             logger.exception("%s v%d failed", request.api_key.name, request.version)
             request.connection.close(f"{request.api_key.name} failed")
             return

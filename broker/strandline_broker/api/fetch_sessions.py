@@ -1,16 +1,16 @@
-"""Incremental fetch sessions (KIP-227): the broker remembers what a client reads, the client sends only changes.
+"""Incremental fetch sessions (KIP-227), in which the broker caches a client's partitions and the client sends changes.
 
-A session is usable from its own connection or another one of the same principal: its id is random and its epoch orders
-requests, as in Kafka (`FetchSession.scala`). For others there is none.
+As in Kafka (`FetchSession.scala`), a session has a random id and an epoch that orders its requests. Any connection of the
+same principal may use it. Other principals get FETCH_SESSION_ID_NOT_FOUND.
 
     request epoch | meaning
     --------------+-----------------------------------------------------------------------
-        -1        | close the session if one is named; answer in full, without a session
-         0        | close the session if one is named; answer in full and open a new one
+        -1        | close the session if one is named; respond in full, without a session
+         0        | close the session if one is named; respond in full and open a new one
         n > 0     | incremental: exactly the next epoch of a session that exists
 
-A session also remembers what its client was told, so answers are encoded here, for consumers and followers alike: the rows
-of partitions that were read, and those of errors, with hints where the leader is.
+A session also tracks the offsets that were last sent to its client. This module therefore encodes the responses for both
+consumers and followers, including error rows and their leader hints.
 """
 
 from __future__ import annotations
@@ -42,12 +42,12 @@ _ROW_LEADER = 9
 _ROW_TIER = 11
 _ROW_COMPACTION = 12
 Row = tuple[object, ...]
-"""A partition as `wire.fetch.encode_fetch_response` takes it."""
+"""One partition of a response, in the layout of `wire.fetch.encode_fetch_response`."""
 
 FINAL_EPOCH = -1
 INITIAL_EPOCH = 0
 MAX_TARGETS = 200_000
-"""Partitions in all sessions together."""
+"""Most partitions in all sessions combined."""
 _MAX_EPOCH = 2**31 - 1
 _MAX_SESSION_ID = 2**31 - 1
 TopicKey = str | bytes
@@ -59,7 +59,7 @@ def can_name_topic(key: TopicKey) -> bool:
 
 
 class FetchTarget:
-    """One partition that a client reads, and what it was told last."""
+    """A partition that a client fetches, with the values that were last sent for it."""
 
     __slots__ = (
         "current_leader_epoch",
@@ -87,7 +87,7 @@ class FetchTarget:
         self.update(entry)
 
     def update(self, entry: tuple[int, int, int, int, int, int]) -> None:
-        """Take over what the client asks for now."""
+        """Copy the fetch position and limits from a request's partition entry."""
         (
             _,
             self.current_leader_epoch,
@@ -99,7 +99,7 @@ class FetchTarget:
 
 
 class FetchSession:
-    """The targets of one client, in the order in which they are served next."""
+    """The partitions of one client, in the order in which they will be served."""
 
     __slots__ = ("epoch", "id", "last_used", "owner", "readable_by", "targets", "uses_topic_ids")
 
@@ -111,7 +111,7 @@ class FetchSession:
         self.epoch = 1
         self.last_used = now
         self.uses_topic_ids = uses_topic_ids
-        # The rights by which the client may read all targets; None where somebody has to look.
+        # The permissions under which all targets were authorized, or None if they must be checked again.
         self.readable_by: Rights | None = None
         self.targets: OrderedDict[tuple[TopicKey, int], FetchTarget] = OrderedDict(
             ((target.key, target.index), target) for target in targets
@@ -133,12 +133,12 @@ class FetchSession:
                 targets.pop((key, index), None)
 
     def served(self, target: FetchTarget) -> None:
-        """Move a partition that got data behind the others, so that a full response starves nobody."""
+        """Move a partition that returned records to the end, so that full responses do not starve the others."""
         self.targets.move_to_end((target.key, target.index))
 
 
 class FetchSessionCache:
-    """All sessions of a broker; at most `slots`, and at most `max_targets` partitions in all of them together."""
+    """The fetch sessions of a broker, limited to `slots` sessions and `max_targets` partitions in total."""
 
     def __init__(
         self,
@@ -164,7 +164,7 @@ class FetchSessionCache:
     ) -> tuple[FetchSession | None, list[FetchTarget]]:
         """Return the session, if any, and the targets of this request in the order to serve them.
 
-        `owner` is the principal that asks.
+        `owner` is the client's principal.
 
         Raises KafkaError FETCH_SESSION_ID_NOT_FOUND, INVALID_FETCH_SESSION_EPOCH or FETCH_SESSION_TOPIC_ID_ERROR.
         """
@@ -174,7 +174,7 @@ class FetchSessionCache:
     def open_in_place(
         self, request: FetchRequest, version: int, now: float, owner: str = ""
     ) -> tuple[FetchSession | None, Collection[FetchTarget]]:
-        """Return the same without a copy: the targets of a session that goes on change with it, and may be thousands."""
+        """Like `open`, but without copying thousands of targets. The result is a live view of an existing session."""
         epoch = request.session_epoch
         if epoch in (FINAL_EPOCH, INITIAL_EPOCH):
             former = self._sessions.get(request.session_id)
@@ -209,7 +209,7 @@ class FetchSessionCache:
         session.update(request)
         self._target_count += len(session.targets) - before
         if len(session.targets) > before and self._target_count > self._max_targets:
-            # The client reads everything anew, and is answered without a session if there is no room for one.
+            # The client retries with a full request, which is served without a session if the cache is full.
             self._drop(session)
             raise LimitReached(
                 "fetch_session_partitions",
@@ -220,7 +220,7 @@ class FetchSessionCache:
         session.last_used = now
         self._sessions.move_to_end(session.id)
         if not session.targets:
-            # Kafka closes a session that reads nothing any more.
+            # Like Kafka, close a session that has no partitions left.
             self._drop(session)
         return session, session.targets.values()
 
@@ -269,7 +269,7 @@ def encode_rows(
     topics: dict[TopicKey, list[Row]],
     throttle_time_ms: int = 0,
 ) -> Response:
-    """Encode an answer, and let its session remember what the client is being told."""
+    """Encode a response, and record the values that it sends in the session."""
     if session is not None:
         _remember(session, topics)
     leaders = {
@@ -286,7 +286,7 @@ def encode_rows(
 
 
 def _remember(session: FetchSession, topics: dict[TopicKey, list[Row]]) -> None:
-    """Note what the client is being told, and let those that got data wait behind the others next time."""
+    """Record the values being sent, and move partitions that returned records to the end of the session."""
     for key, rows in topics.items():
         for row in rows:
             target = session.targets.get((key, row[0]))  # type: ignore[arg-type]
@@ -314,7 +314,7 @@ def _remember_tags(target: FetchTarget, row: Row) -> None:
 def error_row(
     replicas: ReplicaManager, target: FetchTarget, error: KafkaError, partition: Partition | None
 ) -> Row:
-    """Return the row of a partition that cannot be read, with a hint where its leader is (KIP-951)."""
+    """Return the error row of a partition, with a hint about its current leader (KIP-951)."""
     leader = None
     if error.code in (ErrorCode.NOT_LEADER_OR_FOLLOWER, ErrorCode.FENCED_LEADER_EPOCH):
         leader = replicas.current_leader(target.key, target.index)

@@ -1,12 +1,11 @@
-"""Requests that wait for a group coordinator, and the topics and partitions that they name.
+"""Pending requests to the group coordinator, and helpers for the topics and partitions that they name.
 
-Answers may come at once, after a commit, or when a whole group has gathered. So a handler makes a `PendingGroupRequest`,
-hands it to the coordinator and returns it: it is the `Pending` of its connection, which is muted meanwhile, so a
-connection never waits for more than one. When the connection goes, it drops what it holds; whoever still keeps it answers
-into nothing.
+The coordinator may respond immediately, after a commit, or when all members have joined. A handler therefore creates a
+`PendingGroupRequest`, passes it to the coordinator and returns it as the connection's `Pending`. The connection is muted
+meanwhile, so it has at most one such request. If the connection closes, the request releases its references and ignores any
+later response.
 
-Offset requests name topics by name or by id. Partitions that do not exist are answered here, and the coordinator is not
-asked for them.
+Offset requests name topics by name or by id. Handlers reject unknown partitions without consulting the coordinator.
 
 Source: Apache Kafka 4.2, `KafkaApis.handleOffsetCommitRequest`, `fetchOffsetsForGroup`, `handleOffsetDeleteRequest`.
 """
@@ -44,14 +43,14 @@ class PendingGroupRequest(Pending):
         refusal: Callable[[ErrorCode], Body],
         finish: Callable[[Body], Body] | None = None,
     ) -> None:
-        """`refusal` makes the body that says an error; `finish` completes the body that the coordinator gives."""
+        """`refusal` builds the response for an error code, and `finish` post-processes the coordinator's response."""
         super().__init__(mute=True)
         self._request: Request | None = request
         self._refusal: Callable[[ErrorCode], Body] | None = refusal
         self._finish = finish
 
     def answer(self, body: Body) -> None:
-        """Send `body`; does nothing the second time, or when the connection is gone."""
+        """Send `body`, unless a response was already sent or the connection has closed."""
         request, finish = self._request, self._finish
         if request is None:
             return
@@ -62,14 +61,14 @@ class PendingGroupRequest(Pending):
                 request.api_key, request.version, request.correlation_id, complete
             )
         except Exception:
-            # A bug of ours ends this connection, so that its client retries; the coordinator has others to answer.
+            # Close only this connection, so that its client retries and the coordinator can serve the others.
             logger.exception("%s v%d: no answer", request.api_key.name, request.version)
             request.connection.close(f"{request.api_key.name} failed")
             return
         self.complete(response)
 
     def refuse(self, code: ErrorCode) -> None:
-        """Send the body that says `code`; does nothing the second time, or when the connection is gone."""
+        """Send the error response for `code`, unless a response was already sent or the connection has closed."""
         if self._refusal is not None:
             self.answer(self._refusal(code))
 
@@ -83,7 +82,7 @@ class PendingGroupRequest(Pending):
 
 
 class SharedTicket:
-    """One of several answers that make up one response; the last one sends it."""
+    """The ticket for one part of a response. The response is sent when its last part arrives."""
 
     __slots__ = ("_answers", "_index", "_refusal", "_whole")
 
@@ -96,25 +95,25 @@ class SharedTicket:
         self._refusal = refusal
 
     def answer(self, body: Body) -> None:
-        """Take the answer; does nothing the second time."""
+        """Record this part of the response. Later calls are ignored."""
         if self._answers[self._index] is None:
             self._answers[self._index] = body
             self._whole.arrived()
 
     def refuse(self, code: ErrorCode) -> None:
-        """Take the answer that says `code`; does nothing the second time."""
+        """Record the error `code` as this part of the response. Later calls are ignored."""
         self.answer(self._refusal(code))
 
 
 class Gathering:
-    """Collects the answers of several shards into one."""
+    """Combines the results of several shards into one response."""
 
     __slots__ = ("_answers", "_assemble", "_missing", "_ticket")
 
     def __init__(
         self, ticket: PendingGroupRequest, count: int, assemble: Callable[[list[Body]], Body]
     ) -> None:
-        """`assemble` gets `count` answers in order. With 0 the ticket is answered at once."""
+        """`assemble` receives the `count` results in order. If `count` is 0, the response is sent immediately."""
         self._ticket = ticket
         self._answers: list[Body | None] = [None] * count
         self._missing = count
@@ -123,18 +122,18 @@ class Gathering:
             ticket.answer(assemble([]))
 
     def ticket(self, index: int, refusal: Callable[[ErrorCode], Body]) -> SharedTicket:
-        """Return the ticket of answer number `index`."""
+        """Return the ticket for the part at `index`."""
         return SharedTicket(self, index, self._answers, refusal)
 
     def arrived(self) -> None:
-        """Count an answer; called by its ticket."""
+        """Count a completed part, and send the response after the last one. Called by `SharedTicket`."""
         self._missing -= 1
         if not self._missing:
             self._ticket.answer(self._assemble([answer for answer in self._answers if answer is not None]))
 
 
 def name_of(view: ClusterCache, topic: Any) -> str | None:
-    """Return the name of a request's topic, which may come as an id; None for an id that nobody has."""
+    """Return the name of a topic that a request gives by name or id, or None if the id is unknown."""
     topic_id = getattr(topic, "topic_id", None)
     if not hasattr(topic, "topic_id"):
         name: str = topic.name
@@ -144,18 +143,18 @@ def name_of(view: ClusterCache, topic: Any) -> str | None:
 
 
 def id_of(topic: Any) -> UUID:
-    """Return the topic id in a request, zero where its version has none."""
+    """Return the topic id in a request, or the zero UUID if its version has none."""
     return getattr(topic, "topic_id", None) or ZERO_UUID
 
 
 def has_partition(view: ClusterCache, topic: str, index: int) -> bool:
-    """Say whether clients may know of this partition."""
+    """Return whether the partition exists and is visible to clients."""
     known = view.topic_by_name(topic)
     return known is not None and known.partition(index) is not None
 
 
 def refused_topic(topic: Any, name: str, rows: Iterable[Row]) -> Row:
-    """Return the entry of a response with partitions that the coordinator is not asked for."""
+    """Return the response entry for partitions that were rejected before reaching the coordinator."""
     return {"name": name, "topic_id": id_of(topic), "partitions": list(rows)}
 
 
@@ -165,7 +164,7 @@ def error_row(index: int, code: ErrorCode) -> Row:
 
 
 def merge_topics(refused: list[Row]) -> Callable[[Mapping[str, Any]], Mapping[str, Any]] | None:
-    """Return what puts refused partitions into a coordinator's answer, which comes first; None if there are none."""
+    """Return a function that appends the rejected partitions to the coordinator's response, or None if there are none."""
     if not refused:
         return None
 

@@ -1,17 +1,18 @@
-"""Requests that come before this broker leads what they are for: they wait a moment, instead of being refused.
+"""Briefly holds requests for partitions that this broker is about to lead.
 
-The cluster state names a new leader first; then the leader keeps that state on its disk and opens the log. Meanwhile every
-broker sends clients here. A refusal would be wrong, and harmful: a client without idempotence that has the next records
-under way finds them written before those that it sends again.
+The cluster state names a new leader before that broker has saved the state to disk and opened the log. In the meantime all
+brokers already direct clients to it. Rejecting these requests could reorder records: a non-idempotent producer's next
+in-flight batch would be written before the batch that it retries.
 
-A request waits as a whole and is handled later as if it had just arrived; its connection rests, so that the order stays and
-nothing is kept twice. How long, at most: as long as the request says, and for each partition
+A request is held as a whole and later handled as if it had just arrived. Its connection is paused, which preserves the
+request order and avoids a copy. A request waits no longer than its own timeout. Each partition also has a limit, measured
+from the first request for it:
 
-- `COMING_S` from the first request on, where the cluster state names this broker;
-- `UNHEARD_S`, where this broker has not heard of the partition: another one may have, some milliseconds earlier.
+- `COMING_S` if the cluster state names this broker as the leader.
+- `UNHEARD_S` if the partition is unknown here, because another broker may have seen it a few milliseconds earlier.
 
-After that requests for it are refused at once, until it is led: a log that cannot be led must not hold up what a producer
-sends to other partitions.
+After that, requests for the partition fail immediately until this broker leads it. A log that cannot be opened must not
+delay a producer's writes to other partitions.
 """
 
 from __future__ import annotations
@@ -32,11 +33,11 @@ if TYPE_CHECKING:
 COMING_S: Final = 15.0
 UNHEARD_S: Final = 1.0
 _FORGOTTEN_S: Final = 60.0
-"""So long it counts that a partition was waited for in vain."""
+"""Time after which an unsuccessful wait for a partition is forgotten, so that requests wait for it again."""
 _MAX_AWAITED: Final = 10_000
 
 PartitionName = tuple[str | bytes, int]
-"""A topic's name or id, and the number of a partition."""
+"""A topic name or id, and a partition index."""
 
 _ANY: Final = -1
 
@@ -54,7 +55,7 @@ NAMED_BY: Final[Mapping[ApiKey, Callable[[Any], Iterable[PartitionName]]]] = {
         (topic.name, index) for topic in body.topics for index in topic.partition_indexes
     ),
 }
-"""The partitions whose leader a request is for, by API; Produce and Fetch know their own."""
+"""For each cold API that needs a leader, a function that lists the partitions of a request."""
 
 
 class _Held(NamedTuple):
@@ -65,13 +66,13 @@ class _Held(NamedTuple):
 
 
 class HeldRequests:
-    """At most one for each connection. Times are the event loop's."""
+    """The held requests of a broker, at most one per connection. All times are in loop time."""
 
     def __init__(self, replicas: ReplicaManager, loop: asyncio.AbstractEventLoop) -> None:
         self._replicas = replicas
         self._loop = loop
         self._held: dict[Connection, _Held] = {}
-        # Since when partitions are waited for that this broker does not lead.
+        # Time of the first request for each partition that this broker does not lead yet.
         self._awaited_since: dict[PartitionName, float] = {}
 
     def __len__(self) -> int:
@@ -84,12 +85,12 @@ class HeldRequests:
         partitions: Iterable[PartitionName],
         timeout_s: float,
     ) -> bool:
-        """Return whether a request has to wait for one of its partitions: its handler then returns `HOLD` and does nothing.
+        """Hold a request if it must wait for a partition, and return whether it does. If so, the caller returns `HOLD`.
 
-        `timeout_s` counts from the first time that this request was held.
+        `timeout_s` is measured from the first time that this request was held.
         """
         if connection.listener.internal:
-            return False  # brokers ask again by themselves, and for many partitions at once
+            return False  # brokers retry on their own, and request many partitions at once
         now = self._loop.time()
         awaited = [name for name in partitions if self._end_of_wait(name, now) > now]
         former = self._held.pop(connection, None)
@@ -107,11 +108,11 @@ class HeldRequests:
         return True
 
     def _end_of_wait(self, name: PartitionName, now: float) -> float:
-        """Return until when requests for a partition wait; 0 for one that nobody has to wait for."""
+        """Return the time until which requests for a partition are held, or 0 if they are not held."""
         if self._replicas.is_coming(*name):
             patience_s = COMING_S
         elif can_name_topic(name[0]) and self._replicas.is_unheard_of(*name):
-            name = (name[0], _ANY)  # once for all of them: a producer may ask for one after the other
+            name = (name[0], _ANY)  # one wait per topic, because a producer may try each partition in turn
             patience_s = UNHEARD_S
         else:
             self._awaited_since.pop(name, None)
@@ -124,7 +125,7 @@ class HeldRequests:
         return since + patience_s
 
     def roles_changed(self) -> None:
-        """Let those requests go on that wait for nothing any more."""
+        """Resume the requests that no longer have a partition to wait for."""
         now = self._loop.time()
         for connection, held in list(self._held.items()):
             if held.timer.cancelled():
@@ -141,7 +142,7 @@ class HeldRequests:
         connection.resume()
 
     def connection_lost(self, connection: Connection) -> None:
-        """Forget what waits on a connection that is gone."""
+        """Discard the held request of a closed connection."""
         held = self._held.pop(connection, None)
         if held is not None:
             held.timer.cancel()

@@ -1,22 +1,22 @@
-"""Reads from the bucket for consumers' fetches: few at once, shared by who asks for the same, kept until they are fetched.
+"""Reads tiered records from the bucket for consumers. Reads are limited, shared between fetches, and cached briefly.
 
-    asked ──▶ waiting for its turn ──▶ reading ──arrived──▶ kept ──fetched, or nobody came for it──▶ gone
-                                          └──failed──▶ gone; the next fetch tries again
+    requested ──▶ queued ──▶ reading ──finished──▶ cached ──fetched or evicted──▶ dropped
+                                └──failed──▶ dropped; the next fetch retries
 
-A fetch never waits longer than its client allows (design section 7.4): it is answered without the rows that are still
-being read, the read goes on, and the next fetch finds what it brought. While the bucket is away rows stay empty, and
-after `PATIENCE_S` of nothing but failures they say KAFKA_STORAGE_ERROR, at the end of each wait: clients retry on it, ask
-for the leader again, and may log why nothing comes.
+A fetch never waits longer than its client allows (design section 7.4). The response omits records that are still being
+read, the read continues, and the next fetch picks up the result. While the bucket is unavailable, partitions return no
+records. After `PATIENCE_S` of uninterrupted failures, each wait ends with KAFKA_STORAGE_ERROR, which makes clients refresh
+their metadata, retry and possibly log the cause.
 
-Records whose objects somebody else deleted are gone for good, and nobody should wait for them. Apache Kafka answers
-UNKNOWN_SERVER_ERROR for ever, which consumers retry in silence. Here an answer ends the wait, and skips nothing:
+Records are permanently lost if their objects were deleted externally. Apache Kafka then returns UNKNOWN_SERVER_ERROR
+forever, which consumers retry silently. Strandline returns an error that ends the wait without silently skipping records:
 
-- OFFSET_OUT_OF_RANGE where the oldest records are lost, as if they had expired; the earliest offset lies behind them.
-- CORRUPT_MESSAGE where there are records before them. Clients raise it to the application with the offset, which may seek
-  beyond. A reset to the earliest offset would have it read the same records again and again.
+- OFFSET_OUT_OF_RANGE if the oldest records are lost, as if they had expired. The earliest offset is after the gap.
+- CORRUPT_MESSAGE if there are records before the gap. Clients report the error and the offset to the application, which can
+  seek past it. A reset to the earliest offset would read the same records in an endless loop.
 
-Bounds: `CONCURRENCY` reads at once, `MAX_WAITING` that wait, `MAX_KEPT_BYTES` of what arrived and is not older than
-`KEPT_S` (but always the newest); what is above is answered empty.
+At most `CONCURRENCY` reads run and `MAX_WAITING` are queued; further partitions return no records. Results are cached up to
+`MAX_KEPT_BYTES` and for `KEPT_S`, but the newest result is always kept.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ logger = logging.getLogger(__name__)
 CONCURRENCY = 16
 MAX_WAITING = 1000
 MAX_PER_FETCH = 8
-"""Reads that one fetch, and so one connection, may start."""
+"""Most reads that one fetch, and therefore one connection, may start."""
 MAX_READ_BYTES = 4 << 20
 MAX_KEPT_BYTES = 32 << 20
 KEPT_S = 10.0
@@ -51,17 +51,17 @@ _Key = tuple["Partition", int, int]
 
 
 class RemoteWaiter(Protocol):
-    """A fetch that waits for reads; `data_arrived(0)` has it answered at once, whatever it waits for otherwise."""
+    """A fetch that waits for reads from the bucket."""
 
     def data_arrived(self, byte_count: int) -> None:
-        """Look again."""
+        """Wake the fetch. A `byte_count` of 0 completes it immediately, regardless of its `min_bytes`."""
         ...
 
 
 class RemoteRead:
-    """One read; `data` or `error` is there when it has ended.
+    """One read from the bucket. When it has finished, either `data` or `error` is set.
 
-    `aborted`: (producer id, first offset) of each aborted transaction that overlaps `data`.
+    `aborted` lists the (producer id, first offset) of each aborted transaction that overlaps `data`.
     """
 
     __slots__ = ("aborted", "data", "ended_at", "error", "key", "started", "task", "waiters")
@@ -78,7 +78,7 @@ class RemoteRead:
 
 
 class RemoteReads:
-    """All reads of one broker's fetches."""
+    """The queued, running and cached bucket reads of one broker."""
 
     def __init__(
         self,
@@ -98,7 +98,7 @@ class RemoteReads:
         self._kept: OrderedDict[_Key, RemoteRead] = OrderedDict()
         self._kept_bytes = 0
         self._failing_since: float | None = None
-        # A consumer asks again and again.
+        # Consumers retry constantly, so limit the log rate.
         self._log = RateLimitedLog(logger, clock.monotonic, burst=3, lines_per_s=1 / 60)
         # For metrics.
         self.reads = 0
@@ -107,13 +107,13 @@ class RemoteReads:
 
     @property
     def is_failing(self) -> bool:
-        """Whether nothing has come from the bucket for so long that clients should be told."""
+        """Whether reads have been failing for long enough that clients should receive an error."""
         return self._failing_since is not None and self._clock.monotonic() - self._failing_since > PATIENCE_S
 
     def ask(
         self, partition: Partition, remote: RemoteLog, offset: int, max_bytes: int, *, may_start: bool
     ) -> RemoteRead | None:
-        """Return the read of these records, ended or not; None if it cannot be made now."""
+        """Return the cached or running read for these records, or start one. Return None if none can be started now."""
         key = (partition, offset, min(max_bytes, MAX_READ_BYTES))
         read = self._kept.get(key) or self._open.get(key)
         if read is not None or not may_start or len(self._open) >= self._max_open:
@@ -124,12 +124,12 @@ class RemoteReads:
         return read
 
     def taken(self, read: RemoteRead) -> None:
-        """Let go of what a read brought, unless somebody else waits for it."""
+        """Drop the result of a read from the cache, unless another fetch is waiting for it."""
         if not read.waiters:
             self._drop(read)
 
     def left(self, read: RemoteRead, waiter: RemoteWaiter, *, lost: bool = False) -> None:
-        """Take note that a fetch waits no longer; `lost`: its client is gone, and so is the reason to begin reading."""
+        """Remove a waiter. If its connection was `lost`, cancel a queued read that has no other waiters."""
         read.waiters.pop(waiter, None)
         if lost and not read.waiters and not read.started and read.task is not None:
             read.task.cancel()
@@ -151,11 +151,11 @@ class RemoteReads:
                 self._log.log(logging.ERROR, "nowhere", text)
                 read.error = KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, str(error))
         except RemoteLost as error:
-            # The archiver has logged it.
+            # The archiver has already logged the loss.
             code = ErrorCode.OFFSET_OUT_OF_RANGE if error.is_first else ErrorCode.CORRUPT_MESSAGE
             read.error = KafkaError(code, str(error))
         except RemoteGone as error:
-            # What clients retry, with the successor if there is one, until it is certain.
+            # Return a retriable error until the loss is confirmed. The retry may reach a new leader.
             self._log.log(logging.ERROR, "gone", f"{partition!r}: {error}")
             read.error = KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, str(error))
         except RemoteCorrupt as error:
@@ -165,7 +165,7 @@ class RemoteReads:
             self._failed(read, error)
             return
         except Exception as error:
-            # Whoever asks for these records next must not wait for a read that has ended.
+            # Remove the failed read, or the next fetch for these records would wait for it forever.
             logger.exception("%r: reading offset %d from the bucket failed", partition, offset)
             self._failed(read, error)
             return
@@ -184,7 +184,7 @@ class RemoteReads:
             waiter.data_arrived(0)
 
     def _failed(self, read: RemoteRead, error: Exception) -> None:
-        """Let the fetches wait to their ends; the next ones try again."""
+        """Drop a failed read without waking its waiters. They wait until their timeout, and the next fetch retries."""
         self.failures += 1
         self._open.pop(read.key, None)
         if self._failing_since is None:
@@ -207,7 +207,7 @@ class RemoteReads:
             self._kept_bytes -= len(read.data or b"")
 
     async def close(self) -> None:
-        """Cancel everything."""
+        """Cancel all reads and clear the cache."""
         tasks = [read.task for read in self._open.values() if read.task is not None]
         for task in tasks:
             task.cancel()

@@ -1,14 +1,14 @@
-"""Carries out what `security.session` decides, for the connections of SASL listeners.
+"""Runs the SASL state machine of `security.session` for the connections of SASL listeners.
 
-A connection of such a listener has a `SaslGate` as its `context` from its first moment until it is authenticated for
-good (or to its end, where sessions end): `api.dispatch` asks it about every frame, and the handlers of SaslHandshake and
-SaslAuthenticate give it what they decoded. Connections without a gate need no authentication, or have it behind them.
+Each new connection gets a `SaslGate` as its `context`. `api.dispatch` consults the gate for every frame, and the
+SaslHandshake and SaslAuthenticate handlers pass it their decoded requests. The gate is removed after authentication, unless
+the session can expire. A connection without a gate needs no further authentication.
 
-- Key derivations (PLAIN) run in a thread; the connection is muted meanwhile. Their line is short: beyond it a connection is
-  closed without an answer, after which clients try again, as they would not after a refused login.
-- A failure is answered, and its connection closed, only after a delay, without holding up anybody else.
-- Until it is authenticated, a connection may send only small requests, and only for a limited time; ApiVersions once, as in
-  Kafka, or once more after a version that is not known here.
+- Key derivations (PLAIN) run in a thread while the connection is muted. If their short queue is full, the connection is
+  closed without a response, because clients retry after a disconnect but not after an authentication error.
+- After a failure, the response and the close are delayed without blocking other connections.
+- An unauthenticated connection may send only small requests, and only for a limited time. As in Kafka, it may send
+  ApiVersions once, or twice if the first request had an unsupported version.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ _API_VERSIONS = int(ApiKey.API_VERSIONS)
 _SERVED_BEFORE = frozenset((_HANDSHAKE, int(ApiKey.SASL_AUTHENTICATE)))
 _VERSIONS_KNOWN = next(known.max_version for known in KAFKA_RANGES if known.key is ApiKey.API_VERSIONS)
 _ANONYMOUS = "User:ANONYMOUS"
-# For so long a client may take to read that its login failed.
+# Time that a client has to read the error response before its connection is closed.
 _FAREWELL_S = 5.0
 
 _Encode = Callable[[TokenAnswer], bytes | None]
@@ -54,18 +54,18 @@ _Encode = Callable[[TokenAnswer], bytes | None]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SaslSettings:
-    """Bounds of authentication; in parentheses Kafka's names."""
+    """Limits of SASL authentication. Kafka's setting names are in parentheses."""
 
     max_receive_bytes: int = LOGIN_FRAME_BYTES
     """Largest request before authentication (sasl.server.max.receive.size)."""
     timeout_ms: int = 30_000
-    """Time from the connection to the end of authentication."""
+    """Time allowed between connecting and completing authentication."""
     failure_delay_ms: int = 100
-    """Time from a failure to its answer (connection.failed.authentication.delay.ms)."""
+    """Delay before the response to a failed attempt (connection.failed.authentication.delay.ms)."""
     max_reauth_ms: int = 0
-    """Length of a session, 0 for no end (connections.max.reauth.ms)."""
+    """Session lifetime, or 0 for unlimited (connections.max.reauth.ms)."""
     max_waiting_checks: int = 100
-    """Key derivations that may wait for a thread; each takes some milliseconds. One address has half of them."""
+    """Most key derivations that may be queued, at a few milliseconds each. One address may use half of the queue."""
 
 
 class SaslAuthenticator:
@@ -81,7 +81,7 @@ class SaslAuthenticator:
         executor: Executor,
         verifier: Callable[[], Verifier | None] = lambda: None,
     ) -> None:
-        """`users` and `verifier` return the users of the moment and what checks tokens; `executor` derives keys."""
+        """`users` and `verifier` return the current users and token verifier. `executor` runs key derivations."""
         self.settings = settings
         self.users = users
         self.clock = clock
@@ -90,12 +90,12 @@ class SaslAuthenticator:
         self.verifier = verifier
         self.loop = asyncio.get_running_loop()
         self.checks = 0
-        """Key derivations that wait or run."""
+        """Number of queued or running key derivations."""
         self.checks_from: Counter[str] = Counter()
-        """The same by the client's address."""
+        """Number of queued or running key derivations per client address."""
 
     def guard(self, connection: Connection, mechanisms: Sequence[str]) -> None:
-        """Let nothing but authentication through on a new connection, for now."""
+        """Restrict a new connection to authentication requests until it has authenticated."""
         connection.principal = _ANONYMOUS
         connection.context = SaslGate(self, connection, mechanisms)
         if OAUTHBEARER in mechanisms:
@@ -144,10 +144,10 @@ class SaslGate:
         )
         self._timer = authenticator.loop.call_later(settings.timeout_ms / 1000, self._too_late)
 
-    # --- what api.dispatch asks --------------------------------------------------------------------------------------
+    # --- called by api.dispatch --------------------------------------------------------------------------------------
 
     def intercepts(self, frame: memoryview) -> bool:
-        """Say whether a frame must go to `answer` instead of to a handler."""
+        """Return whether a frame must go to `answer` instead of a handler."""
         state = self._session.state
         if state is SessionState.AUTHENTICATED:
             return self._session.expired(self._now()) and _api_key(frame) != _HANDSHAKE
@@ -158,7 +158,7 @@ class SaslGate:
         return state is SessionState.RAW_TOKENS or _api_key(frame) not in _SERVED_BEFORE
 
     def answer(self, frame: memoryview) -> Response | Pending | None:
-        """Take a frame that no handler may see."""
+        """Handle an intercepted frame, which is either a raw token or a request that is not allowed in this state."""
         session = self._session
         if session.state is SessionState.AUTHENTICATED:
             text = f"the session of {self._connection.principal} is over, and it did not authenticate again"
@@ -175,15 +175,15 @@ class SaslGate:
         return pending
 
     def closed(self) -> None:
-        """Forget the connection, which is gone."""
+        """Cancel the timer and any key derivation of a closed connection."""
         self._timer.cancel()
         if self._check is not None:
             self._check.cancel()
 
-    # --- what the handlers bring -------------------------------------------------------------------------------------
+    # --- called by the SASL handlers ---------------------------------------------------------------------------------
 
     def handshake(self, header: RequestHeader, mechanism: str) -> Response | Pending:
-        """Answer a SaslHandshake."""
+        """Handle a SaslHandshake request."""
         answer = self._session.handshake(mechanism, version=header.api_version, now=self._now())
         response = encode_sasl_handshake_response(header.correlation_id, answer.error, answer.mechanisms)
         if answer.closing is None:
@@ -193,7 +193,7 @@ class SaslGate:
         return pending
 
     def authenticate(self, header: RequestHeader, token: bytes) -> Response | Pending | None:
-        """Answer a SaslAuthenticate."""
+        """Handle a SaslAuthenticate request."""
 
         def encode(answer: TokenAnswer) -> bytes:
             return encode_sasl_authenticate_response(
@@ -207,7 +207,7 @@ class SaslGate:
 
         return self._token(token, encode)
 
-    # --- carrying it out ---------------------------------------------------------------------------------------------
+    # --- token exchange ----------------------------------------------------------------------------------------------
 
     def _now(self) -> float:
         return self._authenticator.clock.monotonic()
@@ -260,11 +260,11 @@ class SaslGate:
             self._fail(pending, encode(answer), CloseReason.AUTHENTICATION_FAILED, answer.closing)
 
     def _accept(self, answer: TokenAnswer, encode: _Encode) -> bytes | None:
-        """Go on after a token, or let the connection in if it was the last one."""
+        """Encode the response to an accepted token, and admit the connection if the exchange is complete."""
         session = self._session
         connection = self._connection
         if session.state is SessionState.AUTHENTICATED:
-            # Whom a token names need not be one of the users.
+            # The subject of an OAuth token does not have to be a known user.
             if session.mechanism != OAUTHBEARER and session.name not in self._authenticator.users():
                 connection.close(f"user {session.name!r} was removed", CloseReason.USER_REMOVED)
                 return None
@@ -278,7 +278,7 @@ class SaslGate:
         return encode(answer)
 
     def _fail(self, pending: Pending, response: bytes | None, kind: CloseReason, reason: str) -> None:
-        """Answer and close, but not at once: who guesses shall have to wait (and only who guesses)."""
+        """Respond and close after a delay, which slows down password guessing without affecting other connections."""
 
         def end() -> None:
             pending.complete(response)
@@ -297,7 +297,7 @@ class SaslGate:
 
 
 def _encode_raw(answer: TokenAnswer) -> bytes | None:
-    """After a handshake of version 0 a failure has no answer but the end of the connection."""
+    """Encode a raw token for SaslHandshake v0. That version reports a failure only by closing the connection."""
     if answer.closing is not None:
         return None
     return INT32.pack(len(answer.token)) + answer.token

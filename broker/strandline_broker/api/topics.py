@@ -1,15 +1,14 @@
-"""What Kafka clients may ask about topics, and the Topic objects that say what they asked for.
+"""Validates topic admin requests and builds the Topic objects that record them.
 
-Admin requests are intent, written down as Kubernetes objects (design section 3.1); the operator does the rest. So all that
-Kafka's controller would refuse has to be refused here, before an object is written, with Kafka's codes and in Kafka's
-order. Four kinds of rules:
+An admin request is stored as a Kubernetes object (design section 3.1), which the operator then reconciles. Any request that
+Kafka's controller would reject must therefore be rejected here, before the object is written, with Kafka's error codes and
+in Kafka's order. The checks cover:
 
-- which names Kafka allows, and which it keeps for itself;
-- `Cluster.spec.kafkaAdmin`, what Kafka clients may administer. It lets Git stay the owner of topics where it should. What
-  reaches every topic or client needs `All`; with `None` clients produce, consume, commit offsets and delete them, and
-  administer nothing;
-- what a new topic must be like (`plan_topic`);
-- how a topic may grow (`check_partition_count`).
+- Valid and reserved topic names.
+- The `Cluster.spec.kafkaAdmin` policy, which lets Git remain the source of truth for topics. Changes that affect every
+  topic or client require `All`. With `None`, clients can only produce, consume, and commit or delete offsets.
+- New topics (`plan_topic`).
+- Partition count increases (`check_partition_count`).
 
 Only `find_topic` reads the store; everything else is pure.
 
@@ -53,27 +52,27 @@ from strandline_broker.cluster.view import ClusterCache, TopicView
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import LimitReached
 
-# Keeps a deleted Topic object until the operator has carried out its deletion policy.
+# Keeps a deleted Topic object until the operator has applied its deletion policy.
 FINALIZER = f"{GROUP}/topic"
 MAX_NAME_LENGTH = 249
 MAX_PARTITIONS = 10_000
-"""As the Topic's schema has it."""
+"""The same limit as in the Topic schema."""
 _LEGAL = re.compile(r"[a-zA-Z0-9._-]+", re.ASCII)
 _DEFAULT = -1
 
 
 def is_internal(name: str) -> bool:
-    """Say whether the cluster makes this topic for itself."""
+    """Return whether this is one of the cluster's internal topics."""
     return name in INTERNAL_TOPICS
 
 
 def is_valid(name: str) -> bool:
-    """Say whether Kafka allows a topic of this name."""
+    """Return whether Kafka allows this topic name."""
     return name not in (".", "..") and len(name) <= MAX_NAME_LENGTH and _LEGAL.fullmatch(name) is not None
 
 
 def check_name(name: str) -> None:
-    """Refuse a name that Kafka does not allow. Raises KafkaError(INVALID_TOPIC_EXCEPTION)."""
+    """Raise KafkaError(INVALID_TOPIC_EXCEPTION) if Kafka does not allow this topic name."""
     if not name:
         why = "the empty string is not allowed"
     elif name in (".", ".."):
@@ -88,10 +87,9 @@ def check_name(name: str) -> None:
 
 
 def check_collision(name: str, existing: Iterable[str], is_shown: Callable[[str], bool]) -> None:
-    """Refuse a name that differs from an existing one only in '.' against '_'.
+    """Raise KafkaError(INVALID_TOPIC_EXCEPTION) if the name differs from an existing one only in '.' versus '_'.
 
-    Kafka's metrics could not tell the two apart. `is_shown`: whether the client may learn of a topic. Raises
-    KafkaError(INVALID_TOPIC_EXCEPTION).
+    Such names would collide in Kafka's metrics. The message names the other topic only if `is_shown` allows it.
     """
     if "." not in name and "_" not in name:
         return
@@ -111,12 +109,12 @@ def kafka_admin(view: ClusterCache) -> str:
 
 
 def may_create(view: ClusterCache) -> bool:
-    """Say whether Kafka clients may create topics."""
+    """Return whether Kafka clients may create topics."""
     return kafka_admin(view) != "None"
 
 
 def check_create(view: ClusterCache) -> None:
-    """Refuse to create a topic where clients may not. Raises KafkaError(POLICY_VIOLATION)."""
+    """Raise KafkaError(POLICY_VIOLATION) if Kafka clients may not create topics."""
     if not may_create(view):
         raise KafkaError(
             ErrorCode.POLICY_VIOLATION,
@@ -126,9 +124,9 @@ def check_create(view: ClusterCache) -> None:
 
 
 def check_change(view: ClusterCache, topic: Topic | None) -> None:
-    """Refuse to change or delete a topic that is not the clients' business.
+    """Raise KafkaError(POLICY_VIOLATION) if Kafka clients may not change or delete a topic.
 
-    `topic` is its Topic object, or None for a topic that has none. Raises KafkaError(POLICY_VIOLATION).
+    `topic` is the Topic object, or None if the topic has none.
     """
     policy = kafka_admin(view)
     if policy == "All" or (policy == "CreatedByKafka" and topic is not None and topic.created_by_kafka_admin):
@@ -144,9 +142,9 @@ def check_change(view: ClusterCache, topic: Topic | None) -> None:
 
 
 def check_admin(view: ClusterCache, what: str) -> None:
-    """Refuse an administrative request that is about no single Topic where clients administer nothing.
+    """Raise KafkaError(POLICY_VIOLATION) if `kafkaAdmin` is `None`. For requests that concern no single Topic.
 
-    `what` says what they may not do. Raises KafkaError(POLICY_VIOLATION).
+    `what` names the operation in the error message.
     """
     if kafka_admin(view) == "None":
         raise KafkaError(
@@ -155,12 +153,12 @@ def check_admin(view: ClusterCache, what: str) -> None:
 
 
 def is_open(view: ClusterCache) -> bool:
-    """Say whether clients may change every topic."""
+    """Return whether Kafka clients may change every topic."""
     return kafka_admin(view) == "All"
 
 
 def check_brokers(view: ClusterCache) -> None:
-    """Refuse to change settings of running brokers, which reach every client. Raises KafkaError(POLICY_VIOLATION)."""
+    """Raise KafkaError(POLICY_VIOLATION) if Kafka clients may not change dynamic broker settings."""
     if not is_open(view):
         policy = kafka_admin(view)
         raise KafkaError(
@@ -170,7 +168,7 @@ def check_brokers(view: ClusterCache) -> None:
 
 
 def check_rules(view: ClusterCache, what: str = "access rules") -> None:
-    """Refuse to change who may do what, or how much, which reaches every client. Raises KafkaError(POLICY_VIOLATION)."""
+    """Raise KafkaError(POLICY_VIOLATION) if Kafka clients may not change ACLs or quotas."""
     if not is_open(view):
         policy = kafka_admin(view)
         raise KafkaError(
@@ -180,10 +178,7 @@ def check_rules(view: ClusterCache, what: str = "access rules") -> None:
 
 
 def check_defaults(view: ClusterCache) -> None:
-    """Refuse to change defaults of topics where some topics are not the clients' business.
-
-    Raises KafkaError(POLICY_VIOLATION).
-    """
+    """Raise KafkaError(POLICY_VIOLATION) if Kafka clients may not change topic defaults, which affect every topic."""
     policy = kafka_admin(view)
     if policy != "All":
         raise KafkaError(
@@ -194,7 +189,7 @@ def check_defaults(view: ClusterCache) -> None:
 
 
 def object_names(cluster: str, topic_name: str) -> Iterator[str]:
-    """Yield the names that a client-made Topic object may have; the second is for when the first is taken."""
+    """Yield the candidate names for a Topic object that a client creates. The second is used if the first is taken."""
     yield topic_object_name(topic_name)
     digest = hashlib.sha256(f"{cluster}\0{topic_name}".encode()).hexdigest()[:10]
     yield f"{slug(topic_name)}-{digest}"
@@ -211,7 +206,7 @@ def new_topic_object(
     assignment: Mapping[int, Sequence[int]] | None = None,
     finalizers: tuple[str, ...] = (),
 ) -> Object:
-    """Return a Topic made on behalf of a Kafka client."""
+    """Return a new Topic object on behalf of a Kafka client."""
     spec: dict[str, Any] = {"clusterRef": {"name": cluster}}
     if object_name != topic_name:
         spec["topicName"] = topic_name
@@ -224,7 +219,7 @@ def new_topic_object(
 
 
 def read_topic(obj: Object) -> Topic | None:
-    """Return a stored Topic object as a value, or None when it makes no sense."""
+    """Parse a stored Topic object, or return None if it is malformed."""
     try:
         return Topic.from_object(obj)
     except MALFORMED:
@@ -232,10 +227,10 @@ def read_topic(obj: Object) -> Topic | None:
 
 
 async def find_topic(store: ClusterStore, cluster: str, topic_name: str) -> Topic | None:
-    """Return the Topic object that speaks for a Kafka topic, or None. Raises Unavailable.
+    """Return the Topic object of a Kafka topic, or None. Raises Unavailable.
 
-    Of several the oldest, as the operator judges. Objects that users name differently are found by listing
-    them all.
+    The generated object names are tried first. Objects with other names are found by listing all Topics, and the oldest
+    match wins, as it does in the operator.
     """
     for name in object_names(cluster, topic_name):
         try:
@@ -255,7 +250,7 @@ async def find_topic(store: ClusterStore, cluster: str, topic_name: str) -> Topi
 
 @dataclass(frozen=True, slots=True)
 class NewTopic:
-    """A topic that may be created. `assignment` has the brokers of each partition where the client chose them."""
+    """A validated topic to create. `assignment` holds each partition's brokers if the client chose them."""
 
     name: str
     partitions: int
@@ -275,10 +270,10 @@ def plan_topic(
     assignments: Mapping[int, Sequence[int]] | None = None,
     is_shown: Callable[[str], bool] = lambda _: True,
 ) -> NewTopic:
-    """Check a wish for a new topic as Kafka does, in Kafka's order. Raises KafkaError.
+    """Validate a new topic with Kafka's checks, in Kafka's order. Raises KafkaError.
 
-    `assignments` are replicas by partition, with `partitions` and `replicas` left at -1. `is_shown` says of other topics
-    whether the client may learn of them.
+    `assignments` maps partitions to replicas, and requires `partitions` and `replicas` to be -1. `is_shown` returns whether
+    the client may learn that another topic exists.
     """
     check_create(view)
     check_name(name)
@@ -290,7 +285,7 @@ def plan_topic(
             ErrorCode.INVALID_REQUEST, f"Topic '{name}' is internal: the cluster makes it itself."
         )
     config = _check_configs(view, configs)
-    # The broker that answers evidently lives, though the store may still show it at its start.
+    # This broker is evidently alive, although the store may still show it as starting.
     live = sorted(
         broker_id
         for broker_id, lease in view.leases.items()
@@ -314,7 +309,7 @@ def plan_topic(
         raise KafkaError(
             ErrorCode.INVALID_PARTITIONS, "Number of partitions was set to an invalid non-positive value."
         )
-    # A default that was meant for more brokers than there are must not keep anybody from creating topics.
+    # Cap the default replication factor, so that a default for a larger cluster does not prevent topic creation.
     brokers = view.cluster.replicas if view.cluster is not None else len(live)
     plan = NewTopic(
         name,
@@ -328,19 +323,19 @@ def plan_topic(
 
 
 def room_of(view: ClusterCache) -> PartitionCapacity:
-    """Return the room beside the partitions that there are; make one for each request, which it counts for."""
+    """Return the remaining partition capacity. Create one per request, because checks consume it."""
     room = PartitionCapacity(view.cluster, len(view.leases))
     room.add(view.partition_count, view.replica_count)
     return room
 
 
 def check_room(room: PartitionCapacity, partitions: int, factor: int) -> None:
-    """Refuse new partitions where there would be too many. Raises KafkaError(POLICY_VIOLATION)."""
+    """Reserve capacity for new partitions, or raise KafkaError(POLICY_VIOLATION)."""
     _refuse_for(room.take(partitions, factor))
 
 
 def check_room_for_replicas(room: PartitionCapacity, replicas: int) -> None:
-    """Refuse more replicas of partitions where there would be too many. Raises KafkaError(POLICY_VIOLATION)."""
+    """Reserve capacity for additional replicas, or raise KafkaError(POLICY_VIOLATION)."""
     _refuse_for(room.reserve_replicas(replicas))
 
 
@@ -377,7 +372,7 @@ def _check_size(plan: NewTopic, live: int) -> None:
 
 
 def check_min_isr(config: Mapping[str, str], replicas: int) -> None:
-    """Check that a topic's own minimum in sync can be met; `config` is valid. Raises KafkaError(INVALID_CONFIG)."""
+    """Raise KafkaError(INVALID_CONFIG) if `min.insync.replicas` in a valid `config` exceeds the replication factor."""
     min_isr = topic_config.parse_value("min.insync.replicas", config.get("min.insync.replicas", "1"))
     if isinstance(min_isr, int) and min_isr > replicas:
         raise KafkaError(
@@ -390,7 +385,7 @@ def check_min_isr(config: Mapping[str, str], replicas: int) -> None:
 def _check_assignments(
     view: ClusterCache, assignments: Mapping[int, Sequence[int]], live: Sequence[int]
 ) -> int:
-    """Return the replication factor of a manual assignment."""
+    """Validate a manual assignment and return its replication factor."""
     factor = 0
     for brokers in assignments.values():
         why = assignment_problem(view, brokers, factor)
@@ -411,7 +406,7 @@ def _check_assignments(
 
 
 def check_lives(index: int, brokers: Iterable[int], live: Collection[int]) -> None:
-    """Check that a new partition would have a replica that can lead it. Raises KafkaError."""
+    """Raise KafkaError unless a new partition has a live broker that can lead it."""
     if not any(broker in live for broker in brokers):
         raise KafkaError(
             ErrorCode.INVALID_REPLICA_ASSIGNMENT,
@@ -421,7 +416,7 @@ def check_lives(index: int, brokers: Iterable[int], live: Collection[int]) -> No
 
 
 def check_text(assignments: Mapping[int, Sequence[int]]) -> None:
-    """Check that the Topic object can hold an assignment. Raises KafkaError."""
+    """Raise KafkaError if an assignment is too large for the Topic's annotation."""
     if len(format_assignment(assignments)) > MAX_TEXT:
         raise KafkaError(
             ErrorCode.INVALID_REPLICA_ASSIGNMENT,
@@ -432,9 +427,9 @@ def check_text(assignments: Mapping[int, Sequence[int]]) -> None:
 def assignment_problem(
     view: ClusterCache, brokers: Sequence[int], factor: int = 0, *, held: Collection[int] = ()
 ) -> str:
-    """Return what is wrong with one partition's replicas, or an empty string.
+    """Return the problem with one partition's replica list, or an empty string.
 
-    `factor` is what other partitions have, 0 for anything. `held` are the brokers that have a replica already.
+    `factor` is the required number of replicas, or 0 for any. `held` lists the brokers that already have a replica.
     """
     if not brokers:
         return "an empty replica list."
@@ -458,9 +453,9 @@ def assignment_problem(
 def check_partition_count(
     view: ClusterCache, name: str, count: int, assignments: Sequence[Sequence[int]] | None
 ) -> TopicView:
-    """Check a wish for `count` partitions in all and return the topic. Raises KafkaError.
+    """Validate an increase to `count` partitions and return the topic. Raises KafkaError.
 
-    `assignments` are the brokers of each new partition, or None to leave that to the cluster.
+    `assignments` lists the brokers of each new partition, or is None to let the cluster place them.
     """
     topic = view.topic_by_name(name)
     if topic is None:
@@ -491,9 +486,9 @@ def check_partition_count(
 def operations(
     found: Topic, topic: TopicView, count: int, assignments: Sequence[Sequence[int]] | None
 ) -> list[Operation]:
-    """Return what makes the Topic object ask for `count` partitions; nothing where it does already.
+    """Return the patch that sets a Topic to `count` partitions, which is empty if it already has that count.
 
-    Raises KafkaError(INVALID_PARTITIONS) where it asks for more: somebody else was quicker.
+    Raises KafkaError(INVALID_PARTITIONS) if a concurrent request has set a higher count.
     """
     if found.partitions == count:
         return []

@@ -1,4 +1,4 @@
-"""What the handlers of transactions share: retries while markers are in flight, and error codes for older clients."""
+"""Helpers for the transaction handlers: retries while markers are in flight, and error codes for older clients."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ RETRY_S: Final = 0.01
 
 
 async def ask_patiently(ask: Callable[[], Awaitable[Codes]]) -> Codes:
-    """Return what `ask` does, once the producer's last transaction has ended, or after `PATIENCE_S`.
+    """Call `ask` until it no longer returns CONCURRENT_TRANSACTIONS, for at most `PATIENCE_S`.
 
-    A client of transaction version 2 goes on at once after EndTxn, while markers are still under way. To wait for them here
-    spares it a retry. `ask` has to verify anew each time: a marker ends what was verified before it.
+    With transaction version 2, a client continues immediately after EndTxn, while the markers are still in flight. Waiting
+    here saves the client a retry. `ask` must start a new verification each time, because a marker invalidates earlier ones.
     """
     loop = asyncio.get_running_loop()
     patient_until = loop.time() + PATIENCE_S
@@ -40,7 +40,7 @@ def partition_named(request: Request, topic: str, index: int) -> TxnPartition:
 
 
 def known_code(code: ErrorCode, version: int, first_with_fenced: int) -> ErrorCode:
-    """Return an error as a client of this version knows it: before `first_with_fenced` there was no PRODUCER_FENCED."""
+    """Map PRODUCER_FENCED to INVALID_PRODUCER_EPOCH for request versions before `first_with_fenced`."""
     if code is ErrorCode.PRODUCER_FENCED and version < first_with_fenced:
         return ErrorCode.INVALID_PRODUCER_EPOCH
     return code

@@ -1,1 +1,1 @@
-"""Who a client is: SASL mechanisms, credentials and users, as pure functions and state machines."""
+"""SASL mechanisms, credentials, ACLs and quotas, as pure functions and state machines."""

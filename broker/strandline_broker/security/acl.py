@@ -1,16 +1,17 @@
-"""Who may do what: access rules as in Apache Kafka, and the decision that follows from them. Pure.
+"""Kafka's ACL model and authorization decisions. Pure.
 
-A rule (Kafka's "ACL") allows or denies one operation on the resources of one pattern, to one principal from one host:
+A rule (an ACL) allows or denies one operation on the resources that match one pattern, for one principal and one host:
 
-- A **literal** pattern means the resource of that name, or with the name `*` all of its type; a **prefixed** one all whose
-  names begin so.
-- The principal `User:*` means everybody, the host `*` every address.
-- **Deny wins** over allow, whatever is more exact. Where no rule allows an operation, it is refused.
-- Allowing Read, Write, Delete or Alter also allows Describe, and AlterConfigs allows DescribeConfigs. Denying does not.
-- `super_users` may do everything, also what rules deny.
+- A **literal** pattern matches the resource of that name, or all resources of its type if the name is `*`. A **prefixed**
+  pattern matches all names that start with it.
+- The principal `User:*` matches every principal, and the host `*` every address.
+- **Deny overrides Allow**, however specific the Allow rule is. An operation that no rule allows is denied.
+- Allowing Read, Write, Delete or Alter implies Describe, and allowing AlterConfigs implies DescribeConfigs. Deny rules
+  imply nothing.
+- `super_users` may do everything, regardless of Deny rules.
 
-`Authorizer` holds rules in an order that makes a decision quick, however many there are. It never changes: new rules make a
-new one, so whoever keeps decisions keeps the Authorizer with them, and forgets both together.
+`Authorizer` indexes the rules, so that decisions stay fast with many rules. It is immutable. A change of the rules creates
+a new instance, so callers that cache decisions can invalidate them by comparing the instance.
 
 Source: Apache Kafka 4.2, `StandardAuthorizerData`, `Authorizer.authorizeByResourceType`.
 """
@@ -30,26 +31,26 @@ EVERYBODY: Final = "User:*"
 NO_PRINCIPAL: Final = "User:__placeholder"
 """A reserved name that no client authenticates as. See `placeholder`."""
 CLUSTER_NAME: Final = "kafka-cluster"
-"""The one resource of type Cluster."""
+"""The name of the only resource of type Cluster."""
 GROUPLESS_CONSUMER: Final = "strandline-consume"
 """The group id of `strandline consume` without `--group`. librdkafka requires one, and looks up its coordinator."""
 MAX_NAME_BYTES: Final = 512
-"""Of a principal and of a resource in a rule."""
+"""Longest principal or resource name in a rule."""
 
 _Field = TypeVar("_Field")
 
 
 class _Named(IntEnum):
-    """Kafka's numbers on the wire, and its words in tools and manifests: `CLUSTER_ACTION` is `ClusterAction`."""
+    """An enum with Kafka's wire values and its names in tools and manifests, such as `ClusterAction`."""
 
     @property
     def text(self) -> str:
-        """The word."""
+        """The name in tools and manifests."""
         return "".join(part.capitalize() for part in self.name.split("_"))
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Return the member of that word, in whatever letter case. Raises ValueError, whose text is for the user."""
+        """Return the member with this name, ignoring case. Raises ValueError with a message for the user."""
         member = _members_by_word(cls).get(text.lower())
         if member is None:
             raise ValueError(f"{text!r} is not one of {', '.join(member.text for member in cls)}")
@@ -62,7 +63,7 @@ def _members_by_word(names: type[_Named]) -> dict[str, _Named]:
 
 
 class Operation(_Named):
-    """What somebody does to a resource; `ALL` stands for every one of them."""
+    """An operation on a resource. `ALL` matches every operation."""
 
     ALL = 2
     READ = 3
@@ -81,7 +82,7 @@ class Operation(_Named):
 
 
 class ResourceType(_Named):
-    """What a rule is about."""
+    """The type of resource that a rule applies to."""
 
     TOPIC = 2
     GROUP = 3
@@ -92,14 +93,14 @@ class ResourceType(_Named):
 
 
 class PatternType(_Named):
-    """How a rule names resources."""
+    """How a rule matches resource names."""
 
     LITERAL = 3
     PREFIXED = 4
 
 
 class Permission(_Named):
-    """What a rule says."""
+    """Whether a rule allows or denies."""
 
     DENY = 2
     ALLOW = 3
@@ -144,7 +145,7 @@ OPERATIONS: Final[Mapping[ResourceType, frozenset[Operation]]] = {
     ResourceType.DELEGATION_TOKEN: frozenset({Operation.DESCRIBE}),
     ResourceType.USER: frozenset({Operation.CREATE_TOKENS, Operation.DESCRIBE_TOKENS}),
 }
-"""The operations that there are for each type of resource, without `ALL`."""
+"""The operations that each resource type supports, except `ALL`."""
 _IMPLIES: Final[Mapping[Operation, frozenset[Operation]]] = {
     Operation.DESCRIBE: frozenset(
         {Operation.DESCRIBE, Operation.READ, Operation.WRITE, Operation.DELETE, Operation.ALTER}
@@ -154,7 +155,7 @@ _IMPLIES: Final[Mapping[Operation, frozenset[Operation]]] = {
 
 
 class AclRule(NamedTuple):
-    """One rule. `host` is an address or `*`; the principal has a type: `User:alice`."""
+    """One ACL. `host` is an IP address or `*`, and `principal` includes its type, as in `User:alice`."""
 
     resource_type: ResourceType
     resource_name: str
@@ -166,7 +167,7 @@ class AclRule(NamedTuple):
 
     @classmethod
     def from_object(cls, obj: Mapping[str, Any]) -> AclRule:
-        """Read the JSON shape. Raises KeyError, TypeError, ValueError, AttributeError on another shape."""
+        """Parse the JSON form. Raises KeyError, TypeError, ValueError or AttributeError if it is malformed."""
         return cls(
             ResourceType.parse(obj["resourceType"]),
             str(obj["resourceName"]),
@@ -178,7 +179,7 @@ class AclRule(NamedTuple):
         )
 
     def to_object(self) -> dict[str, str]:
-        """Return the JSON shape, with every field."""
+        """Return the JSON form, including fields with default values."""
         return {
             "principal": self.principal,
             "permission": self.permission.text,
@@ -195,13 +196,13 @@ class AclRule(NamedTuple):
 
 
 ANY: Final = 1
-"""Stands for every value in a filter."""
+"""Matches every value in a filter."""
 MATCH: Final = 2
-"""In a filter, instead of a type of pattern: every pattern that the resource of that name matches."""
+"""A filter's pattern type that selects every pattern which matches the given resource name."""
 
 
 class AclFilter(NamedTuple):
-    """Which rules somebody asks for. Numbers are those of the enumerations, or `ANY`; None stands for every text."""
+    """Selects ACLs. Numeric fields hold an enum value or `ANY`. None in a text field matches everything."""
 
     resource_type: int = ANY
     resource_name: str | None = None
@@ -212,7 +213,7 @@ class AclFilter(NamedTuple):
     permission: int = ANY
 
     def matches(self, rule: AclRule) -> bool:
-        """Say whether a rule is asked for."""
+        """Return whether the filter selects a rule."""
         return (
             self.resource_type in (ANY, rule.resource_type)
             and self.operation in (ANY, rule.operation)
@@ -234,7 +235,7 @@ class AclFilter(NamedTuple):
 
 
 def check_rule(rule: AclRule) -> AclRule:
-    """Return the rule with its address in the usual spelling. Raises ValueError, whose text is for the user."""
+    """Validate a rule and return it with its host normalized. Raises ValueError with a message for the user."""
     kind, colon, name = rule.principal.partition(":")
     if not (kind and colon and name):
         raise ValueError(f"principal {rule.principal!r} needs a type and a name, such as User:alice")
@@ -299,7 +300,7 @@ def _checked_host(host: str) -> str:
 
 
 def normal_host(host: str) -> str:
-    """Return an address as rules are compared with it: `::ffff:10.0.0.1` is `10.0.0.1`."""
+    """Normalize an address for comparison with rules. For example, `::ffff:10.0.0.1` becomes `10.0.0.1`."""
     try:
         address = ip_address(host.partition("%")[0])
     except ValueError:
@@ -334,14 +335,14 @@ class _Patterns:
         return found
 
     def of(self, principal: str) -> Iterable[AclRule]:
-        """Yield the rules for one principal, `User:*` not among them."""
+        """Yield the rules for exactly this principal, without those for `User:*`."""
         for patterns in (self.literal, self.prefixed):
             for by_principal in patterns.values():
                 yield from by_principal.get(principal, ())
 
 
 class Authorizer:
-    """Decides by a set of rules. `allow_if_no_rule`: what no rule's pattern names is open to everybody."""
+    """Authorizes against a fixed set of rules. `allow_if_no_rule` opens resources that no rule's pattern matches."""
 
     __slots__ = ("_allow_if_no_rule", "_allowed", "_by_type", "_super_users", "rule_count")
 
@@ -366,11 +367,11 @@ class Authorizer:
             kind.prefix_lengths = tuple(sorted({len(prefix) for prefix in kind.prefixed}))
 
     def is_super_user(self, principal: str) -> bool:
-        """Say whether `principal` may do everything."""
+        """Return whether `principal` is a super user."""
         return not self._super_users.isdisjoint(spellings(principal))
 
     def allows_anything(self, principal: str) -> bool:
-        """Say whether there may be something that `principal` may do."""
+        """Return whether `principal` could have any permission at all."""
         return not self._allowed.isdisjoint((*spellings(principal), EVERYBODY)) or self.is_super_user(
             principal
         )
@@ -378,7 +379,7 @@ class Authorizer:
     def allows(
         self, principal: str, host: str, operation: Operation, resource_type: ResourceType, name: str
     ) -> bool:
-        """Say whether `principal`, connected from the address `host` (`normal_host`), may do it."""
+        """Return whether `principal` may perform the operation. `host` must be normalized with `normal_host`."""
         if self.is_super_user(principal):
             return True
         patterns = self._by_type[resource_type].matching(name)
@@ -402,9 +403,9 @@ class Authorizer:
     def allows_some(
         self, principal: str, host: str, operation: Operation, resource_type: ResourceType
     ) -> bool:
-        """Say whether there may be a resource of that type on which `principal` may do it (KIP-679).
+        """Return whether `principal` could perform the operation on at least one resource of this type (KIP-679).
 
-        That takes a pattern which allows it and is not wholly inside one that denies it.
+        This requires an Allow pattern that no Deny pattern covers completely.
         """
         if self.is_super_user(principal):
             return True

@@ -1,7 +1,7 @@
-"""What all SASL mechanisms have in common: tokens in, and one of four outcomes out.
+"""The interface of all SASL mechanisms: each client token produces one of four outcomes.
 
-An exchange is a pure state machine for one login. It is given the client's tokens until it answers `Success` or
-`Failure`; after either it must not be used again. No outcome shows a secret in its `repr`.
+An exchange is a pure state machine for one authentication. It receives the client's tokens until it returns `Success` or
+`Failure`, and must not be used after that. No outcome includes a secret in its `repr`.
 
 Source: RFC 4422.
 """
@@ -16,19 +16,19 @@ from typing import Final, Protocol
 PLAIN: Final = "PLAIN"
 OAUTHBEARER: Final = "OAUTHBEARER"
 MECHANISMS: Final[tuple[str, ...]] = (PLAIN, "SCRAM-SHA-256", "SCRAM-SHA-512", OAUTHBEARER)
-"""What a listener can enable; written out, so that a broker without SASL loads nothing for them."""
+"""The mechanisms that a listener can enable. Listed literally, so that a broker without SASL need not import them."""
 
 
 @dataclass(frozen=True, slots=True)
 class Challenge:
-    """The exchange goes on: send `token` and wait for the client's."""
+    """The exchange continues. Send `token` and wait for the client's next token."""
 
     token: bytes = field(repr=False)
 
 
 @dataclass(frozen=True, slots=True)
 class Success:
-    """The client is `name`, for `lifetime_s` at most. `token` is the last one to send; it may be empty."""
+    """The client authenticated as `name` for at most `lifetime_s`. `token` is the final token and may be empty."""
 
     name: str
     token: bytes = field(default=b"", repr=False)
@@ -37,10 +37,10 @@ class Success:
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """No login. `reason` is for our log.
+    """Authentication failed. `reason` is for the broker's log.
 
-    `message` is what the client is told; None stands for Kafka's neutral text, which names only the mechanism. It must
-    never depend on whether a user exists.
+    `message` is sent to the client, and must never depend on whether the user exists. None selects Kafka's generic message,
+    which names only the mechanism.
     """
 
     reason: str
@@ -49,9 +49,9 @@ class Failure:
 
 @dataclass(frozen=True, slots=True)
 class Check:
-    """The outcome takes milliseconds of CPU: call `run` in a thread, and take its result as the outcome.
+    """The outcome needs milliseconds of CPU time. Call `run` in a thread and use its result.
 
-    `run` touches nothing of the exchange and raises nothing.
+    `run` does not access the exchange and never raises.
     """
 
     run: Callable[[], Success | Failure] = field(repr=False)
@@ -61,8 +61,8 @@ Outcome = Challenge | Success | Failure | Check
 
 
 class Exchange(Protocol):
-    """One login by one mechanism."""
+    """One authentication with one mechanism."""
 
     def step(self, token: bytes, /) -> Outcome:
-        """Take the client's token. Never raises for what a client sends."""
+        """Process the client's next token. Never raises because of client input."""
         ...

@@ -1,21 +1,22 @@
-"""SASL OAUTHBEARER: who shows a token that an issuer signed is who the token says.
+"""SASL OAUTHBEARER, which authenticates a client by a token that a trusted issuer has signed.
 
     client first    n,[a=authzid],^A auth=Bearer <token> ^A[other=pairs ^A]^A
-    server          nothing, and the client is in
+    server          empty response on success
 
-A refused token fails at once, with the reason. RFC 7628 has a status in JSON come first, which the client acknowledges; not
-every client does, and Kafka's protocol has an error code and a text of its own.
+An invalid token fails immediately, with the reason. RFC 7628 first sends a JSON status for the client to acknowledge, but
+not every client does so, and Kafka's protocol has its own error code and message.
 
-A token is a JWT. Its signature, issuer, audience and time have to be right, and its algorithm one of a list, whatever the
-token itself demands. **The audience is what keeps tokens for others out**: every pod of a Kubernetes cluster has a token
-that the same keys signed, for the API server, and every service that gets one could show it here. So an audience has to be
-configured, one for each cluster.
+A token is a JWT. Its signature, issuer, audience and validity period are checked, and its algorithm must be in
+`ALGORITHMS`. **Only the audience check rejects tokens that were issued for other services.** Every Kubernetes pod has a
+token for the API server that the same keys signed, and any service that receives a token could replay it here. Each cluster
+must therefore have its own audience.
 
-The session ends with the token (KIP-368). `Verifier` is pure but for the keys, which whoever fetches them replaces.
+The session expires with the token (KIP-368). `Verifier` is pure, except that its owner replaces the keys after fetching
+them.
 
-librdkafka does not take a token from a file: it shows the file's content to a token endpoint, and logs in with what that
-answers (RFC 7523). `answer_token_request` is that endpoint. It gives back the token that it was shown, if a login with it
-would succeed, so nobody gets anything that he did not have.
+librdkafka cannot use a token file directly. It posts the file's content to a token endpoint and authenticates with the
+response (RFC 7523). `answer_token_request` implements that endpoint. It returns the submitted token if that token is valid,
+so a caller gains nothing that it did not already have.
 
 Source: RFC 7628, RFC 7519, RFC 7523, KIP-255, KIP-768; Kafka's `OAuthBearerSaslServer`.
 """
@@ -36,7 +37,7 @@ from strandline_broker.security.exchange import Failure, Outcome, Success
 
 logger = logging.getLogger(__name__)
 ALGORITHMS: Final = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA")
-"""Signatures by a private key: none that whoever can check a token could also make."""
+"""Asymmetric algorithms only, so that a party which can verify tokens cannot forge them."""
 MAX_TOKEN_BYTES: Final = 16 << 10
 MAX_KEYS: Final = 100
 MAX_NAME_BYTES: Final = 512
@@ -52,19 +53,19 @@ _CLIENT_FIRST: Final = re.compile(
 )
 
 
-class TokenRefused(Exception):  # noqa: N818 - what happened to the token
-    """No login with this token. The text is for the client and our log; it quotes nothing but the token's own claims."""
+class TokenRefused(Exception):  # noqa: N818 - an expected outcome, not a program error
+    """The token was rejected. The message is sent to the client and logged, and never includes the token itself."""
 
 
 class Identity(NamedTuple):
-    """Whom a token names, and until when, in seconds since the epoch."""
+    """A token's principal name, and its expiry in seconds since the epoch."""
 
     name: str
     expires: float
 
 
 def parse_keys(document: object) -> dict[str, jwt.PyJWK]:
-    """Return the signing keys of a JWK set by their ids; those of unknown kinds are left out. Raises ValueError."""
+    """Return the signing keys of a JWK set by key id, skipping unsupported keys. Raises ValueError."""
     entries = document.get("keys") if isinstance(document, Mapping) else None
     if not isinstance(entries, list):
         raise ValueError("not a JWK set: it has no list of keys")
@@ -82,7 +83,7 @@ def parse_keys(document: object) -> dict[str, jwt.PyJWK]:
 
 
 class Verifier:
-    """Checks tokens of one issuer for one audience; `name_claim` has the principal's name."""
+    """Verifies the tokens of one issuer for one audience. The claim `name_claim` holds the principal's name."""
 
     def __init__(
         self,
@@ -94,9 +95,9 @@ class Verifier:
         key_is_missing: Callable[[], None] = lambda: None,
         objection: Callable[[str], str] = lambda _: "",
     ) -> None:
-        """`key_is_missing` is called for a token whose key nobody has seen: the issuer may have new ones.
+        """`key_is_missing` is called for a token with an unknown key id, because the issuer may have rotated its keys.
 
-        `objection` says why whom a token names may not log in, if there is a reason.
+        `objection` returns the reason why a principal may not authenticate, or an empty string.
         """
         assert audience, "without one, tokens for others would be taken"
         self._issuer = issuer
@@ -105,10 +106,10 @@ class Verifier:
         self._key_is_missing = key_is_missing
         self._objection = objection
         self.keys = keys
-        """Replaced as a whole when there are others."""
+        """The issuer's keys by id. Replaced as a whole when they change."""
 
     def verify(self, token: str, now: float) -> Identity:
-        """Return whom the token names. Raises TokenRefused. `now` is in seconds since the epoch."""
+        """Return the token's identity. `now` is in seconds since the epoch. Raises TokenRefused."""
         if len(token) > MAX_TOKEN_BYTES:
             raise TokenRefused(f"the token has {len(token)} bytes, more than {MAX_TOKEN_BYTES}")
         claims = self._claims(token)
@@ -141,7 +142,7 @@ class Verifier:
                 raise TokenRefused(
                     "the token is signed by a key that its issuer does not publish, or not yet: is it from another cluster?"
                 )
-            # The time is ours to check, by the caller's clock. The rest names what was expected.
+            # `verify` checks the time claims, because it must use the caller's clock.
             claims: dict[str, Any] = jwt.decode(
                 token,
                 key,
@@ -180,7 +181,7 @@ class OAuthExchange:
         self._now = now
 
     def step(self, token: bytes, /) -> Outcome:
-        """Take the only message that there is."""
+        """Process the client's only message."""
         match = _CLIENT_FIRST.fullmatch(token.decode("latin-1"))
         if match is None:
             return Failure("a first message that is not OAUTHBEARER")
@@ -200,9 +201,9 @@ class OAuthExchange:
 
 
 def answer_token_request(request: bytes, verifier: Verifier | None, now: float) -> bytes | None:
-    """Return the answer to an HTTP request for a token; None for one whose end has not arrived yet.
+    """Return the HTTP response to a token request, or None if the request is incomplete.
 
-    `request` is all that arrived, and whoever calls bounds it. `now` is in seconds since the epoch.
+    `request` holds all bytes received so far, and the caller limits its size. `now` is in seconds since the epoch.
     """
     head, end_of_head, body = request.partition(b"\r\n\r\n")
     if not end_of_head:

@@ -1,11 +1,11 @@
-"""SASL PLAIN: name and password in the clear, so only behind TLS.
+"""SASL PLAIN, which sends the name and password in clear text and is therefore safe only over TLS.
 
     message = [authzid] NUL authcid NUL passwd
 
-Passwords are checked against SCRAM keys, which takes a key derivation: the outcome is a `Check`. A name that no user
-has takes the same derivation.
+Passwords are verified against SCRAM keys. That needs a key derivation, so the outcome is a `Check`. An unknown name runs
+the same derivation, so that timing does not reveal which users exist.
 
-Source: RFC 4616; Kafka's `PlainSaslServer`, whose texts clients know.
+Source: RFC 4616; Kafka's `PlainSaslServer`, whose error messages are reused.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class PlainExchange:
         self._users = users
 
     def step(self, token: bytes, /) -> Outcome:
-        """Take the only message that there is."""
+        """Process the client's only message."""
         if len(token) > 2 * MAX_NAME_BYTES + MAX_PASSWORD_BYTES + 2:
             return Failure(
                 f"a token of {len(token)} bytes", "Authentication failed: the SASL/PLAIN response is too long"
@@ -61,7 +61,7 @@ def _check(found: FoundUser, password: str) -> Check:
         try:
             prepared = saslprep(password)
         except NotPreparableError:
-            prepared = password  # no user has it; the time is the same
+            prepared = password  # cannot match, but derive a key anyway to keep the timing equal
         correct = found.credential.verifies(prepared)
         if correct and found.known:
             return Success(found.name)

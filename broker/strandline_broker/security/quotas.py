@@ -1,25 +1,24 @@
-"""Client quotas as in Apache Kafka: who may use how much of a broker, and the delay for who uses more. Pure.
+"""Kafka's client quotas: finds the quota of a client, measures its usage and computes its delay. Pure.
 
-A quota belongs to a user, a client id, both together, or a default. Of all that name a client, the most specific counts,
-for each limit on its own:
+A quota applies to a user, a client id, both, or a default. For each limit, the most specific matching quota applies:
 
     1  user and client id               5  default user, default client id
     2  user, default client id          6  default user
     3  user                             7  client id
     4  default user, client id          8  default client id
 
-Clients share a quota as its entity says: all of a user's share his (3, 6), all with one client id share its (7, 8), and a
-default is no pool, but each user's or client id's own.
+The entity determines which clients share a quota. All clients of a user share a user quota (3, 6), and all clients with one
+client id share a client id quota (7, 8). A default is not a shared pool; it applies to each user or client id separately.
 
-What was used is counted over a window of ten whole seconds and the current one. Who used more than the window allows waits
-until the average is right again: at 1 MB/s, 12 MB in the first moment mean a delay of 2 s. Nothing is refused.
-The meter remembers the end of that pause, so that a client cannot escape it by reconnecting.
+Usage is measured over a window of ten full seconds plus the current one. A client that exceeds its quota is not rejected,
+but delayed until its average is back at the limit. At 1 MB/s, an initial burst of 12 MB causes a delay of 2 s. The meter
+records the end of that pause, so that a client cannot escape it by reconnecting.
 
-Fetched bytes are admitted before they are sent: a response that would exceed the quota is withheld and does not count.
+Fetched bytes are admitted before they are sent. A response that would exceed the quota is withheld and not counted.
 
-Partitions that are created and deleted are counted otherwise (KIP-599), because one request may be about thousands: a
-`Bucket` fills at the rate, up to what eleven seconds bring. Who empties it may do so once, and is refused until it has
-filled up again.
+Partition creations and deletions use a token bucket instead (KIP-599), because one request may affect thousands of
+partitions. A `Bucket` refills at the quota's rate and holds eleven seconds of tokens. A client may overdraw it once, and is
+then rejected until the balance is no longer negative.
 
 Source: Apache Kafka 4.2, `ClientQuotaManager`, `QuotaUtils`, `Rate`, `TokenBucket`. Times are arguments, in seconds of a
 monotonic clock.
@@ -33,21 +32,21 @@ from enum import StrEnum
 from typing import Any, Final, NamedTuple, TypeVar
 
 WHOLE_SECONDS: Final = 10
-"""In the window, beside the current second."""
+"""Full seconds in the window, in addition to the current second."""
 MAX_DELAY_S: Final = 600.0
-"""Longest pause of a connection. Kafka has no limit; but clients give up long before."""
+"""Longest pause of a connection. Kafka has no limit, but clients time out much earlier."""
 MAX_METERS: Final = 10_000
-"""Clients whose use is remembered, for each limit. Beyond, the one that came longest ago is forgotten."""
+"""Most meters per limit. Beyond this, the least recently requested meter is evicted."""
 MAX_QUOTAS: Final = 500
-"""Entities with quotas that Kafka clients may set: they stand in one object of the cluster store."""
+"""Most entities for which Kafka clients may set quotas. All of them are stored in a single object."""
 MAX_NAME_BYTES: Final = 512
-"""Length of the user and of the client id of a quota."""
+"""Longest user name or client id in a quota."""
 DEFAULT: Final = ""
-"""Stands for every user, or every client id, without a quota of its own."""
+"""The name of the default entity, which matches every user or client id without its own quota."""
 
 
 class Limit(StrEnum):
-    """What a quota limits, as Kafka's tools call it."""
+    """The kinds of quota, with the names that Kafka's tools use."""
 
     PRODUCE = "producer_byte_rate"
     FETCH = "consumer_byte_rate"
@@ -64,31 +63,31 @@ _FIELDS: Final = {
 
 
 class Entity(NamedTuple):
-    """Whom a quota is for; None where it does not look at the user, or at the client id."""
+    """The user and client id that a quota applies to. A field is None if the quota does not depend on it."""
 
     user: str | None = None
     client_id: str | None = None
 
     def labels(self) -> tuple[str, str]:
-        """Return user and client id as Kafka's tools show them, empty for what the quota does not look at."""
+        """Return the user and client id as Kafka's tools display them. An unused field is empty."""
         user, client_id = ("<default>" if name == DEFAULT else name or "" for name in self)
         return user, client_id
 
 
 class Quota(NamedTuple):
-    """The limits of one entity: per second on each broker, or percent of a processor's time."""
+    """The limits of one entity on each broker, as rates per second or as a percentage of one CPU."""
 
     entity: Entity
     limits: Mapping[Limit, float]
 
     @classmethod
     def from_object(cls, obj: Mapping[str, Any]) -> Quota:
-        """Read the JSON shape. Raises KeyError, TypeError, ValueError."""
+        """Parse the JSON form. Raises KeyError, TypeError or ValueError."""
         limits = {limit: _limit(obj[name]) for limit, name in _FIELDS.items() if obj.get(name) is not None}
         return cls(Entity(obj.get("user"), obj.get("clientId")), limits)
 
     def to_object(self) -> dict[str, Any]:
-        """Return the JSON shape."""
+        """Return the JSON form."""
         names = {"user": self.entity.user, "clientId": self.entity.client_id}
         return {
             **{key: name for key, name in names.items() if name is not None},
@@ -107,7 +106,7 @@ def _plain(value: float) -> int | float:
 
 
 class Meter:
-    """What one client, or several together, used of a limit within the window. `entity`: whose quota that is."""
+    """The usage within the window of the clients that share one limit. `entity` identifies their quota."""
 
     __slots__ = ("_now", "_past", "_samples", "_second", "_used_second", "entity", "limit", "paused_until")
 
@@ -122,7 +121,7 @@ class Meter:
         self.paused_until = 0.0
 
     def use(self, amount: float, now: float) -> float:
-        """Count what was used, and return for how many seconds the client has to pause."""
+        """Record usage, and return the client's pause in seconds."""
         delay_s = self._excess_s(amount, now)
         self._now += amount
         self._used_second = self._second
@@ -154,14 +153,14 @@ class Meter:
     def _move_to(self, second: int) -> None:
         samples = self._samples
         samples[self._second % WHOLE_SECONDS] = self._now
-        # Seconds in which nothing was used, as far as the window reaches.
+        # Clear the seconds without usage that are still inside the window.
         for empty in range(max(self._second + 1, second - WHOLE_SECONDS), second):
             samples[empty % WHOLE_SECONDS] = 0.0
         self._past, self._now, self._second = sum(samples), 0.0, second
 
 
 class Bucket:
-    """How many partitions one client, or several together, may still create and delete. `entity`: whose quota that is."""
+    """The token bucket for partition mutations of the clients that share one limit. `entity` identifies their quota."""
 
     __slots__ = ("_filled_at", "_left", "entity", "limit", "paused_until")
 
@@ -173,9 +172,9 @@ class Bucket:
         self.paused_until = 0.0
 
     def take(self, amount: float, now: float, *, strict: bool) -> float:
-        """Take something out, and return for how many seconds the client has to pause.
+        """Take `amount` tokens, and return the client's pause in seconds.
 
-        `strict`: nothing is taken out of a bucket that is overdrawn, and only then there is a pause.
+        If `strict` is set, an overdrawn bucket gives no tokens and returns a pause, and any other bucket returns 0.
         """
         left = self._left + (now - self._filled_at) * self.limit
         self._left, self._filled_at = min(left, self.limit * (WHOLE_SECONDS + 1)), now
@@ -192,7 +191,7 @@ _Kept = TypeVar("_Kept", Meter, Bucket)
 
 
 class QuotaBook:
-    """All quotas of a cluster, and the meters of those whom they limit."""
+    """The quotas of a cluster, and the meters of the clients that they limit."""
 
     def __init__(self, quotas: Iterable[Quota] = ()) -> None:
         self._limits: dict[Limit, dict[Entity, float]] = {limit: {} for limit in Limit}
@@ -201,7 +200,7 @@ class QuotaBook:
         self.replace(quotas)
 
     def replace(self, quotas: Iterable[Quota]) -> None:
-        """Take other quotas; of several for one entity the last counts. What was used stays counted."""
+        """Replace all quotas, keeping the recorded usage. If an entity has several quotas, the last one applies."""
         for limits in self._limits.values():
             limits.clear()
         for quota in quotas:
@@ -214,7 +213,7 @@ class QuotaBook:
             self._buckets.clear()
 
     def limits(self, limit: Limit) -> Mapping[Entity, float]:
-        """Return who has such a limit."""
+        """Return the value of this limit for each entity that has one."""
         return self._limits[limit]
 
     def meter(self, limit: Limit, user: str, client_id: str, aliases: Sequence[str] = ()) -> Meter | None:
@@ -233,7 +232,7 @@ class QuotaBook:
         users: Sequence[str],
         client_id: str,
     ) -> _Kept | None:
-        """Return the meter or bucket of a client, with the limit of the most specific quota that names it."""
+        """Return the meter or bucket of a client, set to the limit of the most specific matching quota."""
         limits = self._limits[limit]
         if not limits:
             return None
@@ -245,7 +244,7 @@ class QuotaBook:
                     if len(kept) >= MAX_METERS:
                         del kept[next(iter(kept))]
                     found = make()
-                kept[sharing] = found  # at the end: this one came last
+                kept[sharing] = found  # reinsert as the most recent entry
                 if value > found.limit:
                     found.paused_until = 0.0  # raising a quota ends the pause that the lower one caused
                 found.limit, found.entity = value, named
@@ -254,8 +253,8 @@ class QuotaBook:
 
 
 def _precedence(users: Sequence[str], client_id: str) -> list[tuple[Entity, Entity]]:
-    """Return the entities that name a client, the most specific first, each with the entity that shares its meter."""
-    # Names that are too long to have quotas are still told apart from those that have.
+    """Return the entities that match a client, most specific first, each with the entity that shares its meter."""
+    # Truncate to one more than the limit, so that an overlong name never matches a quota.
     users, client_id = [user[: MAX_NAME_BYTES + 1] for user in users], client_id[: MAX_NAME_BYTES + 1]
     both, whole_user, any_user = Entity(users[0], client_id), Entity(users[0]), Entity(None, client_id)
     return [

@@ -1,22 +1,22 @@
-"""SCRAM-SHA-256 and SCRAM-SHA-512, both sides: proof that client and server know the password, without sending it.
+"""Server and client for SCRAM-SHA-256 and SCRAM-SHA-512, which prove knowledge of a password without sending it.
 
     client first    n,[a=authzid],n=name,r=<client nonce>[,extensions]
     server first    r=<client nonce><server nonce>,s=<salt>,i=<iterations>
     client final    c=<base64 of the first message's header>,r=<both nonces>[,extensions],p=<proof>
     server final    v=<server signature>
 
-`ScramExchange` is the server. It refuses channel binding (no mechanism of Kafka's is a -PLUS one) and mandatory
-extensions, and ignores others; `tokenauth` asks for delegation tokens, which nobody has here. A name that no user has is
-answered with a made-up salt and fails at the end, as a wrong password does.
+`ScramExchange` is the server. It rejects channel binding (Kafka has no -PLUS mechanisms) and mandatory extensions, and
+ignores other extensions. `tokenauth` always fails, because delegation tokens are not supported. An unknown user gets a fake
+salt and fails at the last step, exactly like a wrong password.
 
-`ScramClient` is what a broker logs in to others with:
+Brokers use `ScramClient` to authenticate to each other:
 
     first() -> challenged(server first) -> final(keys) -> verify(server final)
 
-The caller derives the keys between `challenged` and `final`, because that takes milliseconds of CPU, and because they are
-the same for every login with the same salt.
+The caller derives the keys between `challenged` and `final`, because that takes milliseconds of CPU time and the keys can
+be reused for the same salt.
 
-Both are pure. No secret is part of a `repr` or an error.
+Both classes are pure. No `repr` or error message includes a secret.
 
 Source: RFC 5802, RFC 7677; Kafka's `ScramSaslServer`, `ScramMessages`.
 """
@@ -45,7 +45,7 @@ from strandline_broker.security.users import (
 )
 
 MAX_TOKEN_BYTES: Final = 4096
-# Brokers make longer ones.
+# Brokers generate longer salts than this.
 _MIN_SALT_BYTES: Final = 8
 NONCE_CHARACTERS: Final = 32
 _NONCE_ALPHABET: Final = string.ascii_letters + string.digits
@@ -73,7 +73,7 @@ _CLIENT_FINAL: Final = re.compile(
 
 
 class ScramExchange:
-    """See `exchange.Exchange`. `rng` makes the server's nonce."""
+    """See `exchange.Exchange`. `rng` generates the server's nonce."""
 
     __slots__ = ("_first_messages", "_found", "_header", "_mechanism", "_nonce", "_rng", "_users")
 
@@ -87,7 +87,7 @@ class ScramExchange:
         self._first_messages = ""
 
     def step(self, token: bytes, /) -> Outcome:
-        """Take the first message, then the final one."""
+        """Process the client's first or final message."""
         if len(token) > MAX_TOKEN_BYTES:
             return Failure(f"a token of {len(token)} bytes")
         try:
@@ -125,8 +125,8 @@ class ScramExchange:
         match = _CLIENT_FINAL.fullmatch(message)
         if match is None:
             return Failure("a final message that is not SCRAM")
-        # Not equality: librdkafka before 2.6.1 puts its own nonce in front once more, and Kafka takes that, too. It is
-        # safe: what was sent is signed, and it ends with a nonce that was never used before.
+        # librdkafka before 2.6.1 prepends its own nonce a second time, and Kafka accepts that. Comparing only the suffix is
+        # safe, because the whole message is signed and the suffix has never been used before.
         if not match["nonce"].endswith(self._nonce):
             return Failure("the final message has another nonce")
         if match["header"] != base64.b64encode(self._header.encode()).decode():
@@ -144,7 +144,7 @@ class ScramExchange:
 
 
 def _proves(mechanism: ScramMechanism, credential: ScramCredential, signed: bytes, proof: str) -> bool:
-    """Say whether the proof comes from somebody who knows the password (RFC 5802, section 3)."""
+    """Return whether the client's proof shows knowledge of the password (RFC 5802, section 3)."""
     stored_key = credential.stored_key
     signature = mechanism.hmac(stored_key, signed)
     try:
@@ -161,13 +161,13 @@ def _unescape(name: str) -> str:
     return name.replace("=2C", ",").replace("=3D", "=")
 
 
-class ScramRefused(Exception):  # noqa: N818 - what happened, not what is wrong with us
-    """The server's messages make no sense, or it does not know the password. The text quotes nothing of them."""
+class ScramRefused(Exception):  # noqa: N818 - an expected outcome, not a program error
+    """The server's message is malformed, or the server does not know the password. Never quotes the server's message."""
 
 
 @dataclass(frozen=True, slots=True)
 class ClientKeys:
-    """What a client needs of a password."""
+    """The keys that a client derives from its password."""
 
     client_key: bytes = field(repr=False)
     stored_key: bytes = field(repr=False)
@@ -175,9 +175,9 @@ class ClientKeys:
 
 
 def derive_client_keys(mechanism: ScramMechanism, password: str, salt: bytes, iterations: int) -> ClientKeys:
-    """Return the keys of a password, which has been through SASLprep (RFC 5802, section 3).
+    """Derive the client's keys from a password that has been prepared with SASLprep (RFC 5802, section 3).
 
-    Takes 0.4 (SHA-256) to 0.8 (SHA-512) microseconds of CPU per iteration, without the interpreter's lock.
+    Each iteration takes 0.4 (SHA-256) to 0.8 (SHA-512) microseconds of CPU time, with the GIL released.
     """
     salted = hashlib.pbkdf2_hmac(mechanism.hash_name, password.encode(), salt, iterations)
     client_key = mechanism.hmac(salted, b"Client Key")
@@ -185,7 +185,7 @@ def derive_client_keys(mechanism: ScramMechanism, password: str, salt: bytes, it
 
 
 class ScramClient:
-    """One login; the methods are called once each, in the order of the module's docstring."""
+    """The client side of one authentication. Call each method once, in the order given in the module docstring."""
 
     __slots__ = ("_bare", "_max_iterations", "_mechanism", "_nonce", "_server_first", "_signature")
 
@@ -197,10 +197,10 @@ class ScramClient:
         *,
         max_iterations: int = MAX_ITERATIONS,
     ) -> None:
-        """`rng` makes the nonce; a server that asks for more than `max_iterations` is refused."""
+        """`rng` generates the nonce. A server that demands more than `max_iterations` is rejected."""
         self._mechanism = mechanism
         self._max_iterations = max_iterations
-        # 190 random bits, of characters that all servers parse.
+        # 190 random bits, in characters that every server accepts.
         self._nonce = "".join(rng.choices(_NONCE_ALPHABET, k=NONCE_CHARACTERS))
         self._bare = f"n={name.replace('=', '=3D').replace(',', '=2C')},r={self._nonce}"
         self._server_first = ""
@@ -211,7 +211,7 @@ class ScramClient:
         return (_CLIENT_HEADER + self._bare).encode()
 
     def challenged(self, token: bytes) -> tuple[bytes, int]:
-        """Take the server's first message; return (salt, iterations) for the keys. Raises ScramRefused."""
+        """Process the server's first message, and return the salt and iteration count. Raises ScramRefused."""
         match = _SERVER_FIRST.fullmatch(_checked_text(token))
         if match is None:
             raise ScramRefused("the challenge is not SCRAM")
@@ -240,7 +240,7 @@ class ScramClient:
         return f"{unsigned},p={base64.b64encode(proof).decode()}".encode()
 
     def verify(self, token: bytes) -> None:
-        """Take the server's final message. Raises ScramRefused if the server does not know the password."""
+        """Verify the server's final message. Raises ScramRefused if the server does not know the password."""
         match = _SERVER_FINAL.fullmatch(_checked_text(token))
         if match is None:
             raise ScramRefused("the final message is not SCRAM")

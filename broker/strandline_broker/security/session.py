@@ -1,17 +1,17 @@
-"""The SASL state of one connection: handshake, tokens, authenticated, and again before the session ends.
+"""The SASL state machine of one connection, including re-authentication.
 
     NEW ----------handshake v1----------> TOKENS ------success------> AUTHENTICATED
      |                                      ^                          |
-     |                                      +---handshake (KIP-368)----+   only where sessions end
+     |                                      +---handshake (KIP-368)----+   only if the session expires
      +------------handshake v0----------> RAW_TOKENS (tokens without Kafka's headers; then the same)
 
-    any of them, on a failure -> FAILED: whoever runs this answers, waits for
-    `connection.failed.authentication.delay.ms`, and closes
+    any state, on a failure -> FAILED: the caller waits for
+    `connection.failed.authentication.delay.ms`, responds and closes
 
-A session that is over is not closed by time but by the next request that is not a handshake; `expired` says so. While a
-client authenticates again nothing but tokens is taken.
+An expired session is not closed by a timer. The caller checks `expired` and closes the connection at the next request that
+is not a handshake. During re-authentication, only tokens are accepted.
 
-Pure: the caller brings the time (seconds of a monotonic clock) and carries out what is answered.
+The state machine is pure. The caller supplies the time (monotonic seconds) and acts on the results.
 
 Source: KIP-43, KIP-152, KIP-368; Kafka's `SaslServerAuthenticator`, `KafkaChannel.maybeBeginServerReauthentication`.
 """
@@ -46,7 +46,7 @@ _REAUTHENTICATION_INTERVAL_S = 1.0
 
 
 class SessionState(Enum):
-    """Where a connection stands in the picture above."""
+    """The states in the module's diagram."""
 
     NEW = auto()
     TOKENS = auto()
@@ -57,31 +57,31 @@ class SessionState(Enum):
 
 @dataclass(frozen=True, slots=True)
 class HandshakeAnswer:
-    """What to answer to a SaslHandshake."""
+    """The response to a SaslHandshake."""
 
     error: ErrorCode
     mechanisms: Sequence[str] = ()
     closing: str | None = None
-    """Why the connection has to be closed, if it has."""
+    """The reason to close the connection, or None to keep it open."""
 
 
 @dataclass(frozen=True, slots=True)
 class TokenAnswer:
-    """What to answer to a token."""
+    """The response to a token."""
 
     error: ErrorCode = ErrorCode.NONE
     message: str | None = None
     token: bytes = field(default=b"", repr=False)
     session_lifetime_ms: int = 0
     closing: str | None = None
-    """Why the connection has to be closed, if it has."""
+    """The reason to close the connection, or None to keep it open."""
 
 
 class SaslSession:
     """The SASL state of one connection.
 
-    `new_exchange` returns the exchange of an enabled mechanism; `max_reauth_ms` 0 means that sessions end only where
-    what the client showed does, such as a token.
+    `new_exchange` creates the exchange for an enabled mechanism. If `max_reauth_ms` is 0, a session expires only when its
+    credential does, as an OAuth token can.
     """
 
     __slots__ = (
@@ -108,7 +108,7 @@ class SaslSession:
         self._reauthentication_began = float("-inf")
         self.state = SessionState.NEW
         self.name: str | None = None
-        """Who the client is, once that is known; authenticating again cannot change it."""
+        """The authenticated user's name. Re-authentication cannot change it."""
 
     @property
     def endless(self) -> bool:
@@ -121,11 +121,11 @@ class SaslSession:
         return self._mechanism
 
     def expired(self, now: float) -> bool:
-        """Whether the session is over, so that only a handshake may follow."""
+        """Return whether the session has expired, so that only a handshake may follow."""
         return now > self._ends
 
     def handshake(self, mechanism: str, *, version: int, now: float) -> HandshakeAnswer:
-        """Take a SaslHandshake; version 0 means that raw tokens follow."""
+        """Process a SaslHandshake. After version 0, the client sends raw tokens."""
         if self.state is SessionState.AUTHENTICATED:
             if not self._may_authenticate_again(now):
                 return HandshakeAnswer(ErrorCode.ILLEGAL_SASL_STATE)
@@ -144,7 +144,7 @@ class SaslSession:
                 f"SASL mechanism '{mechanism}' requested by client is not supported for re-authentication of "
                 f"mechanism '{self._mechanism}'"
             )
-            # As Kafka: the handshake succeeds, and the first token fails.
+            # As in Kafka, the handshake succeeds and the first token fails.
             self._exchange = _Refusal(text)
         else:
             self._mechanism = mechanism
@@ -156,7 +156,7 @@ class SaslSession:
         return self._ends < math.inf and now - self._reauthentication_began >= _REAUTHENTICATION_INTERVAL_S
 
     def token(self, token: bytes, *, now: float) -> TokenAnswer | Check:
-        """Take a token. After a `Check`, go on with `checked`."""
+        """Process a token. If the result is a `Check`, run it and pass its outcome to `checked`."""
         if self.state is SessionState.AUTHENTICATED:
             message = "SaslAuthenticate request received after successful authentication"
             return TokenAnswer(ErrorCode.ILLEGAL_SASL_STATE, message)
@@ -176,7 +176,7 @@ class SaslSession:
                 return self.checked(outcome, now=now)
 
     def checked(self, outcome: Success | Failure, *, now: float) -> TokenAnswer:
-        """Take the end of an exchange."""
+        """Process the final outcome of an exchange."""
         self._exchange = None
         if isinstance(outcome, Success) and self.name not in (None, outcome.name):
             message = f"Cannot change principals during re-authentication from User.{self.name}: User.{outcome.name}"
@@ -194,7 +194,7 @@ class SaslSession:
         self.name = outcome.name
         lifetime_s = min(outcome.lifetime_s, self._max_reauth_ms / 1000 if self._max_reauth_ms else math.inf)
         self._ends = now + lifetime_s
-        # Clients take 0 for a session that does not end.
+        # Report at least 1 ms, because 0 means that the session never expires.
         lifetime_ms = max(int(lifetime_s * 1000), 1) if lifetime_s < math.inf else 0
         return TokenAnswer(token=outcome.token, session_lifetime_ms=lifetime_ms)
 
@@ -219,9 +219,9 @@ def new_exchange(
     verifier: Verifier | None = None,
     now: Callable[[], float] = time.time,
 ) -> Exchange:
-    """Begin a login by one of `MECHANISMS`.
+    """Start an authentication with one of `MECHANISMS`.
 
-    `verifier` checks tokens; without one nobody has a right one. `now` returns seconds since the epoch.
+    `verifier` checks OAuth tokens; without it, all tokens are rejected. `now` returns seconds since the epoch.
     """
     if mechanism == OAUTHBEARER:
         if verifier is None:

@@ -1,4 +1,4 @@
-"""The users of a broker and their credentials, from the text of a users file.
+"""The users of a broker and their credentials, parsed from a users file.
 
     salt_secret: <base64, made by `strandline users add`>
     users:
@@ -8,26 +8,25 @@
       bob:
         password: for development only
 
-*Credentials.* What is kept of a password is of no use to log in with. PLAIN is verified against the same keys as SCRAM,
-so no clear password need lie on a disk. A clear `password` stands for credentials of every mechanism. No secret is part
-of a `repr` or of an error's text.
+*Credentials.* The stored keys are not sufficient to authenticate. PLAIN is verified against the same keys as SCRAM, so no
+clear-text password has to be stored. A clear-text `password` yields credentials for every mechanism. No `repr` or error
+message includes a secret.
 
-*Unknown names.* Nobody can find out which users exist: a name without credentials gets made-up ones, always the same for
-the same name, so that every exchange takes the same steps up to its end. What is made up depends on `salt_secret`;
-without it, on a secret of this process, and then salts that change with a restart tell unknown names from known ones.
+*Unknown names.* To hide which users exist, an unknown name gets a deterministic fake credential, so every exchange runs the
+same steps. Fake credentials are derived from `salt_secret`. Without it they are derived from a per-process secret, and an
+observer can recognize unknown names by salts that change after a restart.
 
-*SASLprep.* Names and passwords that look the same are the same. They must be in the form that SASLprep gives them:
-Kafka's clients send them as they are typed, others prepare them, and both must mean the same user. Unassigned code points
-are refused, as RFC 4013 demands of stored strings; names that clients send are compared with stored ones, so the same
-rule serves both.
+*SASLprep.* Stored names and passwords must already be in SASLprep form. Kafka's clients send them as typed and other
+clients prepare them, and both must match the same user. Unassigned code points are rejected, as RFC 4013 requires for
+stored strings. The same rule applies to the names that clients send, because they are compared with stored names.
 
-*Reserved names.* Every principal is `User:` and a name, whoever vouches for it. A name with `=` could be taken for the
-subject of a certificate, one with `system:` for an account of Kubernetes, `ANONYMOUS` for who did not log in, `*` for
-everybody, and names that begin with `__` are the brokers'. No new user gets such a name; one in a users file is left out.
+*Reserved names.* All authentication methods share the `User:` namespace. A name with `=` could be mistaken for a
+certificate subject, `system:...` for a Kubernetes account, `ANONYMOUS` for an unauthenticated client and `*` for the
+wildcard. Names that start with `__` belong to the brokers. New users cannot have these names, and such entries in a users
+file are skipped.
 
-*Brokers* log in to each other with SCRAM-SHA-256 as one user, whose password is the token that they share. The token is
-random and long, which is why PBKDF2's cost is at SCRAM's minimum: iterations slow down who guesses passwords that people
-choose, and a token of 256 random bits cannot be guessed at any speed.
+*Brokers* authenticate to each other with SCRAM-SHA-256 as a single user, whose password is their shared token. They use
+SCRAM's minimum iteration count, because iterations only protect guessable passwords and the token has 256 random bits.
 
 Everything here is pure.
 
@@ -53,16 +52,16 @@ from typing import Any, Final, NamedTuple
 from strandline_broker.yaml_text import TextError, load_documents, load_json
 
 MIN_ITERATIONS: Final = 4096
-"""As RFC 7677 and Kafka demand; fewer are refused."""
+"""The minimum that RFC 7677 and Kafka require."""
 MAX_ITERATIONS: Final = 1_000_000
-"""A bound on the time that a login with PLAIN can take, about half a second; Kafka's is 16,384."""
+"""Limits a PLAIN authentication to about half a second of CPU time. Kafka's limit is 16,384."""
 DEFAULT_ITERATIONS: Final = 4096
-"""As kafka-configs.sh takes without `iterations`."""
+"""The default of kafka-configs.sh."""
 MIN_SALT_BYTES: Final = 1
-"""Kafka's clients choose salts themselves, and Kafka takes any."""
+"""Kafka's clients choose their own salts, and Kafka accepts any length."""
 MAX_SALT_BYTES: Final = 64
 SALT_BYTES: Final = 16
-"""Length of the salts made here."""
+"""Length of generated salts."""
 
 _PROHIBITED: Final = (
     stringprep.in_table_c12,
@@ -79,7 +78,7 @@ _PROHIBITED: Final = (
 
 _RESERVED: Final = re.compile(r".*=.*|system:.*|__.*|ANONYMOUS|\*", re.DOTALL)
 MECHANISM_NUMBERS: Final = {1: "SCRAM-SHA-256", 2: "SCRAM-SHA-512"}
-"""Kafka's numbers of the mechanisms in requests about credentials (KIP-554)."""
+"""The wire values of the mechanisms in the SCRAM credential APIs (KIP-554)."""
 
 MAX_FILE_BYTES: Final = 16 * 1024 * 1024
 MAX_NAME_BYTES: Final = 255
@@ -92,7 +91,7 @@ BROKER_USER: Final = "__broker"
 
 
 class ScramMechanism(StrEnum):
-    """The SCRAM mechanisms that Kafka has."""
+    """The SCRAM mechanisms that Kafka supports."""
 
     SHA_256 = "SCRAM-SHA-256"
     SHA_512 = "SCRAM-SHA-512"
@@ -118,7 +117,7 @@ class ScramMechanism(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class ScramCredential:
-    """What a server keeps for one user and mechanism."""
+    """The stored credential of one user for one mechanism."""
 
     mechanism: ScramMechanism
     salt: bytes = field(repr=False)
@@ -127,12 +126,12 @@ class ScramCredential:
     server_key: bytes = field(repr=False)
 
     def verifies(self, password: str) -> bool:
-        """Say whether this is the (prepared) password. Takes milliseconds of CPU: keep it off the event loop."""
+        """Return whether the prepared password matches. Takes milliseconds of CPU time, so run it in a thread."""
         derived = derive(self.mechanism, password, self.salt, self.iterations)
         return hmac.compare_digest(derived.stored_key, self.stored_key)
 
     def to_mapping(self) -> dict[str, object]:
-        """Return the form of users files: binary values in base64."""
+        """Return the form used in users files, with binary values in base64."""
         return {
             "salt": base64.b64encode(self.salt).decode(),
             "iterations": self.iterations,
@@ -142,7 +141,7 @@ class ScramCredential:
 
     @classmethod
     def from_mapping(cls, mechanism: ScramMechanism, raw: object) -> ScramCredential:
-        """Check and convert what `to_mapping` returns. Raises ValueError with a text that quotes no value."""
+        """Parse the form that `to_mapping` returns. Raises ValueError with a message that quotes no value."""
         if not isinstance(raw, Mapping) or set(raw) != {"salt", "iterations", "stored_key", "server_key"}:
             raise ValueError(f"{mechanism}: needs salt, iterations, stored_key and server_key, nothing else")
         iterations = raw["iterations"]
@@ -165,9 +164,9 @@ class ScramCredential:
 
 
 def derive(mechanism: ScramMechanism, password: str, salt: bytes, iterations: int) -> ScramCredential:
-    """Return the credential of a password, which has been through SASLprep (RFC 5802, section 3).
+    """Derive the credential of a password that has been prepared with SASLprep (RFC 5802, section 3).
 
-    Takes 0.4 (SHA-256) to 0.8 (SHA-512) microseconds of CPU per iteration, without the interpreter's lock.
+    Each iteration takes 0.4 (SHA-256) to 0.8 (SHA-512) microseconds of CPU time, with the GIL released.
     """
     salted = hashlib.pbkdf2_hmac(mechanism.hash_name, password.encode(), salt, iterations)
     return from_salted_password(mechanism, salted, salt, iterations)
@@ -176,7 +175,7 @@ def derive(mechanism: ScramMechanism, password: str, salt: bytes, iterations: in
 def from_salted_password(
     mechanism: ScramMechanism, salted: bytes, salt: bytes, iterations: int
 ) -> ScramCredential:
-    """Return the credential of a password of which only the salted form is known, as Kafka's clients send it."""
+    """Derive a credential from a salted password, which is the form that Kafka's admin clients send."""
     client_key = mechanism.hmac(salted, b"Client Key")
     return ScramCredential(
         mechanism, salt, iterations, mechanism.hash(client_key), mechanism.hmac(salted, b"Server Key")
@@ -188,16 +187,16 @@ def _from_base64(mechanism: ScramMechanism, name: str, text: object) -> bytes:
         try:
             return base64.b64decode(text, validate=True)
         except (binascii.Error, ValueError):
-            pass  # told below, without the value
+            pass  # reported below, without the value
     raise ValueError(f"{mechanism}: {name} is not base64")
 
 
 class NotPreparableError(ValueError):
-    """The text holds characters that names and passwords must not hold. The message never quotes it."""
+    """The text has characters that SASLprep prohibits. The message never quotes the text."""
 
 
 def saslprep(text: str) -> str:
-    """Return the prepared form of `text`. Raises NotPreparableError; an empty result is one, too."""
+    """Return `text` in SASLprep form. Raises NotPreparableError if it is invalid or the result is empty."""
     if text.isascii() and text.isprintable():
         prepared = text
     else:
@@ -216,7 +215,7 @@ def saslprep(text: str) -> str:
 
 
 def _check_directions(text: str) -> None:
-    """Refuse text that mixes directions of writing (RFC 3454, section 6)."""
+    """Reject text that violates the rules for bidirectional characters (RFC 3454, section 6)."""
     if not any(map(stringprep.in_table_d1, text)):
         return
     if any(map(stringprep.in_table_d2, text)):
@@ -226,27 +225,27 @@ def _check_directions(text: str) -> None:
 
 
 class UsersError(ValueError):
-    """The users file cannot be used; the text has a line per problem and quotes no secret."""
+    """The users file is invalid. The message has one line per problem and quotes no secret."""
 
 
 class FoundUser(NamedTuple):
-    """What a login is checked against."""
+    """The credential to authenticate a name against."""
 
     name: str
     """The prepared name."""
     credential: ScramCredential
     known: bool
-    """Whether such a user exists; if not, the credential is made up and no login may succeed."""
+    """Whether the user exists. If not, the credential is fake and authentication must fail."""
     former: ScramCredential | None = None
-    """What is accepted as well, with the same salt and iterations: a secret that was replaced only just now."""
+    """A recently rotated credential that is still accepted. It has the same salt and iteration count."""
 
     def why_not(self) -> str:
-        """Say for the log why a login failed. Unknown names are left out: some people type passwords there."""
+        """Return the failure reason for the log. Unknown names are omitted, because they may be mistyped passwords."""
         return f"wrong password for user {self.name!r}" if self.known else "no such user"
 
 
 class Users:
-    """Users and credentials; never changes."""
+    """An immutable set of users and their credentials."""
 
     __slots__ = ("_common", "_credentials", "_secret", "clear_passwords")
 
@@ -259,7 +258,7 @@ class Users:
         self._credentials = credentials
         self._secret = secret
         self.clear_passwords = clear_passwords
-        """How many users have a clear password in the file."""
+        """Number of users that have a clear-text password in the file."""
         self._common = {mechanism: _most_common(credentials, mechanism) for mechanism in ScramMechanism}
 
     def __len__(self) -> int:
@@ -272,11 +271,11 @@ class Users:
         return name in self._credentials
 
     def missing_in(self, newer: Users) -> frozenset[str]:
-        """Return the names of those that `newer` does not have any more."""
+        """Return the names of the users that `newer` no longer has."""
         return frozenset(self._credentials.keys() - newer._credentials.keys())
 
     def without_reserved(self) -> tuple[Users, list[str]]:
-        """Return those whose names are their own, and the other names."""
+        """Return the users without reserved names, and the reserved names that were removed."""
         reserved = [name for name in self._credentials if is_reserved(name)]
         if not reserved:
             return self, []
@@ -284,18 +283,18 @@ class Users:
         return Users(left, self._secret, self.clear_passwords), reserved
 
     def joined_by(self, others: Users) -> Users:
-        """Return these and `others`, who win where both have a name."""
+        """Return the union with `others`, whose entries take precedence."""
         return Users({**self._credentials, **others._credentials}, self._secret, self.clear_passwords)
 
     def find(self, name: str, mechanism: ScramMechanism) -> FoundUser:
-        """Return what a login by `mechanism` is checked against, for any name."""
+        """Return the credential for a name and mechanism, which is fake if the user has none."""
         prepared = _prepare(name)
         made_up = self._make_up(mechanism, name)
         credential = self._credentials.get(prepared, {}).get(mechanism)
         return FoundUser(prepared, credential or made_up, credential is not None)
 
     def find_for_plain(self, name: str) -> FoundUser:
-        """Return what a login by PLAIN is checked against: SCRAM-SHA-256 if the user has it, for it is cheaper."""
+        """Return the credential to verify PLAIN against, preferring the mechanism that most users have."""
         mechanism, other = ScramMechanism.SHA_256, ScramMechanism.SHA_512
         if self._common[mechanism].users < self._common[other].users:
             mechanism, other = other, mechanism
@@ -317,7 +316,7 @@ class Users:
 
 
 class _Common(NamedTuple):
-    """What most credentials of a mechanism have, so that made-up ones do not stand out."""
+    """The most common parameters of a mechanism's credentials. Fake credentials copy them."""
 
     iterations: int
     salt_bytes: int
@@ -334,13 +333,13 @@ def _most_common(
             shapes[credential.iterations, len(credential.salt)] += 1
     if not shapes:
         return _Common(DEFAULT_ITERATIONS, SALT_BYTES, 0)
-    # The smallest of the most frequent: the answer must not depend on the order of the file.
+    # Break ties by value, so that the result does not depend on the order of the file.
     iterations, salt_bytes = min(shapes, key=lambda shape: (-shapes[shape], shape))
     return _Common(iterations, salt_bytes, shapes.total())
 
 
 def made_up_bytes(secret: bytes, mechanism: ScramMechanism, use: str, name: str) -> bytes:
-    """Return 64 bytes that look random and are always the same for the same arguments."""
+    """Return 64 deterministic pseudorandom bytes for these arguments."""
     return hmac.digest(secret, f"{mechanism}\0{use}\0{name}".encode(errors="surrogatepass"), "sha512")
 
 
@@ -348,16 +347,16 @@ def _prepare(name: str) -> str:
     try:
         return saslprep(name)
     except NotPreparableError:
-        return name  # no user is named so
+        return name  # cannot match any stored name
 
 
 # --- the file -----------------------------------------------------------------------------------------------
 
 
 def parse_document(text: str, *, is_json: bool = False) -> dict[str, Any]:
-    """Return the mapping that a users file holds; without `users` if it says nothing of them, as an emptied file does.
+    """Parse a users file into a mapping, which lacks the key `users` if the file is empty or has no such value.
 
-    Raises UsersError, whose text quotes no content: it could be a password.
+    Raises UsersError. The message never quotes the content, which could be a password.
     """
     try:
         documents = [load_json(text, quote=False)] if is_json else load_documents(text, quote=False)
@@ -377,9 +376,9 @@ def parse_document(text: str, *, is_json: bool = False) -> dict[str, Any]:
 
 
 def users_of(document: Mapping[str, Any], spare_secret: bytes) -> Users:
-    """Return the users of a document; `spare_secret` stands in for a missing `salt_secret`.
+    """Return the users of a document. `spare_secret` is used if the document has no `salt_secret`.
 
-    Derives keys for clear passwords, milliseconds each: keep it off the event loop. Raises UsersError.
+    Deriving keys takes milliseconds per clear-text password, so run this in a thread. Raises UsersError.
     """
     problems: list[str] = []
     secret = spare_secret
@@ -402,7 +401,7 @@ def users_of(document: Mapping[str, Any], spare_secret: bytes) -> Users:
 
 
 def secret_of(document: Mapping[str, Any]) -> bytes | None:
-    """Return the secret that made-up salts depend on, None where the file has none. Raises UsersError."""
+    """Return the document's `salt_secret`, or None if it has none. Raises UsersError."""
     text = document.get(_SECRET)
     if text is None:
         return None
@@ -416,7 +415,7 @@ def secret_of(document: Mapping[str, Any]) -> bytes | None:
 
 
 def check_name(name: object) -> None:
-    """Raise ValueError if no user can be named so."""
+    """Raise ValueError if `name` is not a valid user name."""
     if not isinstance(name, str):
         raise ValueError("a name must be text: put it in quotes")
     try:
@@ -432,12 +431,12 @@ def check_name(name: object) -> None:
 
 
 def is_reserved(name: str) -> bool:
-    """Say whether a name could be taken for somebody else's principal."""
+    """Return whether a name could be mistaken for a principal of another kind."""
     return _RESERVED.fullmatch(name) is not None
 
 
 def check_new_name(name: object) -> str:
-    """Return the name of a new user. Raises ValueError if nobody can be named so, or nobody may."""
+    """Return the name of a new user. Raises ValueError if it is invalid or reserved."""
     check_name(name)
     assert isinstance(name, str)
     if is_reserved(name):
@@ -449,9 +448,9 @@ def check_new_name(name: object) -> str:
 
 
 def stored_users(entries: Iterable[tuple[str, Mapping[str, Any]]], secret: bytes) -> tuple[Users, list[str]]:
-    """Return users from names and credentials in the form of users files, and what is wrong with those left out.
+    """Return the valid users among (name, credentials) entries, and a message for each invalid entry.
 
-    `secret` is what made-up salts depend on.
+    The credentials have the form used in users files. Fake credentials are derived from `secret`.
     """
     credentials, problems = {}, []
     for name, entry in entries:
@@ -464,7 +463,7 @@ def stored_users(entries: Iterable[tuple[str, Mapping[str, Any]]], secret: bytes
 
 
 def check_password(password: object) -> str:
-    """Return a password that clients of all kinds can log in with; raises ValueError without quoting it."""
+    """Return `password` if every client can authenticate with it. Raises ValueError, which never quotes it."""
     if password is None:
         raise ValueError("the password is missing")
     if not isinstance(password, str):
@@ -508,12 +507,12 @@ BROKER_MECHANISM: Final = ScramMechanism.SHA_256
 
 
 class BrokerUsers(Users):
-    """The only user that a listener between brokers knows, who may also prove to know the token before this one."""
+    """The single user of the inter-broker listener. During a rotation it also accepts the previous token."""
 
     __slots__ = ("_former",)
 
     def __init__(self, tokens: Sequence[str], salt: bytes, spare_secret: bytes) -> None:
-        """`tokens` are the one that counts, and the one before it while that is accepted. Takes 2 ms of CPU for each."""
+        """`tokens` holds the current token and, during a rotation, the previous one. Each takes 2 ms of CPU time."""
         credential, *former = (derive(BROKER_MECHANISM, token, salt, MIN_ITERATIONS) for token in tokens)
         super().__init__({BROKER_USER: {BROKER_MECHANISM: credential}}, spare_secret)
         self._former = former[0] if former else None

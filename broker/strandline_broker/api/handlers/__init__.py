@@ -1,1 +1,1 @@
-"""One handler per API key: this folder's listing is the support matrix."""
+"""One handler module per API key. The directory listing is the support matrix."""

@@ -25,7 +25,7 @@ _FIRST_WITH_FENCED = 2
 
 
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
-    """Add the partition with a group's offsets to a transaction."""
+    """Add a group's partition of `__consumer_offsets` to a transaction."""
     body = request.body
     try:
         broker.access.check(request.connection, WRITE_TRANSACTIONAL_ID, body.transactional_id)

@@ -2,9 +2,9 @@
 
 Differences from Kafka: on the inter-broker listener, a topic name may include the topic id (`TxnPartition`).
 
-Version notes: up to v3 clients send it, for one transaction: all partitions are added, or none. From v4 on brokers do, for
-several at once, to add partitions or only to ask whether they belong to the open transaction (KIP-890). v2 PRODUCER_FENCED,
-v3 flexible, v5 TRANSACTION_ABORTABLE.
+Version notes: clients send v0-3 for one transaction, and either all partitions are added or none. Brokers send v4 and later
+for several transactions, to add partitions or only to verify them (KIP-890). v2 PRODUCER_FENCED, v3 flexible, v5
+TRANSACTION_ABORTABLE.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _CodeOf = Callable[[str, int], ErrorCode]
 
 
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
-    """Add partitions to open transactions, or look whether they are in them."""
+    """Add partitions to open transactions, or verify that they were added."""
     if request.version < _FIRST_OF_BROKERS:
         return await _add_for_client(broker, request)
     try:

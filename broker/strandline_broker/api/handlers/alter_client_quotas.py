@@ -1,7 +1,7 @@
 """AlterClientQuotas (key 49), versions 0-1 (KIP-546).
 
-Differences from Kafka: quotas of IP addresses are refused with INVALID_REQUEST. POLICY_VIOLATION refuses quotas for more
-than 500 users and client ids, names of more than 512 bytes, those that a User resource declares, and every change unless
+Differences from Kafka: IP quotas are rejected with INVALID_REQUEST. POLICY_VIOLATION is returned for more than 500
+entities, for names longer than 512 bytes, for quotas that a User resource declares, and for every change unless
 `Cluster.spec.kafkaAdmin` is `All`.
 
 Version notes: v1 flexible.
@@ -30,7 +30,7 @@ _Change = tuple[Entity, dict[Limit, float | None]]
 
 
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
-    """Set and remove quotas; an entity gets all that is asked for, or nothing."""
+    """Set and remove quotas. The changes to each entity are atomic."""
     body = request.body
     try:
         broker.access.check(request.connection, ALTER_CLUSTER_CONFIGS)
@@ -74,7 +74,7 @@ def _read(entry: Any, declared: Mapping[Entity, str]) -> _Change | KafkaError:
 
 
 def _read_entity(parts: Any) -> Entity:
-    """Return whom a change is about. Raises KafkaError."""
+    """Parse the entity of a change. Raises KafkaError."""
     names: dict[str, str] = {}
     for part in parts:
         kind, name = part.entity_type, part.entity_name
@@ -100,7 +100,7 @@ def _read_entity(parts: Any) -> Entity:
 
 
 def _read_limit(op: Any) -> tuple[Limit, float | None]:
-    """Return a limit, None to remove it. Raises KafkaError."""
+    """Parse an operation into a limit and its value, which is None for a removal. Raises KafkaError."""
     if op.key not in [*Limit]:
         served = ", ".join(Limit)
         raise KafkaError(

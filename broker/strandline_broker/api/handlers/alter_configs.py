@@ -1,7 +1,7 @@
 """AlterConfigs (key 33), versions 0-2.
 
-Replaces the whole configuration of a resource: keys that are not named go back to their defaults. Deprecated
-in favour of IncrementalAlterConfigs.
+Replaces the whole configuration of a resource, so omitted keys revert to their defaults. Deprecated in favour of
+IncrementalAlterConfigs.
 
 Differences from Kafka: the same as for IncrementalAlterConfigs.
 

@@ -1,14 +1,14 @@
 """AlterPartitionReassignments (key 45), versions 0-1 (KIP-455).
 
-Differences from Kafka: the operator copies at most `reassignment.max.partitions` partitions at once; the others are
-listed as in progress and begin later. The Topic's `spec.replicas` follows once all partitions have the same number
-of replicas, unless that number is below the Topic's `min.insync.replicas`. INVALID_REPLICA_ASSIGNMENT rejects brokers that
-leave the Cluster, or that it cordons or drains. While a broker of an older version has a Lease, it also rejects a request
-that would leave partitions with different numbers of replicas, or with fewer than `min.insync.replicas`. POLICY_VIOLATION
-rejects another number for internal topics, more replicas than the brokers may hold, and topics that
+Differences from Kafka: the operator copies at most `reassignment.max.partitions` partitions at once; the others are listed
+as in progress and start later. The Topic's `spec.replicas` is updated once all partitions have the same number of replicas,
+unless that number is below the Topic's `min.insync.replicas`. INVALID_REPLICA_ASSIGNMENT is returned for brokers that are
+being removed, cordoned or drained. While a broker of an older version has a Lease, it is also returned if partitions would
+end up with different numbers of replicas, or with fewer than `min.insync.replicas`. POLICY_VIOLATION is returned for
+changing the replication factor of an internal topic, for more replicas than the brokers may hold, and for topics that
 `Cluster.spec.kafkaAdmin` protects. A cancellation restores the original order of the replicas.
 
-Version notes: v1 whether the number of replicas may change (KIP-860).
+Version notes: v1 can forbid changes of the replication factor (KIP-860).
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from strandline_broker.cluster.view import TopicView
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.wire.apis import ApiKey
 
-# The replicas that a client asks for, by partition; None takes a reassignment back.
+# The requested replicas by partition index. None cancels a reassignment.
 Wishes = Mapping[int, Sequence[int] | None]
 Results = dict[int, KafkaError | None]
 
@@ -61,7 +61,7 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         }
     rows = []
     for topic in body.topics:
-        await asyncio.sleep(0)  # other connections get their turn between two topics
+        await asyncio.sleep(0)  # yield to other connections between topics
         wishes = {wish.partition_index: wish.replicas for wish in topic.partitions}
         results = await _change(broker, topic.name, wishes, may_change_factor=may_change_factor)
         rows.append({"name": topic.name, "partitions": [_row(n, results[n]) for n in wishes]})
@@ -104,7 +104,7 @@ async def _change(broker: BrokerApi, name: str, wishes: Wishes, *, may_change_fa
 def _refusal(
     broker: BrokerApi, topic: TopicView, number: int, target: Sequence[int] | None
 ) -> KafkaError | None:
-    """Return what is wrong with one wish whatever else is asked for."""
+    """Validate the target of one partition, independently of the rest of the request."""
     state = topic.partition(number)
     if state is None:
         message = f"Unable to find partition {topic.topic_name}:{number}."
@@ -124,7 +124,7 @@ def _not_in_progress() -> KafkaError:
 
 
 def _decide(target: Sequence[int] | None, factor: int | None) -> DecidePartition:
-    """Return the change of one partition. `factor` is the `spec.replicas` that another number of replicas overrides."""
+    """Return the callback that reassigns one partition. `factor` is the `spec.replicas` that it may override."""
 
     def decide(part: PartitionSet, number: int) -> PartitionState:
         state = part.partition(number)
@@ -158,7 +158,7 @@ def _resized(topic: TopicView, wishes: Wishes) -> dict[int, tuple[int, int]]:
 
 
 def _factor_changes(topic: TopicView, wishes: Wishes) -> Results:
-    """Return the errors for a client that forbids another number of replicas. As in Kafka, it may always cancel."""
+    """Return the errors for a request that forbids replication factor changes. As in Kafka, it may always cancel."""
     return {
         number: KafkaError(
             ErrorCode.INVALID_REPLICATION_FACTOR, f"The replication factor is changed from {old} to {new}"

@@ -1,8 +1,8 @@
 """AlterReplicaLogDirs (key 34), versions 1-2.
 
-Differences from Kafka: a broker has one directory, so nothing ever moves. A replica can be moved to the directory
-that it is in; any other is not found. For a replica that is not there yet the answer is REPLICA_NOT_AVAILABLE, as in
-Kafka, and the directory is not remembered.
+Differences from Kafka: a broker has a single log directory, so replicas never move. Naming the current directory succeeds,
+and any other returns LOG_DIR_NOT_FOUND. A replica that does not exist yet returns REPLICA_NOT_AVAILABLE, as in Kafka, but
+the directory is not remembered.
 
 Version notes: v2 flexible.
 """
@@ -22,7 +22,7 @@ KEY = ApiKey.ALTER_REPLICA_LOG_DIRS
 
 
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
-    """Answer for every replica that was named; one that is named twice has the answer for the later directory."""
+    """Return a result for each named replica. If a replica is named twice, the later directory determines it."""
     refusal = broker.access.refusal(request.connection, ALTER_CLUSTER)
     directories = {directory.path: directory for directory in await broker.describe_log_dirs()}
     answers: defaultdict[str, dict[int, ErrorCode]] = defaultdict(dict)

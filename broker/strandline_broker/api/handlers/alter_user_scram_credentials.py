@@ -1,9 +1,9 @@
 """AlterUserScramCredentials (key 51), version 0 (KIP-554).
 
-Differences from Kafka: reserved names (`security.users`) and those that SASLprep would change are refused with
-UNACCEPTABLE_CREDENTIAL, since clients could not log in by them, or as somebody else. POLICY_VIOLATION refuses users that a
-User resource declares, more users than the cluster store takes, and everything with `kafkaAdmin: None`. When a user's last
-credential is removed, its connections end.
+Differences from Kafka: reserved names (`security.users`) and names that SASLprep would change are rejected with
+UNACCEPTABLE_CREDENTIAL, because clients could not authenticate with them or would get another principal. POLICY_VIOLATION
+is returned for users that a User resource declares, for more users than the cluster store can hold, and for every request
+under `kafkaAdmin: None`. Removing a user's last credential closes that user's connections.
 
 Version notes: v0 flexible.
 """
@@ -41,17 +41,17 @@ from strandline_broker.wire.apis import ApiKey
 KEY = ApiKey.ALTER_USER_SCRAM_CREDENTIALS
 
 MAX_ITERATIONS = 16_384
-"""As in Kafka: logins with PLAIN cost the broker so much work each."""
+"""Kafka's limit. The broker runs this many iterations for each PLAIN authentication."""
 MAX_USERS = 1_000
-"""Users that one request may change."""
+"""Most users that one request may change."""
 NO_USERS = "the brokers of this Cluster keep no users: add a listener with `authentication: {type: scram-sha-512}` to it"
 
-# By user: the new credential of each mechanism, None to remove it.
+# The new credential by user and mechanism. None removes the credential.
 _Changes = dict[str, dict[str, Mapping[str, Any] | None]]
 
 
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
-    """Set and remove credentials; a user gets all that is asked for, or nothing."""
+    """Set and remove credentials. The changes to each user are atomic."""
     body = request.body
     asked = Counter((change.name, change.mechanism) for change in (*body.deletions, *body.upsertions))
     names = dict.fromkeys(name for name, _ in asked)
@@ -98,7 +98,7 @@ def _mechanism_of(change: Any) -> ScramMechanism:
 
 
 def _new_credential(mechanism: ScramMechanism, change: Any) -> Mapping[str, Any]:
-    """Return what is kept of a new password. Raises KafkaError."""
+    """Validate an upsertion and return the credential to store. Raises KafkaError."""
     try:
         check_new_name(change.name)
         if change.iterations < MIN_ITERATIONS:
@@ -117,7 +117,7 @@ def _new_credential(mechanism: ScramMechanism, change: Any) -> Mapping[str, Any]
 
 
 async def _write(broker: BrokerApi, changes: _Changes) -> dict[str, KafkaError]:
-    """Write the changes in one go; return who is refused. Raises KafkaError for all of them."""
+    """Store all changes in one write, and return the errors by user. Raises KafkaError if the whole write fails."""
     refusals: dict[str, KafkaError] = {}
 
     def decide(entries: Mapping[str, UserEntry]) -> dict[str, UserEntry | None]:

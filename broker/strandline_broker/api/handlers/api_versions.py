@@ -1,13 +1,13 @@
 """ApiVersions (key 18), versions 0-4.
 
-Differences from Kafka: of the cluster's features (KIP-584) only `transaction.version` is there, and nobody sets its level:
-it is the highest that every broker has. So clients use classic groups. Requests of unknown versions are answered in
-version 0 with the full list.
+Differences from Kafka: `transaction.version` is the only feature (KIP-584), so clients use classic consumer groups. Its
+level cannot be set; it is the highest that all brokers support. A request of an unknown version gets a v0 response with the
+full API list.
 
-Version notes: v3 flexible, names the client's software (checked, else INVALID_REQUEST) and shows features; v4
-also shows features whose lowest level is 0.
+Version notes: v3 flexible, client software name and version (INVALID_REQUEST if malformed) and features; v4 includes
+features whose minimum level is 0.
 
-Takes frames, not decoded requests: it is the first request of every connection, and its answer rarely changes.
+This is a frame handler, because every connection starts with this request and the response rarely changes.
 """
 
 from __future__ import annotations
@@ -41,9 +41,9 @@ _UNKNOWN_VERSION = -1
 
 
 def features(view: ClusterCache) -> Features:
-    """Return what the brokers of a cluster can do together.
+    """Return the features that all brokers of the cluster support.
 
-    The epoch rises whenever a broker starts, and only then the features may change; all brokers say the same.
+    Features change only when a broker starts, which also increases the epoch. All brokers compute the same epoch.
     """
     level = transaction_version(view)
     return Features(
@@ -54,7 +54,7 @@ def features(view: ClusterCache) -> Features:
 
 
 class ApiVersionsHandler:
-    """Answers from cached bytes, one frame per version."""
+    """Responds from cached bytes, with one frame per version."""
 
     def __init__(self, broker: BrokerApi) -> None:
         self._broker = broker
@@ -62,7 +62,7 @@ class ApiVersionsHandler:
         self._seen = -1
 
     def handle(self, connection: Connection, header: RequestHeader, frame: memoryview) -> bytes:
-        """Answer a request of any version. Raises DecodeError."""
+        """Handle a request of any version. Raises DecodeError."""
         version = header.api_version
         software = decode_api_versions(frame, header.body_offset, version)
         ranges = self._broker.registry.ranges
@@ -85,4 +85,4 @@ class ApiVersionsHandler:
         return with_correlation_id(cached, header.correlation_id)
 
     def close(self) -> None:
-        """Nothing is under way here."""
+        """Do nothing, because this handler has no background work."""

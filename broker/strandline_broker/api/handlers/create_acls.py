@@ -1,7 +1,7 @@
 """CreateAcls (key 30), versions 1-3.
 
-Differences from Kafka: rules of a host that is no IP address are refused with INVALID_REQUEST, because they could never
-apply. Clients may make 10,000 rules; more are refused with POLICY_VIOLATION, and so is every rule unless
+Differences from Kafka: an ACL whose host is not an IP address or `*` is rejected with INVALID_REQUEST, because it could
+never match. POLICY_VIOLATION is returned if clients would have more than 10,000 ACLs, and for every ACL unless
 `Cluster.spec.kafkaAdmin` is `All`.
 
 Version notes: v2 flexible, v3 resource type User (KIP-373).
@@ -32,7 +32,7 @@ KEY = ApiKey.CREATE_ACLS
 
 
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
-    """Store the rules that make sense; refuse each other one."""
+    """Store the valid ACLs, and return an error for each invalid one."""
     creations = request.body.creations
     try:
         broker.access.check(request.connection, ALTER_CLUSTER)

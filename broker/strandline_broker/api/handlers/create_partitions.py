@@ -1,12 +1,12 @@
 """CreatePartitions (key 37), versions 0-3.
 
-Differences from Kafka: the answer comes when the new partitions have leaders, or with the operator's reason for
-refusing them. POLICY_VIOLATION refuses internal topics, topics that `Cluster.spec.kafkaAdmin` protects, and more
-partitions than the cluster may have. While a topic is being reassigned the answer is REASSIGNMENT_IN_PROGRESS, as in
-Kafka before KRaft. A manual assignment becomes an annotation of the Topic; it must not name brokers that leave the
-Cluster, or that it cordons or drains (INVALID_REPLICA_ASSIGNMENT).
+Differences from Kafka: the response is sent when the new partitions have leaders, or when the operator rejects them.
+POLICY_VIOLATION is returned for internal topics, for topics that `Cluster.spec.kafkaAdmin` protects, and for exceeding the
+cluster's partition limit. A topic that is being reassigned returns REASSIGNMENT_IN_PROGRESS, as in Kafka before KRaft. A
+manual assignment is stored as an annotation of the Topic, and must not name brokers that are being removed, cordoned or
+drained (INVALID_REPLICA_ASSIGNMENT).
 
-Version notes: v2 flexible, v3 refuses who is over its quota (KIP-599).
+Version notes: v2 flexible, v3 THROTTLING_QUOTA_EXCEEDED (KIP-599).
 """
 
 from __future__ import annotations
@@ -32,12 +32,12 @@ from strandline_broker.wire.apis import ApiKey
 KEY = ApiKey.CREATE_PARTITIONS
 
 MAX_TOPICS = 5_000
-"""Topics that one request may grow."""
+"""Most topics that one request may change."""
 _AT_ONCE = 16
 
 
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
-    """Grow topics, each on its own."""
+    """Add partitions to each topic independently."""
     body = request.body
     timeout_s = min(max(request.timeout_ms, 0), broker.config.request_timeout_max_ms) / 1000
     deadline = asyncio.get_running_loop().time() + timeout_s
@@ -64,7 +64,7 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
 
     async def one(wish: Any) -> dict[str, Any]:
         async with gate:
-            await asyncio.sleep(0)  # other connections get their turn between two topics
+            await asyncio.sleep(0)  # yield to other connections between topics
             try:
                 await _grow(broker, request, wish, room, deadline)
             except KafkaError as refusal:

@@ -1,13 +1,13 @@
 """CreateTopics (key 19), versions 2-7.
 
-Differences from Kafka: the answer comes when the partitions have leaders, or with the operator's reason for refusing
-the Topic. As many brokers must be alive as the topic has replicas, and `min.insync.replicas` may not be above that
-number. `Cluster.spec.kafkaAdmin: None` refuses the request with POLICY_VIOLATION; so do more partitions than the
-cluster may have. A manual assignment becomes an annotation of the Topic; it must not name brokers that leave the
-Cluster, or that it cordons or drains (INVALID_REPLICA_ASSIGNMENT).
+Differences from Kafka: the response is sent when the partitions have leaders, or when the operator rejects the Topic. The
+replication factor must not exceed the number of live brokers, and `min.insync.replicas` must not exceed the replication
+factor. POLICY_VIOLATION is returned under `Cluster.spec.kafkaAdmin: None`, and for exceeding the cluster's partition limit.
+A manual assignment is stored as an annotation of the Topic, and must not name brokers that are being removed, cordoned or
+drained (INVALID_REPLICA_ASSIGNMENT).
 
-Version notes: v4 lets partitions and factor default (-1), v5 answers with the configuration, v6 refuses who is
-over its quota (KIP-599), v7 answers with the topic id.
+Version notes: v4 default partition count and replication factor (-1), v5 returns the configuration, v6
+THROTTLING_QUOTA_EXCEEDED (KIP-599), v7 returns the topic id.
 """
 
 from __future__ import annotations
@@ -35,12 +35,12 @@ from strandline_broker.wire.apis import ApiKey
 KEY = ApiKey.CREATE_TOPICS
 
 MAX_TOPICS = 5_000
-"""Topics that one request may create; Kafka's bound (10,000 metadata records) allows about as many."""
+"""Most topics that one request may create. Kafka's limit of 10,000 metadata records allows about as many."""
 _AT_ONCE = 16
 
 
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
-    """Create topics, each on its own."""
+    """Create each topic independently."""
     timeout_s = min(max(request.timeout_ms, 0), broker.config.request_timeout_max_ms) / 1000
     deadline = asyncio.get_running_loop().time() + timeout_s
     if len(request.body.topics) > MAX_TOPICS:
@@ -84,7 +84,7 @@ async def _create(
 ) -> dict[str, Any]:
     try:
         async with gate:
-            await asyncio.sleep(0)  # other connections get their turn between two topics
+            await asyncio.sleep(0)  # yield to other connections between topics
             plan = _plan(broker, request, wish)
             check_room(room, plan.partitions, plan.replicas)
         topic_id = None

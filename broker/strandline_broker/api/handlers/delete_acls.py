@@ -1,7 +1,7 @@
 """DeleteAcls (key 31), versions 1-3.
 
-Differences from Kafka: rules of User objects are not deleted, and answered with POLICY_VIOLATION; so is every request
-unless `Cluster.spec.kafkaAdmin` is `All`.
+Differences from Kafka: ACLs that a User resource declares are not deleted and return POLICY_VIOLATION. So does every
+request unless `Cluster.spec.kafkaAdmin` is `All`.
 
 Version notes: v2 flexible, v3 resource type User (KIP-373).
 """
@@ -25,7 +25,7 @@ KEY = ApiKey.DELETE_ACLS
 
 
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
-    """Delete the rules that any of the filters matches; answer for each filter on its own."""
+    """Delete the ACLs that match any filter, and return a result for each filter."""
     filters = request.body.filters
     try:
         broker.access.check(request.connection, ALTER_CLUSTER)

@@ -1,7 +1,7 @@
 """DeleteGroups (key 42), versions 0-2 (KIP-229).
 
-Differences from Kafka: `Cluster.spec.kafkaAdmin: None` refuses the request with POLICY_VIOLATION. A group that is
-named twice is deleted once.
+Differences from Kafka: `Cluster.spec.kafkaAdmin: None` rejects the request with POLICY_VIOLATION. A group that is named
+twice is deleted once.
 
 Version notes: v2 flexible.
 """

@@ -1,9 +1,8 @@
 """DeleteRecords (key 21), versions 0-2.
 
-Differences from Kafka: the answer comes when the new log start is durable on every live replica and, for a tiered
-partition, in the bucket. While the bucket is away, the request times out. The broker waits for at least a second,
-even if the client asks for less. `Cluster.spec.kafkaAdmin` decides in which topics clients may delete records
-(POLICY_VIOLATION).
+Differences from Kafka: the response is sent when the new log start offset is durable on every live replica and, for a
+tiered partition, in the bucket. The request times out while the bucket is unavailable. The broker waits for at least one
+second, even if the client's timeout is shorter. Topics that `Cluster.spec.kafkaAdmin` protects return POLICY_VIOLATION.
 
 Version notes: v2 flexible.
 """
@@ -31,7 +30,7 @@ _LEAST_PATIENCE_MS = 1000
 
 
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
-    """Raise log starts and answer with the low watermarks."""
+    """Advance log start offsets and return the low watermarks."""
     timeout_ms = min(request.timeout_ms, broker.config.request_timeout_max_ms)
     timeout_s = max(timeout_ms, _LEAST_PATIENCE_MS) / 1000
     rows = []
@@ -48,7 +47,7 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
 
 
 async def _refusal(broker: BrokerApi, topic: str) -> KafkaError | None:
-    """Return why clients may not delete records of a topic, None if they may."""
+    """Return the error if `kafkaAdmin` does not let clients delete records of this topic, or None."""
     view = broker.view
     if topics.is_open(view) or view.topic_by_name(topic) is None:
         return None

@@ -1,11 +1,10 @@
 """DeleteTopics (key 20), versions 1-6.
 
-Differences from Kafka: the answer comes when the topic is hidden from clients. Its records are erased after the
-Topic's `deletionGracePeriod`; until then it can be brought back. A Topic that the operator refused has no partitions
-and can be deleted by name. Internal topics, and topics that `Cluster.spec.kafkaAdmin` protects, are refused with
-POLICY_VIOLATION.
+Differences from Kafka: the response is sent when the topic is hidden from clients. Its records are purged after the Topic's
+`deletionGracePeriod`; until then the topic can be restored. A Topic that the operator rejected has no partitions, but can
+be deleted by name. Internal topics, and topics that `Cluster.spec.kafkaAdmin` protects, return POLICY_VIOLATION.
 
-Version notes: v5 error messages, and refuses who is over its quota (KIP-599), v6 topic ids.
+Version notes: v5 error messages and THROTTLING_QUOTA_EXCEEDED (KIP-599), v6 topic ids.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ if TYPE_CHECKING:
 KEY = ApiKey.DELETE_TOPICS
 
 MAX_TOPICS = 5_000
-"""Topics that one request may delete."""
+"""Most topics that one request may delete."""
 _AT_ONCE = 16
 
 
@@ -42,7 +41,7 @@ class _Wish(NamedTuple):
 
 
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
-    """Delete topics, each on its own."""
+    """Delete each topic independently."""
     timeout_s = min(max(request.timeout_ms, 0), broker.config.request_timeout_max_ms) / 1000
     deadline = asyncio.get_running_loop().time() + timeout_s
     gate = asyncio.Semaphore(_AT_ONCE)
@@ -73,7 +72,7 @@ def _wishes(request: Request) -> list[_Wish]:
 def _without_duplicates(
     broker: BrokerApi, connection: Connection, wishes: list[_Wish], rows: list[dict[str, Any]]
 ) -> list[_Wish]:
-    """Return the wishes that make sense and are allowed, each once; add rows for the others."""
+    """Return the distinct, valid and authorized topics, and append error rows for the others to `rows`."""
     times = Counter(wishes)
     kept: dict[UUID | str, _Wish] = {}
     for wish, count in times.items():
@@ -104,7 +103,7 @@ def _without_duplicates(
 
 
 def _unauthorized(broker: BrokerApi, connection: Connection, wish: _Wish) -> dict[str, Any] | None:
-    """Return the row for who may not delete a topic; None for who may, and for an id that no topic has."""
+    """Return the error row if the client may not delete the topic. Return None if it may, or if the id is unknown."""
     access, view = broker.access, broker.view
     topic = view.topic_by_id(wish.topic_id) if wish.topic_id is not None else None
     name = topic.topic_name if topic is not None else wish.name
@@ -116,7 +115,7 @@ def _unauthorized(broker: BrokerApi, connection: Connection, wish: _Wish) -> dic
     if not access.may(connection, DESCRIBE_TOPIC, name):
         return _refused(
             wish, refusal
-        )  # as it was named: no name for an id, and nothing of whether there is one
+        )  # echo the request, to reveal neither the topic's name nor its existence
     if view.topic_by_name(name) is None:
         refusal = _not_hosted(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
     return _refused(_Wish(name, wish.topic_id), refusal)
@@ -127,7 +126,7 @@ def _not_hosted(code: ErrorCode) -> KafkaError:
 
 
 async def _unserved(broker: BrokerApi, wishes: list[_Wish]) -> set[str]:
-    """Return the names for which there is a Topic object and no partition; the objects are listed once at most."""
+    """Return the names that have a Topic object but no partitions. Lists the Topic objects at most once."""
     unknown = {wish.name for wish in wishes if wish.name and broker.view.topic_by_name(wish.name) is None}
     if not unknown:
         return set()

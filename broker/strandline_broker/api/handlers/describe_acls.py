@@ -1,6 +1,6 @@
 """DescribeAcls (key 29), versions 1-3.
 
-Differences from Kafka: rules of User objects are shown, too.
+Differences from Kafka: the response includes the ACLs that User resources declare.
 
 Version notes: v2 flexible, v3 resource type User (KIP-373).
 """
@@ -30,7 +30,7 @@ KEY = ApiKey.DESCRIBE_ACLS
 
 
 def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
-    """List the rules that match, by resource."""
+    """List the matching ACLs, grouped by resource."""
     try:
         broker.access.check(request.connection, DESCRIBE_CLUSTER)
         check_enabled(broker)
@@ -53,7 +53,7 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
 
 
 def check_enabled(broker: BrokerApi) -> None:
-    """Refuse to speak of rules that nobody obeys. Raises KafkaError(SECURITY_DISABLED)."""
+    """Raise KafkaError(SECURITY_DISABLED) if authorization is off."""
     if not broker.access.enabled:
         raise KafkaError(
             ErrorCode.SECURITY_DISABLED,
@@ -62,7 +62,7 @@ def check_enabled(broker: BrokerApi) -> None:
 
 
 def filter_of(wish: Any) -> AclFilter:
-    """Read a filter of this API or of DeleteAcls. Raises KafkaError(INVALID_REQUEST) for values that nobody knows."""
+    """Parse a filter of DescribeAcls or DeleteAcls. Raises KafkaError(INVALID_REQUEST) for unknown enum values."""
     numbers = (
         (wish.resource_type_filter, {ANY, *ResourceType}),
         (wish.pattern_type_filter, {ANY, MATCH, *PatternType}),
@@ -83,7 +83,7 @@ def filter_of(wish: Any) -> AclFilter:
 
 
 def entry_of(rule: AclRule) -> dict[str, Any]:
-    """Return what answers say of a rule beside its resource."""
+    """Return the response fields of an ACL, except those of its resource."""
     return {
         "principal": rule.principal,
         "host": rule.host,

@@ -1,6 +1,6 @@
 """DescribeClientQuotas (key 48), versions 0-1 (KIP-546).
 
-Differences from Kafka: there are no quotas of IP addresses, so none are listed.
+Differences from Kafka: IP quotas are not supported, so none are listed.
 
 Version notes: v1 flexible.
 """
@@ -20,7 +20,7 @@ from strandline_broker.wire.apis import ApiKey
 KEY = ApiKey.DESCRIBE_CLIENT_QUOTAS
 
 USER, CLIENT_ID, IP = "user", "client-id", "ip"
-"""Types of entities."""
+"""Entity types."""
 _EXACT, _DEFAULT, _ANY = range(3)
 _Filter = dict[str, str | None]
 
@@ -44,13 +44,13 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
 
 
 def parts_of(entity: Entity) -> dict[str, str]:
-    """Return the names in an entity by their type; `DEFAULT` for defaults."""
+    """Return an entity's names by entity type. A default entity has the name `DEFAULT`."""
     parts = ((USER, entity.user), (CLIENT_ID, entity.client_id))
     return {kind: name for kind, name in parts if name is not None}
 
 
 def _read_filter(components: Iterable[Any]) -> _Filter:
-    """Return the name that is asked for by type, None for any. Raises KafkaError."""
+    """Return the requested name for each entity type, where None matches any name. Raises KafkaError."""
     wanted: _Filter = {}
     for component in components:
         kind, match_type, match = component.entity_type, component.match_type, component.match
@@ -68,7 +68,7 @@ def _read_filter(components: Iterable[Any]) -> _Filter:
             raise KafkaError(
                 ErrorCode.INVALID_REQUEST, f"Match type {match_type} for {kind} does not go with {match!r}"
             )
-        # No quota has an empty name: who asks for that gets none, not the default.
+        # An exact match on the empty name must match nothing, although `DEFAULT` is also the empty string.
         wanted[kind] = (
             (match or _NOBODY) if match_type == _EXACT else DEFAULT if match_type == _DEFAULT else None
         )

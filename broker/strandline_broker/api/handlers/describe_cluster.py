@@ -1,9 +1,9 @@
 """DescribeCluster (key 60), versions 0-2.
 
-Differences from Kafka: the controller id is that of the lowest live broker, because every broker takes admin
-requests; Kafka names a random one.
+Differences from Kafka: the controller id is the lowest id of a live broker, because every broker accepts admin requests.
+Kafka returns a random broker.
 
-Version notes: v1 endpoint type (KIP-919; only brokers can be asked), v2 fenced brokers (KIP-1073).
+Version notes: v1 endpoint type (KIP-919; only broker endpoints are supported), v2 fenced brokers (KIP-1073).
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _BROKERS, _CONTROLLERS = 1, 2
 
 
 def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
-    """Answer with the cluster's id and brokers."""
+    """Return the cluster id and the brokers."""
     body = request.body
     endpoint_type = getattr(body, "endpoint_type", _BROKERS)
     if endpoint_type != _BROKERS:

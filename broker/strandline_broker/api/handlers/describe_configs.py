@@ -1,9 +1,8 @@
 """DescribeConfigs (key 32), versions 1-4.
 
-Differences from Kafka: settings that Kafka does not have are named `strandline.*`. All settings of brokers are
-read-only except those that IncrementalAlterConfigs changes. Defaults of topics are shown as static if
-`Cluster.spec.config` sets them, and as dynamic if Kafka clients did. There are no loggers (INVALID_REQUEST) and no
-client metrics (an empty answer).
+Differences from Kafka: settings that Kafka does not have are named `strandline.*`. Broker settings are read-only unless
+IncrementalAlterConfigs can change them. Topic defaults are reported as static if `Cluster.spec.config` sets them, and as
+dynamic if a Kafka client did. Loggers return INVALID_REQUEST, and client metrics return an empty result.
 
 Version notes: v1 synonyms, v3 type and documentation, v4 flexible.
 """
@@ -39,11 +38,11 @@ KEY = ApiKey.DESCRIBE_CONFIGS
 
 
 MAX_OTHER_RESOURCES = 500
-"""Resources of one request that are no topics; of topics tools ask for all there are."""
+"""Most resources other than topics in one request. Topics are exempt, because tools describe all of them at once."""
 
 
 def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable[Mapping[str, Any]]:
-    """Describe each resource on its own, once."""
+    """Describe each distinct resource."""
     resources: dict[tuple[int, str], Any] = {}
     for resource in request.body.resources:
         resources.setdefault((resource.resource_type, resource.resource_name), resource)
@@ -76,7 +75,7 @@ def _refused(resource: Any, refusal: KafkaError) -> dict[str, Any]:
 
 
 class _Describer:
-    """Answers one request; rows that all topics share are made once."""
+    """Builds the results of one request. Rows for inherited settings are built once and shared between topics."""
 
     def __init__(self, broker: BrokerApi, request: Request) -> None:
         body = request.body
@@ -92,7 +91,7 @@ class _Describer:
         try:
             kind, name = resource.resource_type, resource.resource_name
             check_right(self._broker, self._connection, kind, name, alter=False)
-            # As Kafka: an empty list of keys means all of them, too.
+            # As in Kafka, an empty list of keys also selects all keys.
             keys = frozenset(resource.configuration_keys or ())
             rows = self._rows(kind, name)
             configs = [row for row in rows if not keys or row["name"] in keys]

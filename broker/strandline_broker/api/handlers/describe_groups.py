@@ -3,7 +3,7 @@
 Differences from Kafka: none known.
 
 Version notes: v3 authorized operations (KIP-430), v4 static membership, v5 flexible, v6 GROUP_ID_NOT_FOUND with a message
-(KIP-1043; a dead group before).
+instead of the state Dead (KIP-1043).
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ KEY = ApiKey.DESCRIBE_GROUPS
 
 
 def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable[Mapping[str, Any]]:
-    """Answer with state and members of groups, each once."""
+    """Return the state and members of each distinct group."""
     wanted = getattr(request.body, "include_authorized_operations", False)
     return in_rows(
         request,

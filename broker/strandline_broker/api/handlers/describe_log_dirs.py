@@ -1,8 +1,8 @@
 """DescribeLogDirs (key 35), versions 1-4.
 
-Differences from Kafka: a broker has one directory. Replicas that wait for their deletion are not shown.
+Differences from Kafka: a broker has a single log directory. Replicas that are pending deletion are omitted.
 
-Version notes: v2 flexible, v3 error of the whole answer, v4 total and usable bytes (KIP-827).
+Version notes: v2 flexible, v3 top-level error code, v4 total and usable bytes (KIP-827).
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ KEY = ApiKey.DESCRIBE_LOG_DIRS
 
 
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
-    """Describe this broker's directory with the partitions that were asked for, or all."""
+    """Describe this broker's log directory with the requested partitions, or with all of them."""
     refusal = broker.access.refusal(request.connection, DESCRIBE_CLUSTER)
     if refusal is not None:
         return {"error_code": refusal.code, "results": []}

@@ -1,6 +1,6 @@
 """DescribeProducers (key 61), version 0 (KIP-664).
 
-Differences from Kafka: none known. Every replica answers, as `kafka-transactions find-hanging --broker-id` wants it.
+Differences from Kafka: none known. Followers respond too, as `kafka-transactions find-hanging --broker-id` requires.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ KEY = ApiKey.DESCRIBE_PRODUCERS
 
 
 def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable[Mapping[str, Any]]:
-    """Show what each partition remembers of its idempotent and transactional producers."""
+    """Return the state of each partition's idempotent and transactional producers."""
     wishes = dict.fromkeys(
         (topic.name, index) for topic in request.body.topics for index in topic.partition_indexes
     )

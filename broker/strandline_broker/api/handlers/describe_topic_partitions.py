@@ -1,9 +1,11 @@
 """DescribeTopicPartitions (key 75), version 0 (KIP-966).
 
-Differences from Kafka: eligible leader replicas are always kept, whatever the feature
-`eligible.leader.replicas.version` says. There are no last known ones: a partition waits for its eligible replicas.
+Differences from Kafka: eligible leader replicas are always tracked, regardless of the feature
+`eligible.leader.replicas.version`. The list of last known ELR is always empty, because a partition waits for its eligible
+replicas.
 
-Answers come in pages: topics in alphabetical order, at most `MAX_PARTITIONS` partitions, and a cursor to go on from.
+Responses are paginated, with topics in alphabetical order, at most `MAX_PARTITIONS` partitions, and a cursor for the next
+page.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ from strandline_broker.wire.apis import ApiKey
 KEY = ApiKey.DESCRIBE_TOPIC_PARTITIONS
 
 MAX_PARTITIONS = 2_000
-"""Partitions in one answer (Kafka's max.request.partition.size.limit)."""
+"""Most partitions in one response (Kafka's max.request.partition.size.limit)."""
 
 
 def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
@@ -32,7 +34,7 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     cursor = body.cursor
     named = {topic.name for topic in body.topics}
     if cursor is not None and (cursor.partition_index < 0 or (named and cursor.topic_name not in named)):
-        # There is no error of the whole answer in this API: each topic gets it, as Kafka does.
+        # This API has no top-level error code, so each topic gets the error, as in Kafka.
         return {"topics": [_refused(name, ErrorCode.INVALID_REQUEST) for name in sorted(named)]}
     first_topic, first_partition = (
         (cursor.topic_name, cursor.partition_index) if cursor is not None else ("", 0)

@@ -21,7 +21,7 @@ KEY = ApiKey.DESCRIBE_TRANSACTIONS
 
 
 def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable[Mapping[str, Any]]:
-    """Answer with the state of transactional ids, each once."""
+    """Return the state of each distinct transactional id."""
     return in_rows(
         request,
         "transaction_states",

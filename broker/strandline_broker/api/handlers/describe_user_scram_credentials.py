@@ -1,7 +1,7 @@
 """DescribeUserScramCredentials (key 50), version 0 (KIP-554).
 
-Differences from Kafka: users of a users file (`sasl_users_file`) are not shown, because they belong to a broker and not to
-the cluster.
+Differences from Kafka: users from a users file (`sasl_users_file`) are omitted, because they belong to one broker and not
+to the cluster.
 
 Version notes: v0 flexible.
 """
@@ -25,7 +25,7 @@ KEY = ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS
 
 
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
-    """Say by which mechanisms the named users, or all of them, may log in."""
+    """Return the SCRAM mechanisms of the named users, or of all users."""
     lacking = broker.access.refusal(request.connection, DESCRIBE_CLUSTER)
     if lacking is not None:
         return {"error_code": lacking.code, "error_message": lacking.message, "results": []}
@@ -35,8 +35,8 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         if not error.denied:
             refusal = unreachable(error)
             return {"error_code": refusal.code, "error_message": refusal.message, "results": []}
-        data = {}  # without a listener that needs users, brokers may not even look
-    # In this order a User resource wins over a Kafka client.
+        data = {}  # brokers may read credentials only if a listener needs them
+    # Sorting by key makes a User resource override a user that a Kafka client created.
     known = {entry.name: entry for _, entry in sorted(entries_of(data).items())}
     asked = Counter(user.name for user in request.body.users or ()) or Counter(dict.fromkeys(known, 1))
     return {

@@ -1,8 +1,8 @@
 """ElectLeaders (key 43), versions 0-2.
 
-Differences from Kafka: the topic's setting `unclean.leader.election.enable` decides about unclean elections, not the
-request. With it the operator elects by itself, and the request waits for that; without it the answer is
-ELIGIBLE_LEADERS_NOT_AVAILABLE. `Cluster.spec.kafkaAdmin: None` refuses the request with POLICY_VIOLATION.
+Differences from Kafka: a request cannot force an unclean election; the topic's `unclean.leader.election.enable` must allow
+it. If it does, the operator elects a leader on its own and the request waits for the result. Otherwise the response is
+ELIGIBLE_LEADERS_NOT_AVAILABLE. `Cluster.spec.kafkaAdmin: None` rejects the request with POLICY_VIOLATION.
 
 Version notes: v1 election type (KIP-460), v2 flexible.
 """
@@ -28,11 +28,11 @@ from strandline_broker.wire.apis import ApiKey
 KEY = ApiKey.ELECT_LEADERS
 
 _PATIENCE_S = 5.0
-"""Longest time that an unclean election is waited for."""
+"""Longest wait for an unclean election."""
 
 
 class ElectionType(IntEnum):
-    """Kinds of elections, numbered as on the wire."""
+    """Election types, with their wire values."""
 
     PREFERRED = 0
     UNCLEAN = 1
@@ -64,7 +64,7 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     timeout_s = min(max(request.timeout_ms, 0) / 1000, _PATIENCE_S)
     rows = []
     for name, numbers in named.items():
-        await asyncio.sleep(0)  # other connections get their turn between two topics
+        await asyncio.sleep(0)  # yield to other connections between topics
         results = await _elect(broker, name, numbers, ElectionType(wanted), timeout_s)
         if everything:
             results = {n: refusal for n, refusal in results.items() if not _is_needless(refusal)}
@@ -74,7 +74,7 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
 
 
 def _refusal(broker: BrokerApi, wanted: int) -> KafkaError | None:
-    """Return what is wrong with the whole request."""
+    """Return the error that applies to the whole request, or None."""
     if wanted not in tuple(ElectionType):
         return KafkaError(ErrorCode.INVALID_REQUEST, f"Unknown election type {wanted}")
     try:
@@ -155,7 +155,7 @@ def _preferred(broker: BrokerApi) -> Any:
 async def _wait_for_unclean(
     broker: BrokerApi, topic: TopicView, part: PartitionSet, numbers: list[int], timeout_s: float
 ) -> dict[int, KafkaError | None]:
-    """Wait for the operator's elections, where the topic allows them."""
+    """Wait for the operator to elect unclean leaders, if the topic allows that."""
 
     def led(number: int) -> bool:
         state = broker.view.partition(topic.topic_name, number)

@@ -4,7 +4,7 @@ Differences from Kafka: an abort succeeds if the producer's AddPartitionsToTxn w
 was still completing. A v5 commit after the coordinator's abort gets PRODUCER_FENCED, as in Kafka after 4.2.
 The response is sent when the outcome is durable; the markers follow.
 
-Version notes: v2 PRODUCER_FENCED, v3 flexible, v4 TRANSACTION_ABORTABLE, v5 raises the producer's epoch and says it (both
+Version notes: v2 PRODUCER_FENCED, v3 flexible, v4 TRANSACTION_ABORTABLE, v5 bumps and returns the producer epoch (both
 KIP-890).
 """
 

@@ -1,20 +1,20 @@
 """Fetch (key 1), versions 4-18.
 
-Differences from Kafka: replicas fetch only on the listener between brokers. Followers send consumers of records that
-are only in the bucket to the leader. Beyond the end of its log a follower answers NOT_LEADER_OR_FOLLOWER; Kafka
-answers OFFSET_OUT_OF_RANGE, at which a client with old metadata starts again from its reset position. Partitions with
-records on the volume do not wait for those that are read from the bucket. A batch that exceeds ten seconds of a client's
-quota is served, and the client pauses afterwards; Kafka withholds it forever.
+Differences from Kafka: replica fetches are accepted only on the inter-broker listener. A follower redirects consumers to
+the leader for records that are only in the bucket. For an offset beyond its log end, a follower returns
+NOT_LEADER_OR_FOLLOWER; Kafka returns OFFSET_OUT_OF_RANGE, which makes a client with stale metadata reset its position.
+Partitions with local records do not wait for partitions that are read from the bucket. A batch that exceeds ten seconds of
+a client's quota is served, and the client is throttled afterwards; Kafka withholds it forever.
 
 Version notes: v7 sessions (KIP-227), v9 leader epochs (KIP-320), v11 rack (KIP-392), v12 flexible, diverging epochs
 (KIP-595), v13 topic ids (KIP-516), v15 ReplicaState (KIP-903), v16 node endpoints (KIP-951), v17-18 replica fields.
 
-Records on the disk are never read: a response holds slices of segment files that the network layer hands to sendfile. A
-request that finds less than `min_bytes` is parked, its connection muted, until enough arrived or its time is up. What only
-the bucket holds arrives by `remote_reads.py`.
+Local records are never copied into Python. A response holds slices of segment files, which the network layer passes to
+sendfile. A request that finds fewer than `min_bytes` is parked, with its connection muted, until enough data arrives or it
+times out. Records that are only in the bucket are read by `api.remote_reads`.
 
-With isolation level 1 (read committed) a client sees, and waits for, what lies below the last stable offset. It gets the
-aborted transactions that overlap the records, and leaves these out itself.
+With isolation level 1 (read committed), a client receives and waits for records below the last stable offset only. The
+response lists the aborted transactions that overlap the records, and the client filters them out.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ _READ_COMMITTED = 1
 
 
 class FetchOperation(Pending):
-    """One fetch from its arrival to its answer; parked, it is what partitions wake."""
+    """A parked fetch, which partitions wake when data arrives."""
 
     __slots__ = (
         "_handler",
@@ -95,7 +95,7 @@ class FetchOperation(Pending):
         self.timer: asyncio.TimerHandle | None = None
 
     def data_arrived(self, byte_count: int) -> None:
-        """Count what arrived since the request was parked; zero means a change of role, which answers at once."""
+        """Count newly available bytes. Zero signals a role change or a finished bucket read, and completes the fetch."""
         self.available += byte_count
         if not self.is_ready and (byte_count == 0 or self.available >= self.request.min_bytes):
             self.is_ready = True
@@ -103,7 +103,7 @@ class FetchOperation(Pending):
 
 
 class FetchHandler:
-    """Takes fetch requests of all connections of one event loop."""
+    """Handles the fetch requests of all connections of one event loop."""
 
     def __init__(
         self,
@@ -121,7 +121,7 @@ class FetchHandler:
         max_parked: int,
         rack_aware: bool = False,
     ) -> None:
-        """`rack_aware`: send consumers to an in-sync follower in their rack (KIP-392)."""
+        """If `rack_aware` is set, consumers are redirected to an in-sync follower in their rack (KIP-392)."""
         self.remote_reads = RemoteReads(clock, loop)
         self._replica_handler = replica_handler
         self._held = held
@@ -135,17 +135,17 @@ class FetchHandler:
         self._loop = loop
         self._max_bytes = max_bytes
         self._max_parked = max_parked
-        # At most one per connection: parking mutes it.
+        # At most one per connection, because parking mutes the connection.
         self._parked: dict[Connection, FetchOperation] = {}
         self._ready: list[FetchOperation] = []
 
     @property
     def parked_count(self) -> int:
-        """Return how many long polls wait."""
+        """The number of parked fetches."""
         return len(self._parked)
 
     def handle(self, connection: Connection, header: RequestHeader, frame: memoryview) -> Response | Pending:
-        """Answer at once if there is enough, else park."""
+        """Respond immediately if enough data is available, or park the fetch."""
         request = decode_fetch(frame, header.body_offset, header.api_version)
         version = header.api_version
         if request.replica_id >= 0:
@@ -215,9 +215,9 @@ class FetchHandler:
         return encode_rows(self._view, connection, version, correlation_id, session, topics, throttle_ms)
 
     def _is_early(self, connection: Connection, header: RequestHeader, request: FetchRequest) -> bool:
-        """Whether to wait until something of what is asked for is here; what is here does not wait for the rest.
+        """Hold the request if none of its partitions is here yet, and return whether it is held.
 
-        Nor does who may not read it: he must not learn what is on its way.
+        An unauthorized client does not wait, because the delay would reveal that the topic is being created.
         """
         for key, parts in request.topics:
             for part in parts:
@@ -246,7 +246,7 @@ class FetchHandler:
         return operation
 
     def ready(self, operation: FetchOperation) -> None:
-        """Answer at the end of this turn of the loop, when everything of the burst has been written."""
+        """Schedule the response for the next loop iteration, when the whole produce burst has been written."""
         if not self._ready:
             self._loop.call_soon(self._answer_ready)
         self._ready.append(operation)
@@ -285,14 +285,14 @@ class FetchHandler:
             operation.timer.cancel()
 
     def connection_lost(self, connection: Connection) -> None:
-        """Forget the long poll of a connection that is gone."""
+        """Discard the parked fetch of a closed connection."""
         self._replica_handler.connection_lost(connection)
         operation = self._parked.get(connection)
         if operation is not None:
             self._unpark(operation, lost=True)
 
     async def close(self) -> None:
-        """Read nothing more from the bucket."""
+        """Cancel all reads from the bucket."""
         await self.remote_reads.close()
 
     def _partitions(self, operation: FetchOperation) -> list[Partition]:
@@ -304,7 +304,7 @@ class FetchHandler:
     def _refusals(
         self, connection: Connection, session: FetchSession | None, targets: list[FetchTarget]
     ) -> Mapping[TopicKey, KafkaError]:
-        """Return the topics that the client may not read; of a session each time all, because rights end."""
+        """Return the topics that the client may not read. A whole session is checked again when its permissions change."""
         rights = None
         if session is not None:
             rights = self._access.rights(connection)
@@ -312,7 +312,7 @@ class FetchHandler:
                 return _NO_REFUSALS
         keys = [target.key for target in targets]
         refusals = self._access.refused_topics(connection, READ_TOPIC, keys)
-        # An id that no topic has yet may be one's tomorrow.
+        # Cache the result only if all topics exist, because an unknown id may later belong to a forbidden topic.
         if session is not None and rights is not None and rights.readable.issuperset(keys):
             session.readable_by = rights
         return refusals
@@ -323,7 +323,7 @@ class FetchHandler:
         targets: list[FetchTarget],
         topics: dict[TopicKey, list[Row]],
     ) -> list[FetchTarget]:
-        """Return the targets of other topics; `topics` gets the refusals of these."""
+        """Return the authorized targets, and add error rows for the others to `topics`."""
         allowed = []
         for target in targets:
             if target.key not in refusals:
@@ -345,9 +345,9 @@ class FetchHandler:
         *,
         final: bool = False,
     ) -> tuple[dict[TopicKey, list[Row]], int, bool]:
-        """Return response rows by topic, bytes of records, and whether an error or divergence forbids waiting.
+        """Return the response rows by topic, their record bytes, and whether the response must be sent immediately.
 
-        `reads` gets the reads from the bucket that are under way; `final`: nobody waits for them after this.
+        Unfinished bucket reads are appended to `reads`. `final` means that the fetch will not wait for them.
         """
         left = min(request.max_bytes, self._max_bytes)
         topics: dict[TopicKey, list[Row]] = {}
@@ -392,7 +392,7 @@ class FetchHandler:
                 left, byte_count = left - size, byte_count + size
                 partition.bytes_out += size
             elif incremental and told == (high_watermark, start_offset):
-                continue  # the last stable offset moves with one of them
+                continue  # the last stable offset changes only together with these offsets
             if not committed:
                 end = partition.last_stable_offset
             topics.setdefault(target.key, []).append(
@@ -401,7 +401,7 @@ class FetchHandler:
         return topics, byte_count, must_answer
 
     def _error_row(self, target: FetchTarget, error: KafkaError, partition: Partition | None) -> Row:
-        """Return the row of an error; clients that start again at the earliest offset take it from there."""
+        """Return an error row. OFFSET_OUT_OF_RANGE reports the first readable offset, which clients may reset to."""
         row = error_row(self._replicas, target, error, partition)
         if (
             error.code is ErrorCode.OFFSET_OUT_OF_RANGE
@@ -421,9 +421,10 @@ class FetchHandler:
         *,
         final: bool,
     ) -> tuple[bytes | memoryview | FileSlice, list[tuple[int, int]] | None]:
-        """Return records from wherever they are, and the aborted transactions among them if the client asks for these.
+        """Return local or tiered records, and for read committed the aborted transactions among them.
 
-        `room`: bytes that the answer can still take, and whether a larger batch may come as its first. Raises KafkaError.
+        `room` holds the bytes left in the response, and whether the response is still empty, in which case one oversized
+        batch is allowed. Raises KafkaError.
         """
         (left, is_first), offset = room, target.fetch_offset
         committed = request.isolation_level == _READ_COMMITTED
@@ -450,14 +451,14 @@ class FetchHandler:
         *,
         final: bool,
     ) -> RemoteRead | None:
-        """Return what the bucket holds from an offset on, if it has arrived; ask for it otherwise. Raises KafkaError.
+        """Return the finished bucket read for a target, or start the read and return None. Raises KafkaError.
 
-        `room`: bytes that the answer can still take; None for at least one batch, whatever its size.
+        `room` is the bytes left in the response, or None to allow at least one batch of any size.
         """
         assert partition.tier is not None, "its log begins in the bucket"
         remote = partition.tier.remote
         if remote is None:
-            return None  # the manifest is not loaded yet: nobody can say more
+            return None  # the manifest is not loaded yet
         max_bytes = min(request.max_bytes, self._max_bytes, target.max_bytes)
         may_start = len(reads) < MAX_PER_FETCH
         read = self.remote_reads.ask(partition, remote, target.fetch_offset, max_bytes, may_start=may_start)
@@ -477,7 +478,7 @@ class FetchHandler:
         return read
 
     def _check(self, partition: Partition, target: FetchTarget, rack: str, version: int) -> int:
-        """Return the replica that the consumer should ask instead, -1 for this one. Raises KafkaError."""
+        """Return the replica to redirect the consumer to, or -1 to serve it here. Raises KafkaError."""
         if partition.is_leader:
             partition.check_leader(target.current_leader_epoch)
             return (
@@ -488,7 +489,7 @@ class FetchHandler:
         if version < _FIRST_WITH_RACK:
             raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
         partition.check_reader(target.current_leader_epoch)
-        # Only the leader knows the bucket.
+        # Only the leader reads from the bucket.
         return (
             partition.leader_id
             if partition.tier is not None and partition.tier.holds(target.fetch_offset)
@@ -496,13 +497,13 @@ class FetchHandler:
         )
 
     def _nearer_replica(self, partition: Partition, rack: str, offset: int) -> int:
-        """Return the in-sync follower in the consumer's rack that has what it asks for, -1 for the leader itself.
+        """Return an in-sync follower in the consumer's rack that has `offset`, or -1 to use the leader.
 
-        Kafka's `RackAwareReplicaSelector`: of several the one that has most.
+        Like Kafka's `RackAwareReplicaSelector`, this prefers the follower with the highest log end offset.
         """
         leadership, tier = partition.leadership, partition.tier
         if leadership is None or (tier is not None and offset < tier.tiered_through):
-            return -1  # what may be deleted locally, a follower may not have
+            return -1  # a follower may have deleted its copy of tiered records
         leases = self._view.leases
         own = leases.get(partition.leader_id)
         if own is not None and own.rack == rack:
@@ -524,7 +525,7 @@ class FetchHandler:
 
 
 def _go_to(partition: Partition, target: FetchTarget, replica: int) -> Row:
-    """Return the row that sends a consumer to another replica; it carries no records (KIP-392)."""
+    """Return the row that redirects a consumer to a preferred read replica (KIP-392)."""
     high_watermark, stable_offset = partition.high_watermark, partition.last_stable_offset
     return (
         target.index, 0, high_watermark, stable_offset, partition.log_start_offset, None, replica, NO_RECORDS
@@ -532,7 +533,7 @@ def _go_to(partition: Partition, target: FetchTarget, replica: int) -> Row:
 
 
 def _parted(partition: Partition, target: FetchTarget, diverging: tuple[int, int]) -> Row:
-    """Return the row that tells a consumer where what it read parts from this log (KIP-595)."""
+    """Return the row that tells a consumer where its position diverges from this log (KIP-595)."""
     high_watermark, stable_offset = partition.high_watermark, partition.last_stable_offset
     return (
         target.index, 0, high_watermark, stable_offset, partition.log_start_offset, None, NO_REPLICA, NO_RECORDS,

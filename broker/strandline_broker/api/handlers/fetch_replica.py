@@ -1,18 +1,19 @@
-"""Fetch as brokers send it: followers copying from this leader, on the listener between brokers.
+"""Serves the Fetch requests of followers on the inter-broker listener.
 
-What differs from a consumer's Fetch (`fetch.py`): reads go to the log end; the offset asked for is what the follower has,
-and moves the high watermark; logs are compared first, and an answer about a diverging log counts nothing (design 3.4).
+Unlike a consumer fetch (`fetch.py`), a replica fetch reads up to the log end, and its fetch offset reports the follower's
+progress, which advances the high watermark. The logs are compared first, and the offset of a diverging follower is ignored
+(design section 3.4).
 
-*How long a Fetch waits* when there is nothing to copy: as long as the follower says, but only `NEWS_MS` when the follower
-has not heard of the newest high watermark, or does not ask yet for everything that it has to copy from here: it then
-learns soon of either, although nothing is written.
+*Waiting.* An idle fetch waits for the follower's `max_wait_ms`. It waits only `NEWS_MS` if the follower has not received
+the latest high watermark, or is not yet fetching all the partitions that it should replicate from this broker. Both then
+resolve quickly even if nothing is written.
 
-*Which partitions a Fetch looks at.* A follower keeps one Fetch open for everything that it copies from here, and most
-partitions have nothing new most of the time. Each partition tells the `ReplicaFeed` of each follower's connection when
-something was written, its high watermark moved or its role changed. A fetch then looks at what the follower speaks of, at
-what is new, and at what has not caught up. That is for speed only. Every `WHOLE_INTERVAL_S` or more it looks at all:
-what nobody told (a log start that moved, a partition that was opened again) and what has to be seen fresh (when a
-follower was last caught up) is found then. A feed has one entry per partition of its session.
+*Partitions to scan.* A follower keeps one fetch open for all its partitions on this broker, and most of them are idle most
+of the time. Each partition therefore notifies the `ReplicaFeed` of each follower connection when it has new records, a new
+high watermark or a new role. A fetch scans only the partitions that the request names, that have changed, or that have not
+caught up. This is only an optimization: a full scan runs every `WHOLE_INTERVAL_S`, or less often for many partitions. It
+finds changes that send no notification (a new log start offset, a reopened partition) and refreshes the time at which the
+follower was last caught up. A feed has at most one entry per partition of its session.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ if TYPE_CHECKING:
 
 
 class ReplicaFeed:
-    """What one follower has still to be told; `replica.partition.ReplicaWaiter` as partitions know it."""
+    """Tracks the partitions that have changes for one follower. Implements `replica.partition.ReplicaWaiter`."""
 
     __slots__ = (
         "_outside_at",
@@ -65,29 +66,29 @@ class ReplicaFeed:
         self._whole_at = self._outside_at = float("-inf")
         self.session: FetchSession | None = None
         self.parked: ReplicaFetchOperation | None = None
-        """The fetch that waits for news."""
+        """The follower's parked fetch, if any."""
         self.held_back: Container[TargetKey] = ()
-        """Partitions whose records a throttle keeps while the fetch waits: more of them are no reason to answer."""
+        """Partitions that are throttled while the fetch is parked. Their new records do not wake it."""
         self.news: dict[TargetKey, None] = {}
-        """Partitions that have something to tell or to copy, the longest waiting first."""
+        """Partitions with changes or records to send, oldest first."""
         self.outside: dict[TargetKey, None] = {}
-        """Partitions whose ISR the follower may want to join: each of its fetches counts, unless they are very many."""
+        """Partitions whose ISR the follower may join. Every fetch scans them, unless there are over `MANY_OUTSIDE`."""
 
-    # -- what partitions tell ------------------------------------------------------------------------------------------
+    # -- notifications from partitions ---------------------------------------------------------------------------------
 
     def data_arrived(self, key: TargetKey) -> None:
-        """Answer soon: there is something to copy, or a role changed."""
+        """Wake the parked fetch, because a partition has new records or a new role."""
         self.news[key] = None
         if self.parked is not None and key not in self.held_back:
             self.parked.answer_soon()
 
     def high_watermark_moved(self, key: TargetKey) -> None:
-        """Answer a little later, so that the follower learns of it; data that arrives meanwhile tells it at once."""
+        """Shorten the parked fetch's wait. Records that arrive in the meantime deliver the high watermark sooner."""
         self.news[key] = None
         if self.parked is not None:
             self.parked.answer_within_news_ms()
 
-    # -- what a fetch has to look at -----------------------------------------------------------------------------------
+    # -- selecting the partitions to scan ------------------------------------------------------------------------------
 
     def due(
         self,
@@ -97,7 +98,7 @@ class ReplicaFeed:
         now: float,
         whole_interval_s: float,
     ) -> Collection[FetchTarget]:
-        """Return what a fetch that just arrived has to look at; `targets` is everything that it asks for."""
+        """Return the partitions that a newly arrived fetch must scan, out of all its `targets`."""
         if (
             session is None
             or session is not self.session
@@ -121,7 +122,7 @@ class ReplicaFeed:
         return self._targets(session, keys)
 
     def new_since(self, operation: ReplicaFetchOperation) -> Collection[FetchTarget]:
-        """Return what a fetch that waited has to look at before it is answered."""
+        """Return the partitions that a parked fetch must scan before it responds."""
         if operation.session is None:
             return operation.targets
         return self._targets(operation.session, self.news)
@@ -129,17 +130,17 @@ class ReplicaFeed:
     @staticmethod
     def _targets(session: FetchSession, keys: Iterable[TargetKey]) -> list[FetchTarget]:
         targets = session.targets
-        # What the follower does not ask for any more may still have told us something.
+        # A partition may still send notifications after the follower has removed it from the session.
         return [targets[key] for key in keys if key in targets]
 
     def counted(self, key: TargetKey, *, may_join: bool) -> None:
-        """Remember whether the next fetch counts for this partition although nothing about it is new."""
+        """Record whether the next fetch must scan this partition even if it is unchanged."""
         if may_join:
             self.outside[key] = None
         elif self.outside:
             self.outside.pop(key, None)
 
-    # -- being told ----------------------------------------------------------------------------------------------------
+    # -- subscriptions -------------------------------------------------------------------------------------------------
 
     def _watch(self, key: TargetKey) -> None:
         partition = self._replicas.find_for_broker(*key)
@@ -161,7 +162,7 @@ class ReplicaFeed:
             self._watch(key)
 
     def close(self) -> None:
-        """Be told nothing any more: the connection is gone."""
+        """Unsubscribe from all partitions after the connection has closed."""
         for partition in self._watched.values():
             partition.replica_waiters.pop(self, None)
         self._watched.clear()
@@ -170,20 +171,22 @@ class ReplicaFeed:
 
 
 NEWS_MS = 50
-"""So long may a follower lag behind a high watermark that moved without new data."""
+"""Longest delay before a follower receives a high watermark that advanced without new records."""
 WHOLE_INTERVAL_S = 0.25
-"""So often a fetch looks at all partitions that it is for, if they are few."""
+"""Shortest interval between full scans."""
 LOOK_PAUSE_S = 0.002
-"""With more of them it does so less often, by this for each: the looks take a hundredth of the leader's time."""
+"""Interval between full scans per partition, which keeps the scans at about 1% of the leader's time."""
 WHOLE_INTERVAL_MAX_S = 7.5
 MANY_OUTSIDE = 100
 OUTSIDE_INTERVAL_S = 0.5
-"""A broker that returns wants to join thousands of ISRs, and fetches all the time: they count so often, which is well
-within `leadership.JOIN_WITHIN_S`."""
+"""Interval between scans of more than `MANY_OUTSIDE` partitions whose ISR a follower may join.
+
+A restarted broker rejoins thousands of ISRs while it fetches continuously. This is well below `leadership.JOIN_WITHIN_S`.
+"""
 
 
 class ReplicaFetchOperation(Pending):
-    """One fetch of a follower from its arrival to its answer."""
+    """A parked fetch of a follower."""
 
     __slots__ = (
         "_handler",
@@ -220,36 +223,36 @@ class ReplicaFetchOperation(Pending):
         self.targets = targets
         self.is_ready = False
         self.short = False
-        """Whether it waits no longer than `NEWS_MS` already."""
+        """Whether the wait has already been shortened to `NEWS_MS`."""
         self.timer: asyncio.TimerHandle | None = None
 
     def answer_soon(self) -> None:
-        """Be answered at the end of this turn of the loop."""
+        """Schedule the response for the next loop iteration."""
         if not self.is_ready:
             self.is_ready = True
             self._handler.ready(self)
 
     def answer_within_news_ms(self) -> None:
-        """Be answered within `NEWS_MS`."""
+        """Schedule the response within `NEWS_MS`."""
         if not self.short:
             self.short = True
             self._handler.hurry(self)
 
 
 class _Reading:
-    """What was read for one fetch so far."""
+    """The partial result of one fetch."""
 
     __slots__ = ("byte_count", "held_back", "left", "must_answer", "topics")
 
     def __init__(self, left: int) -> None:
         self.left = left
-        """Bytes of records that there is still room for."""
+        """Record bytes that still fit in the response."""
         self.byte_count = 0
         self.topics: dict[TopicKey, list[Row]] = {}
         self.must_answer = False
-        """An error, or logs that part, forbid waiting."""
+        """Whether an error or a diverging log requires an immediate response."""
         self.held_back: dict[tuple[TopicKey, int], float] = {}
-        """Partitions whose records a throttle keeps from the follower, and for how many seconds."""
+        """The remaining delay in seconds of each throttled partition."""
 
     def add(self, target: FetchTarget, row: Row) -> None:
         """Add the row of one partition."""
@@ -257,7 +260,7 @@ class _Reading:
 
 
 class ReplicaFetchHandler:
-    """Takes the fetches of followers. `may_join` is told of which partitions a follower may be ready for the ISR."""
+    """Handles follower fetches, and calls `may_join` with the partitions whose ISR a follower may be ready to join."""
 
     def __init__(
         self,
@@ -272,7 +275,7 @@ class ReplicaFetchHandler:
         limit: CopyLimit | None = None,
         whole_interval_max_s: float = WHOLE_INTERVAL_MAX_S,
     ) -> None:
-        """`whole_interval_max_s`: a follower that was not looked at for so long might seem to lag."""
+        """`whole_interval_max_s` caps the time between full scans, so that an idle follower does not appear to lag."""
         self._replicas = replicas
         self._view = view
         self._sessions = sessions
@@ -289,7 +292,7 @@ class ReplicaFetchHandler:
     def handle(
         self, connection: Connection, header: RequestHeader, request: FetchRequest
     ) -> Response | Pending:
-        """Take note of what the follower has, and answer at once if there is more."""
+        """Record the follower's progress. Respond immediately if there are records to send, or park the fetch."""
         version, correlation_id = header.api_version, header.correlation_id
         now = self._clock.monotonic()
         try:
@@ -307,7 +310,7 @@ class ReplicaFetchHandler:
             return encode_rows(self._view, connection, version, correlation_id, session, topics)
         for topic, rows in topics.items():
             for row in rows:
-                feed.news[(topic, cast("int", row[0]))] = None  # not told after all, for now
+                feed.news[(topic, cast("int", row[0]))] = None  # this row is not sent now, so keep it pending
         operation = ReplicaFetchOperation(self, connection, feed, header, request, session, targets)
         operation.short = bool(topics) or self._lacks_targets(operation)
         feed.parked = operation
@@ -318,26 +321,26 @@ class ReplicaFetchHandler:
         return operation
 
     def roles_changed(self) -> None:
-        """Let no follower wait with a fetch that lacks partitions which this broker has begun to lead meanwhile.
+        """Shorten the wait of parked fetches that lack partitions which this broker now leads.
 
-        Nothing that is written to them could be committed before it asks for them, too.
+        Writes to those partitions cannot be committed until the follower fetches them.
         """
         for feed in self._feeds.values():
             if feed.parked is not None and self._lacks_targets(feed.parked):
                 feed.parked.answer_within_news_ms()
 
     def _lacks_targets(self, operation: ReplicaFetchOperation) -> bool:
-        """Say whether a follower is to ask for more partitions than it does."""
+        """Return whether the fetch lacks partitions that the follower should replicate from this broker."""
         return len(operation.targets) < self._replicas.followed_by(operation.request.replica_id)
 
     def ready(self, operation: ReplicaFetchOperation) -> None:
-        """Answer at the end of this turn of the loop, when everything of the burst has been written."""
+        """Schedule the response for the next loop iteration, when the whole produce burst has been written."""
         if not self._ready:
             self._loop.call_soon(self._answer_ready)
         self._ready.append(operation)
 
     def hurry(self, operation: ReplicaFetchOperation) -> None:
-        """Answer within `NEWS_MS`."""
+        """Shorten the fetch's remaining wait to at most `NEWS_MS`."""
         assert operation.timer is not None
         at = self._loop.time() + NEWS_MS / 1000
         if operation.timer.when() > at:
@@ -375,7 +378,7 @@ class ReplicaFetchHandler:
             operation.timer.cancel()
 
     def connection_lost(self, connection: Connection) -> None:
-        """Forget the follower behind a connection that is gone."""
+        """Discard the feed and the parked fetch of a closed connection."""
         feed = self._feeds.pop(connection, None)
         if feed is not None:
             if feed.parked is not None:
@@ -391,9 +394,9 @@ class ReplicaFetchHandler:
         *,
         arrived: bool,
     ) -> _Reading:
-        """Read for every target, and leave in the feed those that nothing new has to happen to for more to say.
+        """Read each target, and keep those with unsent records in the feed.
 
-        `arrived`: the fetch is new and counts as the follower's word; it must not count twice.
+        `arrived` is True only for the first read of a fetch, so that the follower's progress is recorded once.
         """
         reading = _Reading(min(request.max_bytes, self._max_bytes))
         incremental = session is not None and request.session_epoch > 0
@@ -426,9 +429,9 @@ class ReplicaFetchHandler:
             row = _row(partition, target, found, self._clock, incremental=incremental)
             if row is not None:
                 reading.add(target, row)
-                news.pop(key, None)  # also what counting the follower made new
+                news.pop(key, None)  # including changes that this follower's progress caused
             elif target.fetch_offset != partition.log.end_offset:
-                news[key] = None  # no room for it, or held back
+                news[key] = None  # the response is full, or the partition is throttled
         if joining:
             self._may_join(joining)
         return reading
@@ -436,7 +439,7 @@ class ReplicaFetchHandler:
     def _records(
         self, reading: _Reading, partition: Partition, target: FetchTarget, replica_id: int, now: float
     ) -> FileSlice | None:
-        """Return what the follower lacks, as far as there is room and no throttle keeps it. Raises KafkaError."""
+        """Return the records that the follower lacks, within the size limits and the throttle. Raises KafkaError."""
         if target.fetch_offset == partition.log.end_offset:
             return None
         wait_s = self._throttled_s(partition, replica_id, now)
@@ -458,7 +461,7 @@ class ReplicaFetchHandler:
         return found
 
     def _throttled_s(self, partition: Partition, replica_id: int, now: float) -> float:
-        """Return for how long records must not be sent to a follower that is not in sync; 0 for not at all."""
+        """Return the remaining throttle delay for a follower. In-sync followers are never throttled."""
         limit, leadership = self._limit, partition.leadership
         if limit is None or leadership is None:
             return 0.0
@@ -469,10 +472,10 @@ class ReplicaFetchHandler:
 
     @staticmethod
     def _compare(partition: Partition, target: FetchTarget, replica_id: int) -> tuple[int, int] | None:
-        """Return where the follower's log parts from ours, if it does.
+        """Return the epoch and end offset at which the follower's log diverges from the leader's, or None.
 
-        Raises KafkaError for a follower that asks the wrong broker, in another epoch than ours or in none, or for an offset
-        that is not here. What it says of itself must not count before this.
+        Raises KafkaError if this broker is not the leader, the leader epoch is wrong or missing, or the offset is not in
+        the local log. The follower's progress must not be recorded before this check passes.
         """
         if target.current_leader_epoch < 0:
             raise KafkaError(ErrorCode.FENCED_LEADER_EPOCH, "a follower names the epoch in which it follows")
@@ -495,7 +498,7 @@ class ReplicaFetchHandler:
 
 
 def _count(partition: Partition, request: FetchRequest, target: FetchTarget, now: float) -> bool:
-    """Take note of what the follower has; return whether it may want to join the ISR. Raises KafkaError."""
+    """Record the follower's progress, and return whether it may be ready to join the ISR. Raises KafkaError."""
     may_change_isr = partition.follower_fetched(
         request.replica_id, request.replica_epoch, target.fetch_offset, target.log_start_offset, now
     )
@@ -531,7 +534,7 @@ def _row(
 
 
 def _tier_news(partition: Partition, target: FetchTarget, clock: Clock) -> TierNews | None:
-    """Return what a follower of a tiered partition has not been told of the bucket, None for nothing."""
+    """Return the tiering state to send to a follower, or None if the follower already has it."""
     tier = partition.tier
     if tier is None:
         return None
@@ -542,7 +545,7 @@ def _tier_news(partition: Partition, target: FetchTarget, clock: Clock) -> TierN
 
 
 def _parted(partition: Partition, target: FetchTarget, diverging: tuple[int, int]) -> Row:
-    """Return the row that tells a follower where its log parts from ours."""
+    """Return the row that tells a follower where its log diverges from the leader's."""
     high_watermark, start_offset = partition.high_watermark, partition.log_start_offset
     return (
         target.index, 0, high_watermark, high_watermark, start_offset, None, NO_REPLICA, NO_RECORDS, diverging, None, None

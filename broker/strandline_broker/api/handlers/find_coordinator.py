@@ -1,8 +1,8 @@
 """FindCoordinator (key 10), versions 0-6.
 
 Differences from Kafka: there are no share coordinators (INVALID_REQUEST, as in Kafka without share groups).
-`__consumer_offsets` is made with the cluster, not by the first request. While a broker of an older version runs, which has
-no transactions, those who ask for their coordinator wait (COORDINATOR_NOT_AVAILABLE).
+`__consumer_offsets` is created with the cluster, not by the first request. While any broker runs a version without
+transactions, requests for a transaction coordinator return COORDINATOR_NOT_AVAILABLE.
 
 Version notes: v1 key type, v3 flexible, v4 several keys at once (KIP-699), v6 share coordinators (KIP-932).
 """
@@ -31,7 +31,7 @@ _NOBODY = BrokerAddress(-1, "", -1, None)
 
 
 def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
-    """Answer with the broker that leads each key's partition of the internal topic."""
+    """Return the leader of each key's partition of the internal topic."""
     body = request.body
     if request.version < _FIRST_WITH_KEYS:
         return _entry(broker, request, body.key)

@@ -1,6 +1,6 @@
 """Heartbeat (key 12), versions 0-4.
 
-Differences from Kafka: none known. While the group is being loaded the answer is NONE: its members shall stay.
+Differences from Kafka: none known. While the group is loading, the response is NONE, so that members stay in the group.
 
 Version notes: v3 static membership (KIP-345), v4 flexible.
 """
@@ -22,7 +22,7 @@ KEY = ApiKey.HEARTBEAT
 
 
 def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
-    """Keep a member's session alive, and tell it of a rebalance."""
+    """Keep a member's session alive, and notify the member of a rebalance."""
     body = request.body
     ticket = PendingGroupRequest(request, _refusal)
     refused = broker.access.refusal(request.connection, READ_GROUP, body.group_id)

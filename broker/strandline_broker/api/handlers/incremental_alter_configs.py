@@ -1,12 +1,12 @@
 """IncrementalAlterConfigs (key 44), versions 0-1 (KIP-339).
 
-Differences from Kafka: the answer comes when the topic's partitions have the settings, or with the operator's reason
-for refusing them. `Cluster.spec.kafkaAdmin` decides which topics clients may change (POLICY_VIOLATION); of internal
-topics they may change throttles only. Of the settings of brokers, clients can change the throttled rates of
-replication and, with `kafkaAdmin: All`, `max.connections`, `max.connections.per.ip` and `producer.id.expiration.ms`,
-for one broker or for all; and for all brokers the defaults of topics (`log.retention.ms` and so on). Unknown
-settings, which Kafka keeps, are refused with INVALID_REQUEST, and so are loggers and client metrics.
-`min.insync.replicas` may not be above the number of replicas (INVALID_CONFIG).
+Differences from Kafka: the response is sent when the topic's partitions have the new settings, or when the operator rejects
+them. Topics that `Cluster.spec.kafkaAdmin` protects return POLICY_VIOLATION, and only the throttles of internal topics can
+be changed. Clients can set the replication throttle rates for one broker or for all. With `kafkaAdmin: All`, they can also
+set `max.connections`, `max.connections.per.ip` and `producer.id.expiration.ms` for one broker or for all, and the topic
+defaults (such as `log.retention.ms`) for all brokers. Unknown broker settings, which Kafka stores, are rejected with
+INVALID_REQUEST, and so are loggers and client metrics. `min.insync.replicas` must not exceed the replication factor
+(INVALID_CONFIG).
 
 Version notes: v1 flexible.
 """

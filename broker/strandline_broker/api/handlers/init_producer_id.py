@@ -2,8 +2,8 @@
 
 Differences from Kafka: none known.
 
-Version notes: v3 sends the old producer id and epoch (KIP-360): both or neither. As in Kafka, an idempotent
-producer gets a new id with epoch 0 in any case: it bumps its epoch by itself. v4 PRODUCER_FENCED, v5 TRANSACTION_ABORTABLE.
+Version notes: v3 sends the previous producer id and epoch (KIP-360), either both or neither. As in Kafka, an idempotent
+producer always gets a new id with epoch 0, because it bumps its own epoch. v4 PRODUCER_FENCED, v5 TRANSACTION_ABORTABLE.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _FIRST_WITH_FENCED = 4
 
 
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
-    """Hand out a producer id, for a transactional id the one that it has, with the next epoch."""
+    """Allocate a producer id. A known transactional id keeps its producer id and gets the next epoch."""
     try:
         _check_rights(broker, request)
         expected = _expected(request.body)
@@ -40,7 +40,7 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
 
 
 def _check_rights(broker: BrokerApi, request: Request) -> None:
-    """Refuse who may write nowhere. As Kafka, whoever may write to some topic may do so idempotently (KIP-679)."""
+    """Authorize the request. As in Kafka, Write on any topic implies IdempotentWrite (KIP-679)."""
     access, connection = broker.access, request.connection
     transactional_id = request.body.transactional_id
     if transactional_id is not None:
@@ -52,7 +52,7 @@ def _check_rights(broker: BrokerApi, request: Request) -> None:
 
 
 def _expected(body: Any) -> ProducerEpoch | None:
-    """Return what the producer had before, None for a new one."""
+    """Return the producer's previous id and epoch, or None for a new producer."""
     old_id, old_epoch = getattr(body, "producer_id", _NONE), getattr(body, "producer_epoch", _NONE)
     if (old_id == _NONE) != (old_epoch == _NONE):
         raise KafkaError(ErrorCode.INVALID_REQUEST, "producer id and epoch come together or not at all")

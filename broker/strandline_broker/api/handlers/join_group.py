@@ -1,10 +1,10 @@
 """JoinGroup (key 11), versions 0-9.
 
-Differences from Kafka: none known. The answer waits until the group's next generation is formed.
+Differences from Kafka: none known. The response is sent when the group's next generation is formed.
 
-Version notes: v1 rebalance timeout (KIP-62; the session timeout before), v4 MEMBER_ID_REQUIRED for members without
-an id (KIP-394), v5 static membership (KIP-345), v6 flexible, v7 protocol type in the answer (KIP-559), v8 reason
-(KIP-800), v9 skip assignment (KIP-814).
+Version notes: v1 rebalance timeout (KIP-62; v0 uses the session timeout), v4 MEMBER_ID_REQUIRED for members without an id
+(KIP-394), v5 static membership (KIP-345), v6 flexible, v7 protocol type in the response (KIP-559), v8 reason (KIP-800), v9
+skip assignment (KIP-814).
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ KEY = ApiKey.JOIN_GROUP
 
 
 def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
-    """Let a member join, and answer with its generation."""
+    """Add a member to a group, and respond with the new generation."""
     body = request.body
 
     def refusal(code: ErrorCode) -> Mapping[str, Any]:

@@ -21,7 +21,7 @@ _FIRST_WITH_MEMBERS = 3
 
 
 def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
-    """Let members leave at once, without their session timeouts."""
+    """Remove members from a group without waiting for their session timeouts."""
     body = request.body
     ticket = PendingGroupRequest(request, requests.leave_error)
     members: tuple[LeavingMember, ...]

@@ -2,7 +2,7 @@
 
 Differences from Kafka: there are no loggers and no client metrics to list.
 
-Version notes: v0 lists client metrics only, v1 what is asked for, or everything.
+Version notes: v0 lists client metrics only, v1 the requested resource types or all of them.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ KEY = ApiKey.LIST_CONFIG_RESOURCES
 
 
 def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
-    """List what has configurations, by kind."""
+    """List the configurable resources by type."""
     refusal = broker.access.refusal(request.connection, DESCRIBE_CLUSTER_CONFIGS)
     if refusal is not None:
         return {"error_code": refusal.code, "config_resources": []}

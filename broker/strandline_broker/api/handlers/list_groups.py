@@ -1,6 +1,6 @@
 """ListGroups (key 16), versions 0-5.
 
-Differences from Kafka: none known. A client asks every broker; each answers for the groups that it coordinates.
+Differences from Kafka: none known. Each broker lists the groups that it coordinates, so clients query every broker.
 
 Version notes: v3 flexible, v4 filter by state (KIP-518), v5 group type (KIP-848).
 """
@@ -20,11 +20,11 @@ from strandline_broker.wire.apis import ApiKey
 KEY = ApiKey.LIST_GROUPS
 
 _ROW_BYTES = 32
-"""About what a group takes beside its names."""
+"""Approximate size of a group's row without its id and protocol type."""
 
 
 def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
-    """Answer with all groups of this broker."""
+    """List the groups that this broker coordinates."""
     states = getattr(request.body, "states_filter", ())
     types = getattr(request.body, "types_filter", ())
     access, connection = broker.access, request.connection

@@ -1,16 +1,16 @@
 """ListOffsets (key 2), versions 1-11.
 
-Differences from Kafka: followers do not answer the debugging replica id -2, and only brokers see past the high
-watermark. For a tiered partition the answer may be LEADER_NOT_AVAILABLE (the leader has not loaded the manifest yet),
-KAFKA_STORAGE_ERROR (the bucket cannot be read) or REQUEST_TIMED_OUT (it is too slow). Clients retry on all three.
+Differences from Kafka: followers do not serve the debugging replica id -2, and only brokers see offsets beyond the high
+watermark. A tiered partition may return LEADER_NOT_AVAILABLE (the leader has not loaded the manifest yet),
+KAFKA_STORAGE_ERROR (the bucket cannot be read) or REQUEST_TIMED_OUT (the bucket is too slow). Clients retry all three.
 
 Version notes: v2 isolation level, v4 leader epochs (KIP-320), v5 OFFSET_NOT_AVAILABLE (LEADER_NOT_AVAILABLE
 before), v7 max timestamp (-3, KIP-734), v8 earliest local (-4, KIP-405), v9 latest tiered (-5, KIP-1005), v10
 timeout (KIP-1075), v11 earliest pending upload (-6, KIP-1023).
 
-On the listener between brokers only, the timestamp `COUNT_FROM - offset` requests a count of records from that offset
-(`replica.record_count`). The row has the count as its timestamp, and the offset at which the count stopped. An older
-broker responds with UNSUPPORTED_VERSION.
+On the inter-broker listener only, the timestamp `COUNT_FROM - offset` requests a count of records from that offset
+(`replica.record_count`). The row has the count as its timestamp, and the offset at which the count stopped. An older broker
+responds with UNSUPPORTED_VERSION.
 """
 
 from __future__ import annotations
@@ -47,9 +47,9 @@ _MIN_VERSION = {
 }
 _CONSUMER = -1
 _DEFAULT_TIMEOUT_MS = 30_000
-"""Time for look-ups in the bucket where the request names none (Kafka's `remote.list.offsets.request.timeout.ms`)."""
+"""Timeout of bucket lookups for requests without one (Kafka's `remote.list.offsets.request.timeout.ms`)."""
 _LOOKUPS_IN_BUCKET = 16
-"""Look-ups of one request that wait for the bucket at once."""
+"""Most concurrent bucket lookups of one request."""
 _READ_COMMITTED = 1
 _NOT_FOUND: OffsetAt = (-1, -1, -1)
 
@@ -58,7 +58,7 @@ _Asked = Counter[tuple[str, int]]
 
 
 def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable[Mapping[str, Any]]:
-    """Answer with one offset per partition: at once, unless records have to be read to find them."""
+    """Return one offset per partition. The response is immediate unless a lookup has to read records."""
     topics = request.body.topics
     if request.connection.listener.internal and any(
         part.timestamp <= COUNT_FROM for topic in topics for part in topic.partitions
@@ -103,9 +103,9 @@ def _reads_records(timestamp: int) -> bool:
 
 
 async def _read_and_answer(broker: BrokerApi, request: Request, asked: _Asked) -> Mapping[str, Any]:
-    """Do the same with pauses: a look-up may cost a millisecond, and a request may ask for thousands.
+    """Look up offsets that require reading records, yielding to the event loop between partitions.
 
-    Those that wait for the bucket wait beside each other.
+    A lookup can take a millisecond, and a request can have thousands. Lookups in the bucket run concurrently.
     """
     timeout_ms = request.milliseconds("timeout", _DEFAULT_TIMEOUT_MS)
     timeout_s = min(max(timeout_ms, 0), broker.config.request_timeout_max_ms) / 1000
@@ -146,8 +146,7 @@ async def _row_read(
                 else await partition.offset_for_timestamp(part.timestamp, end)
             )
         if at is None:
-            # What is not visible yet may become so without a new record: only a settled high watermark says
-            # "not found".
+            # A matching record may still be hidden by a stale high watermark, so "not found" needs a current one.
             _check_high_watermark(partition)
         else:
             found = at
@@ -169,7 +168,7 @@ def _row(broker: BrokerApi, request: Request, topic: str, part: Any, asked: _Ask
 
 
 def _partition(broker: BrokerApi, request: Request, topic: str, part: Any, asked: _Asked) -> PartitionHandle:
-    """Return the partition that a row asks for, if what it asks makes sense. Raises KafkaError."""
+    """Authorize and validate one partition of the request, and return its handle. Raises KafkaError."""
     broker.access.check(request.connection, DESCRIBE_TOPIC, topic)
     if asked[topic, part.partition_index] > 1:
         raise KafkaError(ErrorCode.INVALID_REQUEST, "a partition is asked for twice")
@@ -191,7 +190,7 @@ def _answer(request: Request, part: Any, found: OffsetAt, error: ErrorCode) -> d
 
 
 def _visible_end(partition: PartitionHandle, request: Request) -> int:
-    """Return the first offset that the asker must not learn of."""
+    """Return the first offset that is hidden from the requester."""
     if request.body.replica_id != _CONSUMER and request.connection.listener.internal:
         return partition.log_end_offset
     if getattr(request.body, "isolation_level", 0) == _READ_COMMITTED:
@@ -216,7 +215,7 @@ def _look_up(partition: PartitionHandle, timestamp: int, end: int) -> OffsetAt:
 
 
 def _check_high_watermark(partition: PartitionHandle) -> None:
-    """Refuse to name an end while a new leader's high watermark lags what consumers saw (KIP-207)."""
+    """Raise OFFSET_NOT_AVAILABLE while a new leader's high watermark may be below what consumers have seen (KIP-207)."""
     if partition.leader_epoch_start_offset > partition.high_watermark:
         raise KafkaError(
             ErrorCode.OFFSET_NOT_AVAILABLE, "the high watermark lags the start of the leader's epoch"

@@ -1,6 +1,6 @@
 """ListPartitionReassignments (key 46), version 0 (KIP-455).
 
-Differences from Kafka: a reassignment that waits for its turn is listed as if it had begun.
+Differences from Kafka: a queued reassignment is listed as if it had started.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ KEY = ApiKey.LIST_PARTITION_REASSIGNMENTS
 
 
 def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
-    """List the partitions that are being reassigned, all or of those that are named."""
+    """List the ongoing reassignments of the named partitions, or of all partitions."""
     refusal = broker.access.refusal(request.connection, DESCRIBE_CLUSTER)
     if refusal is not None:
         return {"error_code": refusal.code, "error_message": refusal.message, "topics": []}

@@ -1,9 +1,9 @@
 """ListTransactions (key 66), versions 0-2 (KIP-664).
 
-Differences from Kafka: patterns may have `.`, `.*`, and a backslash before a character that stands for itself. All other
-regular expressions get INVALID_REGULAR_EXPRESSION: some would keep a broker busy for ever.
+Differences from Kafka: patterns support only `.`, `.*` and backslash escapes of literal characters. Other regular
+expressions return INVALID_REGULAR_EXPRESSION, because backtracking could block the broker indefinitely.
 
-Version notes: v1 those that are open for longer than a time (KIP-994), v2 those whose names match a pattern (KIP-1152).
+Version notes: v1 duration filter (KIP-994), v2 transactional id pattern (KIP-1152).
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _STATES = frozenset(state.text for state in TransactionState)
 
 
 def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
-    """List the transactional ids that this broker coordinates, as far as the client may know of them."""
+    """List the transactional ids that this broker coordinates and that the client may describe."""
     body = request.body
     if broker.transactions.is_loading:
         return {"error_code": ErrorCode.COORDINATOR_LOAD_IN_PROGRESS}
@@ -36,7 +36,7 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         return {"error_code": ErrorCode.INVALID_REGULAR_EXPRESSION}
     now_ms = broker.clock.now_ms()
     found = []
-    # With unknown states alone, nothing matches; without a filter, everything does.
+    # A filter with only unknown states matches nothing, but an empty filter matches everything.
     if not wanted or wanted & _STATES:
         for shard in broker.transactions.shards():
             found += shard.list_transactions(
@@ -59,7 +59,7 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
 
 
 def _parts(pattern: str) -> list[re.Pattern[str]] | None:
-    """Return what a pattern has between its `.*`, each of a fixed length; None if there is more to it."""
+    """Split a pattern at each `.*` into fixed-length parts. Return None if it uses unsupported syntax."""
     parts = [""]
     for piece in _TOKEN.findall(pattern):
         if piece == ".*":
@@ -68,12 +68,12 @@ def _parts(pattern: str) -> list[re.Pattern[str]] | None:
             return None
         else:
             parts[-1] += piece if piece == "." else re.escape(piece[-1])
-    # The last one has to be at the end.
+    # The last part must match at the end of the name.
     return [re.compile(part, re.DOTALL) for part in parts[:-1]] + [re.compile(rf"{parts[-1]}\Z", re.DOTALL)]
 
 
 def _matches(parts: list[re.Pattern[str]], name: str) -> bool:
-    """Say whether a whole name is made of these parts, with anything between them."""
+    """Return whether the whole name matches these parts in order, with any text between them."""
     found = parts[0].match(name)
     for part in parts[1:]:
         if found is None:

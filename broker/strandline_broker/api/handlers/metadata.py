@@ -1,22 +1,20 @@
 """Metadata (key 3), versions 0-13.
 
-Differences from Kafka: the controller id is that of the lowest live broker, because every broker takes admin
-requests. While a topic is created because a client asked for it, the answer is LEADER_NOT_AVAILABLE; Kafka says
-UNKNOWN_TOPIC_OR_PARTITION, and clients retry both. For a Topic that the operator refused the answer is
-INVALID_TOPIC_EXCEPTION, at which clients give up. With `Cluster.spec.kafkaAdmin: None` asking for a topic never
-creates it.
+Differences from Kafka: the controller id is the lowest id of a live broker, because every broker accepts admin requests. A
+topic that is being auto-created returns LEADER_NOT_AVAILABLE; Kafka returns UNKNOWN_TOPIC_OR_PARTITION, and clients retry
+both. A Topic that the operator rejected returns INVALID_TOPIC_EXCEPTION, which clients do not retry.
+`Cluster.spec.kafkaAdmin: None` disables auto-creation.
 
-Version notes: v0 asks for all topics with an empty list, filters dead replicas and says
-REPLICA_NOT_AVAILABLE; v0-3 always auto-create if the broker allows it; v6 tells LISTENER_NOT_FOUND; v8-10
-cluster operations (KIP-430); v10 topic ids, v12 asking by id (KIP-516); v13 an error for the whole answer
-(KIP-1102).
+Version notes: v0 requests all topics with an empty list, omits offline replicas and returns REPLICA_NOT_AVAILABLE; v0-3
+always auto-create if the broker allows it; v6 LISTENER_NOT_FOUND; v8-10 cluster operations (KIP-430); v10 topic ids, v12
+lookup by id (KIP-516); v13 top-level error code (KIP-1102).
 
-Takes frames, not decoded requests. The bytes of a topic are cached until it changes or a broker does, so one change among
-ten thousand partitions does not have all of them encoded again.
+This is a frame handler. Each topic's encoded bytes are cached until the topic or a broker changes, so one change does not
+re-encode ten thousand partitions.
 
-Topics that clients ask for are created in the background, a bounded number at a time. One that the operator refused,
-whoever declared it, answers INVALID_TOPIC_EXCEPTION until it is in order: clients would ask again for ever at
-LEADER_NOT_AVAILABLE.
+Topics are auto-created in the background, a limited number at a time. A Topic that the operator rejected returns
+INVALID_TOPIC_EXCEPTION until it is fixed, even if no Kafka client created it, because clients would retry
+LEADER_NOT_AVAILABLE forever.
 
 Source: Apache Kafka 4.2, `KRaftMetadataCache.getPartitionMetadata`.
 """
@@ -81,7 +79,7 @@ def describe_topic(
     silent: frozenset[int] = frozenset(),
     authorized_operations: int,
 ) -> MetadataTopic:
-    """Return a topic with its partitions, leaders and replicas; `silent` as for `offline_replicas`."""
+    """Return a topic with its partitions, leaders and replicas. See `offline_replicas` for `silent`."""
     live = {broker_id for broker_id, lease in view.leases.items() if is_live(lease) or broker_id == own_id}
     reachable = {broker_id for broker_id in live if listener in view.leases[broker_id].listeners}
     return MetadataTopic(
@@ -113,7 +111,7 @@ def _partition(
             error = ErrorCode.LISTENER_NOT_FOUND
         leader = NO_LEADER
     if version == 0:
-        # The oldest clients must not be told of brokers that are not in the list of brokers.
+        # v0 clients must not see replicas that are missing from the broker list.
         shown, shown_isr = [r for r in replicas if r in reachable], [r for r in isr if r in reachable]
         if error is ErrorCode.NONE and (len(shown) < len(replicas) or len(shown_isr) < len(isr)):
             error = ErrorCode.REPLICA_NOT_AVAILABLE
@@ -125,12 +123,12 @@ logger = logging.getLogger(__name__)
 _MAX_IN_FLIGHT = 100
 _TIMEOUT_S = 30.0
 _MAX_REFUSED = 1_000
-# For so long a refusal is believed; then the next request looks again.
+# Time for which a rejection is cached. The next request after that checks the Topic again.
 _REFUSED_S = 5.0
 
 
 def is_enabled(broker: BrokerApi) -> bool:
-    """Say whether a client that asks for an unknown topic creates it."""
+    """Return whether topic auto-creation is enabled."""
     view = broker.view
     given = view.cluster.config if view.cluster is not None else {}
     if AUTO_CREATE_TOPICS in given:
@@ -141,18 +139,18 @@ def is_enabled(broker: BrokerApi) -> bool:
 
 
 class AutoCreation:
-    """Topics under way; asking again for one of them starts nothing."""
+    """Auto-creates topics in the background. Repeated requests for a topic share one attempt."""
 
     def __init__(self, broker: BrokerApi) -> None:
         self._broker = broker
         self._under_way: dict[str, tuple[asyncio.Task[None], NewTopic]] = {}
-        # Until when each refusal is believed, in loop time; the oldest first.
+        # Expiry of each cached rejection in loop time, oldest first.
         self._refused: dict[str, float] = {}
         self._room: tuple[int, PartitionCapacity] | None = None
 
     def start(self, name: str) -> ErrorCode:
-        """Begin to create a topic and return what its metadata says meanwhile, or why it cannot be."""
-        meanwhile = ErrorCode.LEADER_NOT_AVAILABLE  # retriable: the client comes again
+        """Start creating a topic if possible, and return the error code that Metadata reports for it now."""
+        meanwhile = ErrorCode.LEADER_NOT_AVAILABLE  # the client retries
         if name in self._refused:
             meanwhile = ErrorCode.INVALID_TOPIC_EXCEPTION
             if asyncio.get_running_loop().time() < self._refused[name]:
@@ -172,7 +170,7 @@ class AutoCreation:
         return meanwhile
 
     def _newest_room(self) -> PartitionCapacity:
-        """Return the room that the newest cluster state leaves, less what is under way."""
+        """Return the remaining partition capacity, after the topics that are being created."""
         view = self._broker.view
         if self._room is None or self._room[0] != view.version:
             room = room_of(view)
@@ -196,7 +194,7 @@ class AutoCreation:
             self._refused[plan.name] = asyncio.get_running_loop().time() + _REFUSED_S
 
     async def _try(self, plan: NewTopic) -> KafkaError | None:
-        """Create a topic; return why there is none and will be none."""
+        """Create a topic, and return the error if that fails."""
         try:
             await create_topic(self._broker, plan, asyncio.get_running_loop().time() + _TIMEOUT_S)
         except KafkaError as refusal:
@@ -207,7 +205,7 @@ class AutoCreation:
         return None
 
     async def _refusal_of_existing(self, name: str) -> KafkaError | None:
-        """Return why a topic that somebody declared is not served; None while it is on its way."""
+        """Return the operator's rejection of an existing Topic object, or None."""
         try:
             topic = await find_topic(self._broker.store, self._broker.view.cluster_name, name)
         except StoreError:
@@ -215,17 +213,16 @@ class AutoCreation:
         return refusal_of(topic) if topic is not None else None
 
     def close(self) -> None:
-        """Stop waiting; what was asked of the cluster store stays asked."""
+        """Stop waiting for new topics. Topic objects that were already written remain."""
         for task, _ in self._under_way.values():
             task.cancel()
 
 
 KEY = ApiKey.METADATA
 _FIRST_BY_ID = 12
-# Distinct combinations of version, listener and flags; a broker has few listeners, so this is never reached
-# in earnest.
+# Most combinations of version, listener and flags. A broker has few listeners, so only abuse reaches this limit.
 _MAX_CACHES = 256
-# Missing topics of one request that are looked at for creation; for the rest the client comes again.
+# Most topics that one request may auto-create. The client retries the rest.
 _MAX_CREATIONS = 100
 
 
@@ -238,20 +235,20 @@ class _Cache:
         self.brokers = brokers
         self.controller_id = controller
         self.silent = silent
-        # By name, then by what the client may do with the topic where it asked for that.
+        # By topic name, then by the authorized operations field.
         self.topics: dict[str, dict[int, bytes]] = {}
-        # The answer to "all topics" for clients that may know of all of them.
+        # The complete "all topics" response for unrestricted clients.
         self.everything: bytes | None = None
 
     def forget(self, names: Iterable[str]) -> None:
-        """Forget topics that have changed."""
+        """Invalidate the cached bytes of changed topics."""
         self.everything = None
         for name in names:
             self.topics.pop(name, None)
 
 
 class MetadataHandler:
-    """Answers from cached bytes."""
+    """Responds from cached bytes."""
 
     def __init__(self, broker: BrokerApi) -> None:
         self._broker = broker
@@ -261,7 +258,7 @@ class MetadataHandler:
         self._silent: frozenset[int] = frozenset()
 
     def handle(self, connection: Connection, header: RequestHeader, frame: memoryview) -> bytes:
-        """Answer one request. Raises DecodeError."""
+        """Handle one request. Raises DecodeError."""
         request = decode_metadata(frame, header.body_offset, header.api_version)
         answer = _Answer(self._broker, header.api_version, connection, request)
         cache = self._cache(answer)
@@ -293,7 +290,7 @@ class MetadataHandler:
         return cache
 
     def _forget(self, changes: Sequence[Changed] | None) -> None:
-        """Forget the topics that changed; all of them if anything else did, or nobody knows what."""
+        """Invalidate the changed topics, or everything if another kind of object changed or the changes are unknown."""
         if changes is None or any(change.kind != PARTITION_SET for change in changes):
             self._caches.clear()
             return
@@ -307,7 +304,7 @@ class MetadataHandler:
 
 
 class _Answer:
-    """One answer in the making: what depends on the request."""
+    """Builds the response to one request."""
 
     __slots__ = (
         "_creations_tried",
@@ -353,7 +350,7 @@ class _Answer:
         )
 
     def shows(self, name: str) -> bool:
-        """Say whether the client may know of a topic."""
+        """Return whether the client may describe a topic."""
         return self.rights is None or self.rights.may(DESCRIBE_TOPIC, name)
 
     def topic(self, cache: _Cache, name: str) -> bytes:
@@ -378,12 +375,12 @@ class _Answer:
     def asked_for(
         self, cache: _Cache, wishes: list[tuple[bytes, str | None]], auto_creation: AutoCreation
     ) -> list[bytes]:
-        """Return the topics of a request that names some."""
+        """Return the encoded topics for a request that names specific topics."""
         ids = dict.fromkeys(topic_id for topic_id, _ in wishes if topic_id != NO_UUID)
         if self.version < _FIRST_BY_ID and (ids or any(name is None for _, name in wishes)):
             return [self._missing(ErrorCode.INVALID_REQUEST, name, NO_UUID) for _, name in wishes]
         if ids:
-            # As Kafka: once one id is given, only ids count.
+            # As in Kafka, names are ignored if the request has any topic id.
             return [self._by_id(cache, topic_id) for topic_id in ids]
         names = dict.fromkeys(name for _, name in wishes if name is not None)
         return [self._by_name(cache, name, auto_creation) for name in names]

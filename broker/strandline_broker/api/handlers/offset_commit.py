@@ -1,6 +1,6 @@
 """OffsetCommit (key 8), versions 2-10.
 
-Differences from Kafka: none known. It answers when the offsets are durable.
+Differences from Kafka: none known. The response is sent when the offsets are durable.
 
 Version notes: v2-4 retention time, v5 without it (KIP-211), v6 leader epochs (KIP-320), v7 static membership, v8 flexible,
 v9 GROUP_ID_NOT_FOUND and STALE_MEMBER_EPOCH (KIP-848), v10 topic ids instead of names.
@@ -24,7 +24,7 @@ KEY = ApiKey.OFFSET_COMMIT
 
 
 def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
-    """Commit offsets of partitions that exist; answer one error code per partition."""
+    """Commit the offsets of existing partitions, and return an error code for each partition."""
     body = request.body
     of_group = broker.access.refusal(request.connection, READ_GROUP, body.group_id)
     if of_group is not None:
@@ -57,7 +57,7 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
 
 
 def _refuse_all(request: Request, code: ErrorCode) -> PendingGroupRequest:
-    """Answer each partition as it was named, whether there is one or not."""
+    """Return `code` for every requested partition, whether or not it exists."""
     rows = []
     for topic in request.body.topics:
         partitions = [groups.error_row(part.partition_index, code) for part in topic.partitions]
@@ -68,14 +68,14 @@ def _refuse_all(request: Request, code: ErrorCode) -> PendingGroupRequest:
 
 
 def _sort(broker: BrokerApi, request: Request) -> tuple[tuple[TopicCommit, ...], list[groups.Row]]:
-    """Return the topics to commit, and the entries of those that do not exist."""
+    """Return the topics to commit, and the error entries of unknown or unauthorized partitions."""
     view = broker.view
     wanted: list[TopicCommit] = []
     refused: list[groups.Row] = []
     for topic in request.body.topics:
         name = groups.name_of(view, topic)
         known = view.topic_by_name(name) if name is not None else None
-        # Stored with the offset, whatever the version: a later topic of that name must not get it.
+        # Store the topic id in every request version, so that a recreated topic does not inherit the offset.
         topic_id = known.topic_id if known is not None else groups.id_of(topic)
         hidden = broker.access.refusal(request.connection, READ_TOPIC, name) if name is not None else None
         if hidden is not None:

@@ -21,7 +21,7 @@ KEY = ApiKey.OFFSET_DELETE
 
 
 def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
-    """Forget offsets of a group, but of no topic that a member reads."""
+    """Delete a group's offsets, except for topics that its members subscribe to."""
     connection = request.connection
     of_group = broker.access.refusal(connection, DELETE_GROUP, request.body.group_id)
     if of_group is not None:
@@ -47,7 +47,7 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
     merge = groups.merge_topics(refused)
 
     def finish(body: Mapping[str, Any]) -> Mapping[str, Any]:
-        # An error of the whole stands alone, as in Kafka.
+        # As in Kafka, a response with a top-level error has no partition errors.
         whole = body["error_code"] is not ErrorCode.NONE
         merged = body if whole or merge is None else merge(body)
         topics = [{"name": topic["name"], "partitions": topic["partitions"]} for topic in merged["topics"]]

@@ -1,10 +1,10 @@
 """OffsetFetch (key 9), versions 1-10.
 
-Differences from Kafka: with `require_stable`, partitions whose offsets are being written get UNSTABLE_OFFSET_COMMIT,
-as in Kafka before 4.0, and clients ask again; Kafka 4.2 waits for the write.
+Differences from Kafka: with `require_stable`, partitions whose offsets are being written return UNSTABLE_OFFSET_COMMIT and
+clients retry, as in Kafka before 4.0. Kafka 4.2 waits for the write.
 
-Version notes: v2 all topics (null) and an error code for the whole, v5 leader epochs, v6 flexible, v7 require stable
-(KIP-447), v8 several groups, v9 member id and epoch (KIP-848), v10 topic ids instead of names.
+Version notes: v2 all topics (null) and a top-level error code, v5 leader epochs, v6 flexible, v7 require stable (KIP-447),
+v8 several groups, v9 member id and epoch (KIP-848), v10 topic ids instead of names.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ Row = dict[str, Any]
 
 
 def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable[Mapping[str, Any]]:
-    """Answer with the committed offsets of one or more groups."""
+    """Return the committed offsets of one or more groups."""
     body = request.body
     stable = getattr(body, "require_stable", False)
     if request.version >= _FIRST_WITH_GROUPS:
@@ -54,7 +54,7 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable
 
 
 def _without_id(topic: Row) -> Row:
-    """Leave the id out: topics at the top level (before version 8) have none in any version."""
+    """Remove the topic id, which the top-level topics of versions before 8 do not have."""
     return {"name": topic["name"], "partitions": topic["partitions"]}
 
 
@@ -62,7 +62,7 @@ def _group(broker: BrokerApi, request: Request, group: Any, *, stable: bool) -> 
     refusal = broker.access.refusal(request.connection, DESCRIBE_GROUP, group.group_id)
     if refusal is not None:
         return _refused_group(group.group_id, refusal)
-    # Each partition once, however often it is named.
+    # Deduplicate the requested partitions.
     wanted: dict[tuple[str, UUID], dict[int, None]] = {}
     refused: list[Row] = []
     for topic in group.topics or ():
@@ -100,7 +100,7 @@ def _refused_group(group_id: str, refusal: KafkaError) -> Mapping[str, Any]:
 
 
 def _with_ids(broker: BrokerApi, topics: list[Row]) -> list[Row]:
-    """Give ids to topics that the coordinator names; one that is gone has none and cannot be shown."""
+    """Add the missing topic ids to the coordinator's result, and omit deleted topics that have no id."""
     shown = []
     for topic in topics:
         topic_id = topic["topic_id"]

@@ -1,11 +1,10 @@
 """OffsetForLeaderEpoch (key 23), versions 2-4.
 
-Differences from Kafka: a leader that is asked for an epoch above its own answers UNKNOWN_LEADER_EPOCH, because it has
-been replaced without knowing. Kafka answers that it knows nothing of the epoch, and a consumer that has read from the
-new leader then takes its records for truncated. Followers do not use this request; they learn from Fetch where logs
-part.
+Differences from Kafka: a leader returns UNKNOWN_LEADER_EPOCH for an epoch above its own, because it must have been replaced
+without noticing. Kafka returns an undefined epoch, which makes a consumer that has read from the new leader assume
+truncation. Followers do not use this API; they detect divergence through Fetch.
 
-Version notes: v3 replica id (not looked at), v4 flexible.
+Version notes: v3 replica id (ignored), v4 flexible.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ KEY = ApiKey.OFFSET_FOR_LEADER_EPOCH
 
 
 def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
-    """Answer where each asked epoch ended."""
+    """Return the end offset of each requested epoch."""
     return {
         "topics": [
             {

@@ -1,22 +1,23 @@
-"""Produce (key 0), versions 3-13; 0-2 are advertised and refused (KAFKA-18659).
+"""Produce (key 0), versions 3-13; 0-2 are advertised but rejected (KAFKA-18659).
 
-Differences from Kafka: the broker looks at the records inside a batch only where a topic's settings ask for it
-(compaction, `compression.type`, limits of timestamps). No client may write to internal topics; Kafka lets one in that calls
-itself `__admin_client`. A request for a partition that this broker is about to lead waits until it does.
+Differences from Kafka: the broker validates the records inside a batch only if the topic's settings require it (compaction,
+`compression.type`, timestamp limits). No client may write to internal topics; Kafka allows the client id `__admin_client`.
+A request for a partition that this broker is about to lead waits until it does.
 
-Version notes: v10 adds the current leader to errors (KIP-951); v11 knows TRANSACTION_ABORTABLE; from v12 on the broker adds
-partitions to transactions, which clients did before (KIP-890); v13 names topics by id only.
+Version notes: v10 adds the current leader to errors (KIP-951); v11 TRANSACTION_ABORTABLE; from v12 the broker, not the
+client, adds partitions to transactions (KIP-890); v13 names topics by id only.
 
-When the disk fills with what may not be deleted yet, clients are throttled, then refused (`replica.disk_pressure`); the
-cluster's own records do not come this way. Who writes more than its quota is throttled, too (`client_quotas`).
+When the disk fills with data that cannot be deleted yet, producers are throttled and then rejected
+(`replica.disk_pressure`). Writes to internal topics bypass this handler. Producers over their quota are also throttled
+(`api.client_quotas`).
 
-How a burst works: each frame *stages* its batches (validation, sequence check, offsets patched in place); when all
-frames of one socket read are staged, every touched partition is written with one system call, and then acknowledged
-at once (page cache) or when the flusher reports its sync.
+A *burst* is the set of frames from one socket read. Each frame *stages* its batches: it validates them, checks their
+sequences and assigns offsets in place. At the end of the burst, each affected partition is written with one system call. A
+write is acknowledged immediately (page cache) or when the flusher reports its sync.
 
-Two kinds of batches are staged later, by a task: those that take a thread long to look into, and the first ones of a
-transaction, for which its coordinator is asked whether it has this partition. Their connection is muted until then, so the
-order of its batches stays; other connections go on.
+A task stages two kinds of batches later: those whose records must be validated in a thread, and the first batch of a
+transaction in a partition, which must be verified with the coordinator. The connection is muted until then, which preserves
+the order of its batches. Other connections are unaffected.
 """
 
 from __future__ import annotations
@@ -73,9 +74,9 @@ logger = logging.getLogger(__name__)
 
 _NO_REFUSALS: Mapping[str | bytes, KafkaError] = {}
 MAX_LATE_BYTES = 64 << 20
-"""Batches of all clients that wait for a look inside, or for the coordinator of their transaction."""
+"""Most bytes of deferred batches, across all clients, that await record validation or transaction verification."""
 FIRST_THAT_ADDS = 12
-"""From this version on clients leave it to the broker to add partitions to transactions."""
+"""First version in which the broker adds partitions to transactions."""
 _FIRST_WITH_ABORTABLE = 11
 _INTERNAL = "only the cluster writes to its internal topics"
 _ACKS = frozenset((-1, 0, 1))
@@ -93,7 +94,7 @@ _TRY_AGAIN = frozenset(
 
 
 class ProduceOperation(Pending):
-    """One produce request from its staging to its answer."""
+    """One produce request, from staging until its response."""
 
     __slots__ = (
         "_waiting",
@@ -121,17 +122,17 @@ class ProduceOperation(Pending):
         self.topics: list[tuple[str | bytes, list[list[object]]]] = []
         self.node_endpoints: list[BrokerAddress] = []
         self.partitions: list[Partition] = []
-        # One more than the partitions under way, so that nothing completes while the request is still being staged.
+        # Unfinished partitions plus one, so that the request cannot complete while it is still being staged.
         self.unsettled = 1
 
     def partition_done(self, row: list[object]) -> None:
-        """Count down; the last partition sends the answer."""
+        """Count a finished partition, and send the response after the last one."""
         self.unsettled -= 1
         if self.unsettled == 0:
             self._answer()
 
     def wait_in(self, waiting: dict[ProduceOperation, None]) -> None:
-        """Be listed among the operations whose time may run out."""
+        """Register this operation in `waiting`, which is checked for timeouts."""
         self._waiting = waiting
         waiting[self] = None
 
@@ -139,7 +140,7 @@ class ProduceOperation(Pending):
         if self._waiting is not None:
             self._waiting.pop(self, None)
         if self.acks == 0:
-            self.complete(None)  # of those only who waited for a look inside comes here
+            self.complete(None)  # acks=0 gets here only after a deferred batch
         else:
             self.complete(
                 encode_produce_response(
@@ -151,8 +152,8 @@ class ProduceOperation(Pending):
 class _LateBatch:
     """A batch that is staged after its burst.
 
-    `config`: a thread has to look inside, by the configuration that its topic had. `verification`: it belongs to a
-    transaction, which may be new here.
+    `config` is set if a thread must validate the records against that topic configuration. `verification` is set if the
+    batch belongs to a transaction, which may be new to this partition.
     """
 
     __slots__ = ("batch", "config", "key", "partition", "row", "verification")
@@ -175,7 +176,7 @@ class _LateBatch:
 
 
 class ProduceHandler:
-    """Takes produce requests of all connections of one event loop."""
+    """Handles the produce requests of all connections of one event loop."""
 
     def __init__(
         self,
@@ -189,7 +190,7 @@ class ProduceHandler:
         quotas: ClientQuotas,
         gate: TransactionGate | None = None,
     ) -> None:
-        """Without a `gate` nobody can tell what belongs to a transaction, and transactional producers are refused."""
+        """Without a `gate`, transactions cannot be verified and transactional producers are rejected."""
         self._gate = gate
         self._access = access
         self._quotas = quotas
@@ -199,7 +200,7 @@ class ProduceHandler:
         self._max_timeout_ms = max_timeout_ms
         self._pressure = pressure
         self._held = held
-        # Of the current burst, which is one connection's, while there is pressure or a quota.
+        # The connection and the size of the current burst. Tracked only under disk pressure or a produce quota.
         self._paced: Connection | None = None
         self._paced_bytes = 0
         self._dirty: list[Partition] = []
@@ -274,12 +275,12 @@ class ProduceHandler:
                 if first:
                     self._dirty.append(partition)
         if refused and acks == 0:
-            # Kafka's only way to tell a client that does not wait for answers.
+            # As in Kafka, closing the connection is the only way to report an error with acks=0.
             connection.close("an acks=0 produce request was refused")
         return self._staged(connection, operation, late, request.transactional_id)
 
     def _refusals(self, connection: Connection, request: ProduceRequest) -> Mapping[str | bytes, KafkaError]:
-        """Return the topics to which the client may not write, and why."""
+        """Return the error for each topic to which the client may not write."""
         keys = [key for key, _ in request.topics]
         refusal = None
         if request.transactional_id is not None:
@@ -304,7 +305,7 @@ class ProduceHandler:
         late: list[_LateBatch],
         transactional_id: str | None,
     ) -> Pending | None:
-        """Let a request be answered in time, unless nobody waits for that."""
+        """Start staging any deferred batches, and return the pending response. With acks=0 there is usually none."""
         if late:
             operation.mute = True
             operation.unsettled += len(late)
@@ -324,7 +325,7 @@ class ProduceHandler:
         topics: Sequence[tuple[str | bytes, Sequence[tuple[int, object]]]],
         refusals: Mapping[str | bytes, KafkaError],
     ) -> list[PartitionName] | None:
-        """Return the partitions of a request that this broker does not lead, None for none; none of refused topics."""
+        """Return the requested partitions that this broker does not lead, or None. Rejected topics are skipped."""
         by_key = self._replicas.by_key
         found: list[PartitionName] | None = None
         for key, parts in topics:
@@ -346,7 +347,7 @@ class ProduceHandler:
         config: LogConfig | None,
         verification: Verification | None,
     ) -> _LateBatch:
-        """Keep a batch beyond its burst. Raises KafkaError(REQUEST_TIMED_OUT), which producers retry, if too many wait."""
+        """Copy a batch for later staging. Raises the retriable KafkaError(REQUEST_TIMED_OUT) if too many bytes wait."""
         size = len(records)
         if self._late_bytes and self._late_bytes + size > MAX_LATE_BYTES:
             raise LimitReached(
@@ -364,7 +365,7 @@ class ProduceHandler:
         late: list[_LateBatch],
         transactional_id: str | None,
     ) -> None:
-        """Stage and write batches one after the other, each once nothing is in its way."""
+        """Verify, stage and write the deferred batches of a request in order."""
         refused: Mapping[Partition, KafkaError] = {}
         try:
             if transactional_id is not None:
@@ -382,7 +383,7 @@ class ProduceHandler:
                         connection.close("an acks=0 produce request was refused")
                     operation.partition_done(batch.row)
         except Exception:
-            # A bug of ours ends this connection, so that its client retries instead of waiting for ever.
+            # Close the connection on an internal error, so that the client retries instead of waiting forever.
             logger.exception("staging batches for %r failed", late[0].partition)
             connection.close("staging a batch failed")
         finally:
@@ -391,7 +392,7 @@ class ProduceHandler:
     async def _ask_coordinator(
         self, operation: ProduceOperation, late: list[_LateBatch], transactional_id: str
     ) -> Mapping[Partition, KafkaError]:
-        """Return the partitions that do not belong to the transaction that begins in them, and what clients are told."""
+        """Verify new transactional partitions with the coordinator, and return the error for each that fails."""
         new = [batch for batch in late if batch.verification not in (None, IS_OPEN)]
         if not new:
             return {}
@@ -437,7 +438,7 @@ class ProduceHandler:
             try:
                 partition.stage(operation, late.row, batch, now_ms, late.config, late.verification)
             except LongLookError as long:
-                late.config = long.config  # or the topic's configuration is another one by now
+                late.config = long.config  # validation is now required, or the topic's configuration changed
                 continue
             operation.partitions.append(partition)
             if partition.commit():
@@ -445,7 +446,7 @@ class ProduceHandler:
             return
 
     def _refuse(self, row: list[object], error: KafkaError, partition: Partition | None) -> None:
-        """Fill the row of a rejected batch. Every rejection passes through here, so its partition always learns of it."""
+        """Fill in the row of a rejected batch. All rejections pass through here, so the partition sees each of them."""
         if partition is not None:
             partition.note_rejected(error.code)
         row[ROW_ERROR] = int(error.code)
@@ -462,7 +463,7 @@ class ProduceHandler:
     def _name_leader(
         self, connection: Connection, operation: ProduceOperation, row: list[object], key: str | bytes
     ) -> None:
-        """Tell the client where to go instead (KIP-951)."""
+        """Add the current leader to the row and its address to the response (KIP-951)."""
         leader = self._replicas.current_leader(key, cast("int", row[0]))
         if leader is None or leader[0] < 0:
             return
@@ -472,7 +473,7 @@ class ProduceHandler:
             operation.node_endpoints += leader_endpoints(self._view, connection.listener.name, (leader[0],))
 
     def end_of_burst(self) -> None:
-        """Write what the burst staged and answer what needs no waiting."""
+        """Write the staged batches, and respond to the requests that do not have to wait."""
         if self._dirty:
             dirty = self._dirty
             self._dirty = []
@@ -490,7 +491,7 @@ class ProduceHandler:
                     operation.wait_in(self._waiting)
 
     def _throttle(self) -> int:
-        """Let the connection of this burst pause, if disk or quota want it; return for how many milliseconds."""
+        """Throttle the burst's connection for disk pressure or its quota, and return the delay in milliseconds."""
         connection, byte_count = self._paced, self._paced_bytes
         self._paced, self._paced_bytes = None, 0
         assert connection is not None, "asked for only if there is one"
@@ -502,7 +503,7 @@ class ProduceHandler:
         return ceil(1000 * pause_s)
 
     def expire(self) -> None:
-        """Answer REQUEST_TIMED_OUT where the time is up. Called a few times per second while anything may wait."""
+        """Fail overdue requests with REQUEST_TIMED_OUT. Called a few times per second while requests may be waiting."""
         now = self._clock.monotonic()
         for operation in list(self._waiting):
             if operation.deadline <= now:
@@ -514,7 +515,7 @@ class ProduceHandler:
 
 
 def _verify(partition: Partition, records: memoryview, version: int) -> Verification | None:
-    """Return what a batch needs to be part of its transaction, None for one that belongs to none. Raises KafkaError."""
+    """Return the verification of a transactional batch, or None for any other batch. Raises KafkaError."""
     if len(records) < HEADER_SIZE or not records[ATTRIBUTES_OFFSET + 1] & TRANSACTIONAL_FLAG:
         return None
     producer_id, epoch, sequence = _PRODUCER(records, PRODUCER_ID_OFFSET)
@@ -526,9 +527,9 @@ def _verify(partition: Partition, records: memoryview, version: int) -> Verifica
 
 
 def _transaction_error(code: ErrorCode, version: int) -> KafkaError:
-    """Return what producers are told when their coordinator says `code`; as Kafka's `handleProduceAppend`."""
+    """Translate a coordinator's error code for a producer, as Kafka's `handleProduceAppend` does."""
     if code in _TRY_AGAIN:
-        # Of the errors that producers retry, this one lets them ask nobody for another leader.
+        # Producers retry this error without refreshing their metadata.
         return KafkaError(
             ErrorCode.NOT_ENOUGH_REPLICAS, f"the transaction's coordinator cannot tell yet: {code.name}"
         )

@@ -1,11 +1,12 @@
 """SaslAuthenticate (key 36), versions 0-2.
 
-Differences from Kafka: before the connection ends, a token without a handshake gets ILLEGAL_SASL_STATE, and a wrong
-mechanism on re-authentication SASL_AUTHENTICATION_FAILED. Kafka only ends the connection.
+Differences from Kafka: a token without a handshake gets ILLEGAL_SASL_STATE, and a different mechanism on re-authentication
+gets SASL_AUTHENTICATION_FAILED, before the connection is closed. Kafka only closes the connection.
 
-Version notes: v1 tells how long the session lasts (KIP-368); v2 is flexible.
+Version notes: v1 session lifetime (KIP-368), v2 flexible.
 
-Takes frames, not decoded requests: it comes from strangers, and what it holds should be copied as little as possible.
+This is a frame handler, because the request comes from unauthenticated clients and its secrets should be copied as little
+as possible.
 """
 
 from __future__ import annotations
@@ -28,12 +29,12 @@ _NOT_NOW = "SaslAuthenticate request received after successful authentication"
 
 
 class SaslAuthenticateHandler:
-    """Hands the token to the connection's gate."""
+    """Passes the token to the connection's `SaslGate`."""
 
     def handle(
         self, connection: Connection, header: RequestHeader, frame: memoryview
     ) -> Response | Pending | None:
-        """Answer one request. Raises DecodeError."""
+        """Handle one request. Raises DecodeError."""
         version = header.api_version
         token = decode_sasl_authenticate(frame, header.body_offset, version)
         gate: SaslGate | None = connection.context
@@ -44,4 +45,4 @@ class SaslAuthenticateHandler:
         return gate.authenticate(header, token)
 
     def close(self) -> None:
-        """Nothing is under way here."""
+        """Do nothing, because this handler has no background work."""

@@ -1,10 +1,10 @@
 """SaslHandshake (key 17), versions 0-1.
 
-Differences from Kafka: none known. Where nothing has to be authenticated, or all is, the answer is ILLEGAL_SASL_STATE.
+Differences from Kafka: none known. A connection that needs no further authentication gets ILLEGAL_SASL_STATE.
 
-Version notes: after v0 the tokens follow without Kafka's headers (KIP-43); after v1 in SaslAuthenticate requests (KIP-152).
+Version notes: after v0, tokens follow without Kafka headers (KIP-43); after v1, in SaslAuthenticate requests (KIP-152).
 
-Takes frames, not decoded requests: it comes from strangers, and must not wait for the generic codec.
+This is a frame handler, because the request comes from unauthenticated clients and must not wait for the generic codec.
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ KEY = ApiKey.SASL_HANDSHAKE
 
 
 class SaslHandshakeHandler:
-    """Hands the mechanism to the connection's gate."""
+    """Passes the mechanism to the connection's `SaslGate`."""
 
     def handle(self, connection: Connection, header: RequestHeader, frame: memoryview) -> Response | Pending:
-        """Answer one request. Raises DecodeError."""
+        """Handle one request. Raises DecodeError."""
         mechanism = decode_sasl_handshake(frame, header.body_offset)
         gate: SaslGate | None = connection.context
         if gate is None:
@@ -36,4 +36,4 @@ class SaslHandshakeHandler:
         return gate.handshake(header, mechanism)
 
     def close(self) -> None:
-        """Nothing is under way here."""
+        """Do nothing, because this handler has no background work."""

@@ -1,8 +1,8 @@
 """SyncGroup (key 14), versions 0-5.
 
-Differences from Kafka: none known. The answer waits until the leader's assignment is committed.
+Differences from Kafka: none known. The response is sent when the leader's assignment is committed.
 
-Version notes: v3 static membership (KIP-345), v4 flexible, v5 protocol type and name, which must be there (KIP-559).
+Version notes: v3 static membership (KIP-345), v4 flexible, v5 requires the protocol type and name (KIP-559).
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _FIRST_WITH_PROTOCOL = 5
 
 
 def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
-    """Take the leader's assignment; answer each member with its own."""
+    """Store the group leader's assignment, and respond to each member with its share."""
     body = request.body
     ticket = PendingGroupRequest(request, requests.sync_error)
     sync = SyncRequest(

@@ -2,8 +2,8 @@
 
 Differences from Kafka: none known.
 
-Version notes: v2 leader epochs, v3 flexible, and the member with its generation (KIP-447), v4 TRANSACTION_ABORTABLE, v5
-adds the group's partition to the transaction by itself (KIP-890).
+Version notes: v2 leader epochs, v3 flexible, member id and generation (KIP-447), v4 TRANSACTION_ABORTABLE, v5 adds the
+group's partition to the transaction implicitly (KIP-890).
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ KEY = ApiKey.TXN_OFFSET_COMMIT
 
 _FIRST_WITH_ABORTABLE = 4
 _FIRST_THAT_ADDS = 5
-#: What the coordinator of the transaction says, and what clients would take for the group's.
+# Errors of the transaction coordinator that clients would attribute to the group coordinator.
 _OF_THE_OTHER = (
     ErrorCode.NOT_COORDINATOR,
     ErrorCode.COORDINATOR_NOT_AVAILABLE,
@@ -37,7 +37,7 @@ _OF_THE_OTHER = (
 
 
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
-    """Write offsets of a group that count when a transaction is committed."""
+    """Write group offsets that take effect when the transaction commits."""
     body = request.body
     try:
         broker.access.check(request.connection, WRITE_TRANSACTIONAL_ID, body.transactional_id)
@@ -85,7 +85,7 @@ async def _commit(broker: BrokerApi, request: Request, commit: CommitRequest) ->
 
 
 async def _verify(broker: BrokerApi, request: Request, producer: ProducerEpoch) -> Verification:
-    """Make sure that the transaction has the group's partition. Raises KafkaError."""
+    """Verify that the group's partition is in the transaction, adding it from v5 on. Raises KafkaError."""
     group_id, version = request.body.group_id, request.version
     adds = version >= _FIRST_THAT_ADDS
     partition = TxnPartition(CONSUMER_OFFSETS, broker.groups.partition_of(group_id))
@@ -111,7 +111,7 @@ async def _verify(broker: BrokerApi, request: Request, producer: ProducerEpoch) 
 
 
 def _refuse_all(request: Request, code: ErrorCode) -> Mapping[str, Any]:
-    """Answer each partition as it was named, whether there is one or not."""
+    """Return `code` for every requested partition, whether or not it exists."""
     return {
         "topics": [
             {
@@ -124,7 +124,7 @@ def _refuse_all(request: Request, code: ErrorCode) -> Mapping[str, Any]:
 
 
 def _sort(broker: BrokerApi, request: Request) -> tuple[tuple[TopicCommit, ...], list[groups.Row]]:
-    """Return the topics to commit, and the entries of partitions that do not exist or must not be read."""
+    """Return the topics to commit, and the error entries of unknown or unauthorized partitions."""
     wanted: list[TopicCommit] = []
     refused: list[groups.Row] = []
     for topic in request.body.topics:

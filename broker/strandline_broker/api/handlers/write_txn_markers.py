@@ -1,12 +1,12 @@
 """WriteTxnMarkers (key 27), versions 1-2.
 
-Differences from Kafka: `Cluster.spec.kafkaAdmin: None` refuses requests of clients with POLICY_VIOLATION. It answers when
-the markers are durable. On the inter-broker listener, a topic name may include the topic id (`TxnPartition`).
+Differences from Kafka: `Cluster.spec.kafkaAdmin: None` rejects client requests with POLICY_VIOLATION. The response is sent
+when the markers are durable. On the inter-broker listener, a topic name may include the topic id (`TxnPartition`).
 
-Version notes: v2 the client's version of transactions, by which the epoch of a marker is judged (KIP-1228).
+Version notes: v2 transaction version, which determines how a marker's epoch is validated (KIP-1228).
 
-Transaction coordinators send it to the leaders of partitions, and so does an administrator who ends a transaction that no
-coordinator knows any more (`kafka-transactions abort`).
+Transaction coordinators send this request to partition leaders. Administrators also send it to abort a hanging transaction
+(`kafka-transactions abort`).
 """
 
 from __future__ import annotations
