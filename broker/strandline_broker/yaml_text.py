@@ -36,23 +36,23 @@ _UNPRINTABLE: Final = re.compile("[^\t\n\r\x20-\x7e\x85\xa0-\ud7ff\ue000-\ufffd\
 # Patterns of lines that the parser rejects, and the explanation for each.
 _CAUSES: Final = (
     (re.compile(r"\s*(```|~~~)"), "is the fence of a Markdown code block; delete it"),
-    (re.compile(r"(<{7}|={7}|>{7}|\|{7})( |$)"), "is a mark of a merge conflict; resolve the conflict first"),
+    (re.compile(r"(<{7}|={7}|>{7}|\|{7})( |$)"), "is a merge conflict marker; resolve the conflict first"),
     (re.compile(r"[^#]*\{\{"), "belongs to a template; render it first, with `helm template` for example"),
-    (re.compile(r" *\t"), "is indented with a tab; YAML takes only spaces"),
+    (re.compile(r" *\t"), "is indented with a tab; YAML allows only spaces"),
 )
-_NO_COLON: Final = 'needs a ":" and a space behind its key'
+_NO_COLON: Final = 'needs a ":" and a space after its key'
 _HAS_COLON: Final = re.compile(r"[^#]*:( |$)| *(#|-|$)")
 # Prefixes of the parser's error messages, and the explanation for each.
 _MEANINGS: Final = (
-    ("mapping values are not allowed", 'has a ": " too many, or is indented too far; text with ": " needs quotes'),
+    ("mapping values are not allowed", 'has an extra ": ", or is indented too far; text with ": " needs quotes'),
     ("did not find expected key", "is indented differently from the lines that it belongs to"),
     ("did not find expected '-'", "is indented differently from the lines that it belongs to"),
     ("did not find expected ',' or", "opens a bracket that is not closed, or lacks a comma"),
     ("could not find expected ':'", _NO_COLON),
-    ("did not find expected node content", "opens a bracket that is not closed, or has a comma too many"),
+    ("did not find expected node content", "opens a bracket that is not closed, or has an extra comma"),
     ("found unexpected end of stream", "opens a quote that is not closed"),
     ("found character that cannot start any token", "has a character that YAML reserves; put the text in quotes"),
-    ("found undefined alias", "has a text that begins with *; put it in quotes"),
+    ("found undefined alias", "has a value that begins with *; put it in quotes"),
     ("found unhashable key", "has a list or a mapping as a key; text with brackets needs quotes"),
     ("found unknown escape character", 'has a "\\" in double quotes that means nothing; use single quotes'),
 )  # fmt: skip
@@ -85,7 +85,7 @@ def decode(data: bytes) -> str:
             raise TextError(f"cannot be read as {encoding.upper()}; save the file as UTF-8") from None
         line = _line_at(data[: error.start].decode(), error.start)
         raise TextError(
-            "has a byte that is not UTF-8, as files in Latin-1 and Windows-1252 have; save the file as UTF-8", line
+            "has a byte that is not UTF-8, which suggests Latin-1 or Windows-1252; save the file as UTF-8", line
         ) from None  # fmt: skip
     # Concatenated files contain the byte-order mark of each part.
     return re.sub("(^|[\r\n])\ufeff", r"\1", text) if "\ufeff" in text else text
@@ -118,9 +118,7 @@ def load_documents(text: str, *, quote: bool = True) -> list[Any]:
         raise
     except (ValueError, TypeError, AttributeError, KeyError, RecursionError):
         # The parser raises these for values such as `!!int x` or `!!bool y`.
-        raise TextError(
-            "is not YAML of text, numbers, lists and mappings: a value does not fit its tag"
-        ) from None
+        raise TextError("has a value that does not match its YAML tag, such as `!!int x`") from None
 
 
 def load_json(text: str, *, quote: bool = True) -> Any:
@@ -192,9 +190,7 @@ def _name_of(character: str) -> str:
 
 def _odd(match: re.Match[str]) -> str:
     character = next((group for group in match.groups() if group), match[0][-1])
-    return (
-        f"has a {_name_of(character)} where YAML needs a plain space or nothing, as text from web pages has"
-    )
+    return f"has a {_name_of(character)} where YAML needs a plain space or nothing; it may have been pasted from a web page"
 
 
 def _refuse_odd_spaces(text: str) -> None:
@@ -232,11 +228,11 @@ def _check_size(text: str) -> None:
                 sizes[anchor] = nodes - before + 1
         elif isinstance(event, yaml.AliasEvent):
             if any(anchor == event.anchor for anchor, _ in open_):
-                raise TextError("has an alias of something that it is part of", _line_of(event))
+                raise TextError("has a recursive alias", _line_of(event))
             aliased += sizes.get(event.anchor, 0)
             nodes += sizes.get(event.anchor, 0)
             if aliased > MAX_ALIASED_NODES:
-                raise TextError("has aliases that stand for too much", _line_of(event))
+                raise TextError("has aliases that expand to too many values", _line_of(event))
 
 
 @cache
@@ -256,7 +252,7 @@ def _loader(quote: bool) -> Any:
                 if key.value in first:
                     name = f'the key "{key.value}"' if quote else "a key"
                     raise TextError(
-                        f"has {name} a second time; the first is in line {first[key.value]}", line
+                        f"has {name} a second time; the first is on line {first[key.value]}", line
                     )
                 first[key.value] = line
             return super().construct_mapping(node, deep=deep)

@@ -54,15 +54,15 @@ def test_joined_files_have_the_marks_of_all() -> None:
         (f"\n# café\n{TOPIC}".encode("latin-1"), "line 2 has a byte that is not UTF-8"),
         (codecs.BOM_UTF16_LE + b"odd", "cannot be read as UTF-16-LE"),
         (TOPIC.replace("orders", "{{ .Release.Name }}"), "line 4 belongs to a template; render it first"),
-        (f"<<<<<<< HEAD\n{TOPIC}", "line 1 is a mark of a merge conflict"),
+        (f"<<<<<<< HEAD\n{TOPIC}", "line 1 is a merge conflict marker"),
         (TOPIC.replace("kind: ", "kind:"), 'line 2 needs a ":" and a space'),
-        (TOPIC.replace("orders", "a: b"), 'line 4 has a ": " too many'),
+        (TOPIC.replace("orders", "a: b"), 'line 4 has an extra ": "'),
         (TOPIC.replace("spec", " spec"), "line 5 is indented differently"),
         (TOPIC.replace("orders", "'orders"), "line 4 opens a quote that is not closed"),
         (TOPIC.replace("}}", "}"), "line 5 opens a bracket that is not closed"),
         (TOPIC.replace("orders", "@orders"), "line 4 has a character that YAML reserves"),
         (TOPIC.replace("orders", "or\x07ders"), "line 4 has a control character"),
-        (f"{TOPIC}kind: Cluster\n", 'line 6 has the key "kind" a second time; the first is in line 2'),
+        (f"{TOPIC}kind: Cluster\n", 'line 6 has the key "kind" a second time; the first is on line 2'),
         ('{"a": 1, "a": 2}', 'the key "a" twice'),
         ('{"a": [1, 2}', "line 1"),
     ],
@@ -88,8 +88,8 @@ def test_a_small_text_cannot_become_huge() -> None:
     laughs += [
         f"{c}: &{c} [{', '.join([f'*{b}'] * 10)}]" for b, c in zip("abcdefgh", "bcdefghi", strict=True)
     ]
-    assert "aliases that stand for too much" in refusal("\n".join(laughs))
-    assert "an alias of something that it is part of" in refusal("&a [*a]")
+    assert "aliases that expand to too many values" in refusal("\n".join(laughs))
+    assert "a recursive alias" in refusal("&a [*a]")
     assert read("a: &a {x: 1}\nb: {<<: *a, y: 2}\n") == [{"a": {"x": 1}, "b": {"x": 1, "y": 2}}]
     for deep in ("[" * 100_000, "- " * 5_000, "[" * 50_000 + "]" * 50_000):
         assert "nested more than 100 deep" in refusal(deep)

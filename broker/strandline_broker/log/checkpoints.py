@@ -49,7 +49,7 @@ def _decode(data: bytes, path: str) -> list[list[str]]:
     except (ValueError, IndexError) as error:
         raise CorruptCheckpoint(f"{path}: {error}") from error
     if len(entries) != count:
-        raise CorruptCheckpoint(f"{path}: {count} entries announced, {len(entries)} found")
+        raise CorruptCheckpoint(f"{path}: {count} entries expected, {len(entries)} found")
     return entries
 
 

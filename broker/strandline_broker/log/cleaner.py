@@ -183,7 +183,7 @@ class LogCleaner:
                 cleaned = await self.clean_once()
             except Exception:
                 # A failed scan must not stop the cleaner.
-                logger.exception("the log cleaner failed; it goes on after its backoff")
+                logger.exception("the log cleaner failed and will retry after its backoff")
                 cleaned = False
             if not cleaned and not self._stopping:
                 await self._pause()
@@ -336,7 +336,7 @@ class LogCleaner:
         metrics.records_without_key += outcome.records_without_key
         metrics.last_duration_s = duration_s
         logger.info(
-            "%s: cleaned [%d, %d) with %d keys in %.1f s: %d of %d records stay, %d bytes freed, "
+            "%s: cleaned [%d, %d) with %d keys in %.1f s: %d of %d records retained, %d bytes freed, "
             "%d segments instead of %d%s",
             best.log.directory,
             best.first_dirty_offset,
@@ -352,7 +352,7 @@ class LogCleaner:
         )
         if outcome.records_without_key:
             logger.warning(
-                "%s: %d records without a key removed", best.log.directory, outcome.records_without_key
+                "%s: removed records without a key: %d", best.log.directory, outcome.records_without_key
             )
 
     def _note_deferred(self, log: Log, outcome: CleaningResult, limit: RemovalLimit) -> None:
@@ -367,15 +367,17 @@ class LogCleaner:
     def _note_failure(self, log: Log, error: Exception) -> None:
         if log.failed:
             # The log is offline. It becomes a candidate again when it is reopened.
-            logger.warning("%s: cleaning ended: %s", log.directory, error)
+            logger.warning("%s: cleaning stopped because the log is offline: %s", log.directory, error)
             self.metrics.aborted += 1
             return
         self.metrics.failed += 1
         if isinstance(error, OSError):
-            logger.warning("%s: cleaning failed, again in %.0f s: %s", log.directory, _DISK_RETRY_S, error)
+            logger.warning("%s: cleaning failed, retrying in %.0f s: %s", log.directory, _DISK_RETRY_S, error)
             self._retry_at_s[log] = self._clock.monotonic() + _DISK_RETRY_S
             return
-        logger.error("%s is not cleaned any more: %s", log.directory, error, exc_info=error)
+        logger.error(
+            "%s will not be compacted until the broker restarts: %s", log.directory, error, exc_info=error
+        )
         self._uncleanable[log] = str(error)
 
     def _after(self, log: Log) -> None:
@@ -385,7 +387,7 @@ class LogCleaner:
         try:
             apply_retention(log, self._clock.now_ms(), self._high_watermark_of(log))
         except KafkaError as error:
-            logger.error("retention of %s: %s", log.directory, error)
+            logger.error("retention failed for %s: %s", log.directory, error)
         if log.wants_sync and not log.failed:
             log.sync_soon()
 
@@ -464,7 +466,7 @@ def aborted_later(log: Log, upper_offset: int) -> tuple[AbortedTransaction, ...]
     All earlier ones are flushed to the index files, where the worker reads them. Raises DiskError, KafkaError.
     """
     if not log.flush_transactions():
-        raise DiskError(errno.ENOSPC, "no room for the aborted transactions", log.directory)
+        raise DiskError(errno.ENOSPC, "cannot write the transaction index", log.directory)
     return tuple(log.aborted_transactions(upper_offset, upper_offset))
 
 
@@ -609,7 +611,7 @@ class Cleaning:
                 try:
                     self._withdraw()
                 except OSError as error:
-                    log.fail(f"a replacement of segments cannot be withdrawn: {error}")
+                    log.fail(f"cannot remove an aborted compaction's segment: {error}")
 
     def _swap(self, group: Group, cleaned: Cleaned) -> Steps:
         log = self.log
@@ -670,7 +672,7 @@ def _remove_all(log: Log, paths: list[str]) -> None:
         try:
             log.disk.remove(path)
         except OSError as error:
-            logger.warning("%s stays until the next start: %s", path, error)
+            logger.warning("cannot remove %s until the next start: %s", path, error)
 
 
 def run_here(cleaning: Cleaning) -> CleaningResult:

@@ -576,7 +576,9 @@ def _discard(segment: Segment, error: BaseException) -> None:
     try:
         segment.remove()
     except OSError as worse:
-        logger.warning("%s stays until the next start: %s, after %r", segment.path, worse, error)
+        logger.warning(
+            "cannot remove %s until the next start: %s (cleaning failed with %r)", segment.path, worse, error
+        )
 
 
 class Throttle:
@@ -659,7 +661,7 @@ class ChildWorker:
             code = process.wait()
             if self._cancelled:
                 raise CleaningAborted
-            raise ChildDied(f"the cleaner's process ended with {code}")
+            raise ChildDied(f"the cleaner process exited with code {code}")
         answer = json.loads(line)
         self.cpu_s = answer["cpu_s"]
         if "error" in answer:

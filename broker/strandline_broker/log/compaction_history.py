@@ -73,7 +73,7 @@ class CompactionHistory:
         try:
             self._store(self.offsets, self.source)
         except OSError as error:
-            logger.warning("%s cannot be written, the next start repeats this: %s", self._path, error)
+            logger.warning("%s cannot be written; the next start will retry: %s", self._path, error)
 
     def learn(self, leader: CompactionOffsets, leader_epoch: int, log_end: int) -> None:
         """Record the leader's offsets before its records are appended at `log_end`. Raises DiskError."""

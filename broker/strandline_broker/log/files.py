@@ -107,7 +107,7 @@ class FileCache:
             with self._lock:
                 self._shrink(0)
             if self.disk.open_files > self._most_open:
-                raise DiskError(errno.EMFILE, "slow readers hold as many files as logs may have", path)
+                raise DiskError(errno.EMFILE, "responses to slow consumers hold too many open files", path)
         return self.open(path)
 
     def to_sync(self, file: File) -> File | ClosedFile:
@@ -133,7 +133,7 @@ class FileCache:
             try:
                 idle.release()
             except OSError as error:
-                logger.warning("blocks reserved for %r are not given back: %s", idle, error)
+                logger.warning("cannot free the preallocated blocks of %r: %s", idle, error)
         with self._lock:
             self._writers[writer] = writer.size
             self._newest = writer

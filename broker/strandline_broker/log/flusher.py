@@ -99,7 +99,7 @@ class Flusher:
         try:
             self._loop.call_soon_threadsafe(self._finish, done, ended, slow)
         except RuntimeError:
-            logger.warning("the event loop is gone, %d syncs were done for nobody", len(done))
+            logger.warning("the event loop is closed; discarding sync results: %d", len(done))
 
     def _finish(self, works: list[SyncWork], ended: bool, slow: bool) -> None:
         """Process a thread's results. `ended` is true if the thread has finished."""

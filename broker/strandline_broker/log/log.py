@@ -286,7 +286,7 @@ class Log:
 
     def fail(self, reason: str) -> None:
         """Take the log offline."""
-        logger.error("%s is out of service until it is reopened: %s", self.directory, reason)
+        logger.error("%s is offline until it is reopened: %s", self.directory, reason)
         self.failed = reason
 
     def _refuse(self) -> NoReturn:
@@ -410,7 +410,7 @@ class Log:
         if epoch < self.epochs.latest_epoch:
             raise KafkaError(
                 ErrorCode.FENCED_LEADER_EPOCH,
-                f"{self.directory}: epoch {epoch} is below {self.epochs.latest_epoch}, the last one of this log",
+                f"{self.directory}: epoch {epoch} is below {self.epochs.latest_epoch}, the latest epoch of this log",
             )
         self.epochs.assign(epoch, self._next_offset)
 
@@ -1033,7 +1033,7 @@ class Log:
             try:
                 self.take_snapshot()
                 if not self.flush_transactions():
-                    raise DiskError(errno.ENOSPC, "no room for the aborted transactions", self.directory)
+                    raise DiskError(errno.ENOSPC, "cannot write the transaction index", self.directory)
                 self._active_dirty = False
                 self._dirty_files.extend(self.active.seal())
                 self.dirty_directories.add(self.directory)
@@ -1130,7 +1130,7 @@ class SyncWork:
                 self.error = error
             except Exception as error:
                 # The flusher must get a result, or it would never sync again.
-                logger.exception("%s: its sync failed in an unexpected way", self.log.directory)
+                logger.exception("%s: unexpected error during sync", self.log.directory)
                 self.error = OSError(f"{error!r}")
             return
 

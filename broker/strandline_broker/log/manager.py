@@ -189,7 +189,7 @@ class LogManager:
                 self.write_offsets(name, kept)
             return kept
         except CorruptCheckpoint as error:
-            logger.warning("ignored, everything is checked instead: %s", error)
+            logger.warning("ignoring a corrupt checkpoint file: %s", error)
             return {}
 
     def _open(self, key: TopicPartition, config: LogConfig, *, clean: bool) -> Log:
@@ -213,7 +213,9 @@ class LogManager:
         if cleaned > max(log.compaction.offsets.compacted_below, log.start_offset):
             log.compaction.cover_untracked_cleaning(cleaned)
         if log.end_offset < cleaned:
-            logger.warning("%s ends below what was cleaned of it: all of it counts as dirty", directory)
+            logger.warning(
+                "%s ends below its cleaner checkpoint, so the whole log counts as dirty", directory
+            )
             with self.checkpoint_lock:
                 self._set_cleaned(key, log.start_offset)
         log.keeper = self
@@ -286,7 +288,7 @@ class LogManager:
             if log.end_offset > log.start_offset:
                 raise KafkaError(
                     ErrorCode.INCONSISTENT_TOPIC_ID,
-                    f"{log.directory} holds records, but not the id of its topic",
+                    f"{log.directory} has records but no topic id in partition.metadata",
                 )
             self._disk.write_atomic(
                 f"{log.directory}/{PARTITION_METADATA}", encode_partition_metadata(topic_id)
@@ -448,7 +450,7 @@ class LogManager:
                 # Sync the renames first, or a power failure could restore a half-deleted log under its old name.
                 self._disk.sync_dir(self._root)
         except OSError as error:
-            logger.error("deleted logs stay until the next start: %s", error)
+            logger.error("cannot remove deleted logs until the next start: %s", error)
             return False
         for name in doomed:
             self._remove_in_background(self._path(name))
@@ -464,7 +466,7 @@ class LogManager:
             return doomed  # already removed
         except OSError as error:
             if name not in self._stuck:
-                logger.error("%s cannot be deleted, it is tried again: %s", name, error)
+                logger.error("%s cannot be deleted, will retry: %s", name, error)
             self._stuck.add(name)
             return ""
         self._stuck.discard(name)
@@ -498,7 +500,7 @@ class LogManager:
         try:
             self._write_what_is_forgotten()
         except OSError as error:
-            logger.warning("checkpoints still speak of deleted logs: %s", error)
+            logger.warning("cannot remove deleted logs from the checkpoints: %s", error)
 
     def _write_what_is_forgotten(self) -> None:
         """Rewrite the checkpoints if they may have entries for deleted or renamed logs. Raises DiskError."""
@@ -513,7 +515,7 @@ class LogManager:
             try:
                 self._disk.remove_tree(path)
             except OSError as error:
-                logger.warning("%s stays until the next start: %s", path, error)
+                logger.warning("cannot remove %s until the next start: %s", path, error)
 
         self._in_background(remove)
 
@@ -533,7 +535,7 @@ class LogManager:
                 log.roll_if_older(now_ms, log.config.roll_ms)
                 apply_retention(log, now_ms, high_watermark_of(log))
             except KafkaError as error:
-                logger.error("retention of %s: %s", log.directory, error)
+                logger.error("retention failed for %s: %s", log.directory, error)
             log.producers.expire(now_ms)
             if log.wants_sync and not log.failed:
                 unsynced.append(log)
@@ -561,7 +563,7 @@ class LogManager:
             try:
                 apply_retention(log, now_ms, high_watermark_of(log))
             except KafkaError as error:
-                logger.error("retention of %s: %s", log.directory, error)
+                logger.error("retention failed for %s: %s", log.directory, error)
 
     def set_producer_expiration(self, expiration_ms: int) -> None:
         """Set `producer.id.expiration.ms` for all current and future logs."""
@@ -650,7 +652,7 @@ class LogManager:
                 mark = json.dumps({"version": 0, "brokerEpoch": -1}).encode()
                 self._disk.write_atomic(self._path(CLEAN_SHUTDOWN), mark)
         except OSError as error:
-            logger.error("the stop is not clean: %s", error)
+            logger.error("the shutdown is not clean: %s", error)
             clean = False
         self.logs.clear()
         return clean

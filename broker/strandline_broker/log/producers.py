@@ -85,7 +85,7 @@ MAX_ALL_PRODUCERS = 1_000_000
 MAX_VERIFICATIONS = 10_000
 """Limit on a log's pending verifications. Beyond it, the oldest is dropped and its batch is rejected."""
 NO_OFFSET = -1
-_WHAT_FOLLOWS = "retries of those forgotten now may be duplicates"
+_WHAT_FOLLOWS = "some are evicted, so their retries may write duplicates"
 
 
 class ProducerBatch(NamedTuple):
@@ -245,7 +245,9 @@ class ProducerState:
         if asked is None or asked.epoch < epoch:
             asked = self._verifying[producer_id] = Verification(epoch, sequence, bumps_epoch=bumps_epoch)
             if len(self._verifying) > MAX_VERIFICATIONS:
-                note_reached("partition_verifications", "a partition has too many transactions that begin")
+                note_reached(
+                    "partition_verifications", "a partition has too many transactions awaiting verification"
+                )
                 self._verifying.popitem(last=False)
         elif asked.epoch == epoch:
             asked.lowest_sequence = min(asked.lowest_sequence, sequence)
@@ -267,13 +269,13 @@ class ProducerState:
         if self._verifying.get(producer_id) is not verification or verification.epoch != epoch:
             raise KafkaError(
                 ErrorCode.NOT_ENOUGH_REPLICAS,
-                f"a transaction of producer {producer_id} ended here while its coordinator was asked for the next one",
+                f"a transaction of producer {producer_id} ended while the next one was being verified; retry",
             )
         expected = 0 if entry is None and verification.bumps_epoch else verification.lowest_sequence
         if sequence > expected:
             raise KafkaError(
                 ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER,
-                f"producer {producer_id}: its transaction begins here with sequence {expected}, not {sequence}",
+                f"producer {producer_id}: the transaction must start with sequence {expected}, not {sequence}",
             )
 
     def check_not_transactional(self, producer_id: int) -> None:
@@ -509,7 +511,7 @@ def write_snapshot(
         file.truncate(0)
         file.append([encode(producers)])
     except OSError as error:
-        logger.warning("%s: no producer snapshot at %d: %s", directory, offset, error)
+        logger.warning("%s: cannot write the producer snapshot at %d: %s", directory, offset, error)
         return None
     snapshots.append(offset)
     while len(snapshots) > SNAPSHOTS_KEPT:
@@ -544,7 +546,7 @@ def load_producers(
                 raise CorruptSnapshot(f"the log starts at {covered}")
             entries = decode(disk.read_bytes(snapshot_path(directory, offset)))
         except (FileNotFoundError, CorruptSnapshot) as error:
-            logger.warning("%s/%d: producer snapshot is dropped: %s", directory, offset, error)
+            logger.warning("%s/%d: dropping the producer snapshot: %s", directory, offset, error)
             remove_snapshot(left.pop())
             continue
         # A snapshot does not record which markers are above the high watermark. Their transactions are not settled yet, so
@@ -576,7 +578,7 @@ def replay(producers: ProducerState, segments: list[Segment], start_offset: int,
                     break
                 note_batch(producers, segment, position, header)
         except CorruptBatch as error:
-            logger.warning("producers behind a corrupt batch are unknown: %s", error)
+            logger.warning("cannot recover the producer state after a corrupt batch: %s", error)
     producers.settle()
 
 
@@ -646,7 +648,7 @@ def encode(entries: Iterable[ProducerEntry]) -> bytes:
 def decode(data: bytes) -> list[ProducerEntry]:
     """Return the entries of a snapshot. Raises CorruptSnapshot."""
     if len(data) < _HEADER.size:
-        raise CorruptSnapshot(f"{len(data)} bytes are no producer snapshot")
+        raise CorruptSnapshot(f"{len(data)} bytes are too short for a producer snapshot")
     version, checksum, count = _HEADER.unpack_from(data)
     if version != VERSION:
         raise CorruptSnapshot(f"unknown version {version}")

@@ -153,15 +153,15 @@ class _Loader:
         is_new = is_new or not self.segments
         if recorded_start is not None and self.segments and self.segments[0].base_offset > start_offset:
             # The segment with the log start is missing, so neither it nor any later segment was ever synced.
-            self.report.reason = f"nothing holds offset {start_offset}, where the log starts"
-            logger.warning("%s: %s; starting over there", self.directory, self.report.reason)
+            self.report.reason = f"no segment contains the log start offset {start_offset}"
+            logger.warning("%s: %s; resetting the log to that offset", self.directory, self.report.reason)
             self._remove_segments(0)
         if self.segments:
             start_offset = max(start_offset, self.segments[0].base_offset)
             self._find_end()
         if self.segments and self.segments[-1].next_offset < start_offset:
             logger.warning(
-                "%s ends at %d, below its start %d: starting over there",
+                "%s ends at %d, below its start %d; resetting the log to its start offset",
                 self.directory,
                 self.segments[-1].next_offset,
                 start_offset,
@@ -224,7 +224,7 @@ class _Loader:
         try:
             return read_single_offset(self.disk, f"{self.directory}/{LOG_START_CHECKPOINT}")
         except CorruptCheckpoint as error:
-            logger.warning("ignored: %s", error)
+            logger.warning("ignoring a corrupt log start checkpoint: %s", error)
             return None
 
     def _list_files(self, start_offset: int) -> None:
@@ -328,7 +328,7 @@ class _Loader:
     def _rebuild_transactions(self, number: int) -> None:
         """Rebuild the corrupt transaction index of a segment by replaying its batches."""
         segment = self.segments[number]
-        logger.warning("%s: its index of aborted transactions is damaged, rebuilding it", segment.path)
+        logger.warning("%s: the transaction index is corrupt, rebuilding it", segment.path)
         producers = ProducerState()
         load_producers(
             producers,
@@ -352,7 +352,7 @@ class _Loader:
             try:
                 active.find_end()
             except CorruptBatch as error:
-                logger.warning("%s: not as a clean stop leaves it (%s), recovering", self.directory, error)
+                logger.warning("%s: corrupt despite a clean shutdown (%s), recovering", self.directory, error)
                 self.report.clean = False
                 self._recover(active.base_offset)
         else:
@@ -426,7 +426,7 @@ class _Loader:
         segment.size = position
         segment.first_timestamp = None
         if position < found:
-            logger.warning("%s; cut there, %d bytes are dropped", reason, found - position)
+            logger.warning("%s; truncating %d bytes from there", reason, found - position)
             self.report.reason = reason
             self.report.truncated_bytes += found - position
             file.truncate(position)
@@ -464,7 +464,7 @@ class _Loader:
                     if not changes or header.leader_epoch > changes[-1][0]:
                         changes.append((header.leader_epoch, header.base_offset))
             except CorruptBatch as error:
-                logger.warning("leader epochs behind a corrupt batch are unknown: %s", error)
+                logger.warning("cannot recover the leader epochs after a corrupt batch: %s", error)
         return changes
 
     def _sync(self) -> None:
@@ -522,10 +522,10 @@ def complete_swaps(files: FileCache, directory: str) -> bool:
             continue
         is_whole, found_end = _end_of(files, f"{directory}/{name}", base)
         if not is_whole and any(entry == file_name(base, LOG_SUFFIX) for _, entry in plain):
-            logger.error("%s/%s is damaged, what it was to replace is kept", directory, name)
+            logger.error("%s/%s is corrupt; keeping the original segments", directory, name)
             continue
         end = found_end
-        logger.info("%s/%s replaces what starts in [%d, %d)", directory, name, base, end)
+        logger.info("%s/%s replaces the segments that start in [%d, %d)", directory, name, base, end)
         taken.append(base)
         doomed += [entry for offset, entry in plain if base <= offset < end]
     kept = {f"{file_name(base, kind)}{SWAP_SUFFIX}" for base in taken for kind in SEGMENT_SUFFIXES}

@@ -58,7 +58,7 @@ def apply_retention(log: Log, now_ms: int, high_watermark: int) -> int:
             return 0
     freed = _remove_first(log, count)
     logger.info(
-        "%s: %d segments with %d bytes deleted, log start is %d",
+        "%s: deleted segments: %d (%d bytes), log start is %d",
         log.directory,
         count,
         freed,
@@ -118,7 +118,7 @@ def _remove_first(log: Log, count: int) -> int:
         try:
             doomed.extend(segment.retire())
         except OSError as error:
-            logger.warning("%s stays until the next start: %s", segment.path, error)
+            logger.warning("cannot remove %s until the next start: %s", segment.path, error)
     disk = log.disk
     # Unlinking a big file can take tens of milliseconds.
     log.in_background(lambda: _remove_all(disk, doomed))
@@ -131,7 +131,7 @@ def _remove_all(disk: Disk, paths: list[str]) -> None:
         try:
             disk.remove(path)
         except OSError as error:
-            logger.warning("%s stays until the next start: %s", path, error)
+            logger.warning("cannot remove %s until the next start: %s", path, error)
 
 
 LOOK_INTERVAL_S: Final = 1.0
@@ -184,7 +184,7 @@ class LocalRetention:
                 try:
                     freed += give_up(log, count)
                 except KafkaError as error:
-                    logger.error("making room by %s: %s", log.directory, error)
+                    logger.error("cannot free disk space in %s: %s", log.directory, error)
                 await asyncio.sleep((self._clock.monotonic() - began) * PAUSE_FACTOR)
         self.freed_bytes += freed
         return freed
@@ -193,7 +193,7 @@ class LocalRetention:
         try:
             freed = take_released(log, self._clock.now_ms(), self._high_watermark_of(log))
         except KafkaError as error:
-            logger.error("local retention of %s: %s", log.directory, error)
+            logger.error("local retention failed for %s: %s", log.directory, error)
             assert log.tier is not None, "it was looked at because it is tiered"
             log.tier.swept_through = log.tier.deletable_end
             log.tier.sweep_at_ms = self._clock.now_ms() + RETRY_MS
@@ -265,5 +265,5 @@ def _is_released(log: Log, index: int, end: int) -> bool:
 def give_up(log: Log, count: int) -> int:
     """Delete the first segments that `plan_room` chose; return the bytes freed. Raises KafkaError(KAFKA_STORAGE_ERROR)."""
     freed = _remove_first(log, count)
-    logger.info("%s: %d bytes deleted that are in the bucket, to make room", log.directory, freed)
+    logger.info("%s: deleted %d bytes of tiered segments to free disk space", log.directory, freed)
     return freed

@@ -55,7 +55,9 @@ def iter_headers(file: File, position: int, end: int) -> Iterator[tuple[int, Bat
             chunk_start = position
             start = 0
             if len(chunk) < HEADER_SIZE:
-                raise CorruptBatch(file.path, position, f"{end - position} bytes are no whole batch header")
+                raise CorruptBatch(
+                    file.path, position, f"{end - position} bytes are too short for a batch header"
+                )
         header = read_header(chunk, start)
         check_header(header, file.path, position, end)
         yield position, header
@@ -75,7 +77,9 @@ def iter_verified(file: File, position: int, end: int) -> Iterator[tuple[int, Ba
                 0,
             )
             if len(chunk) < HEADER_SIZE:
-                raise CorruptBatch(file.path, position, f"{end - position} bytes are no whole batch header")
+                raise CorruptBatch(
+                    file.path, position, f"{end - position} bytes are too short for a batch header"
+                )
         header = read_header(chunk, start)
         check_header(header, file.path, position, end)
         size = LOG_OVERHEAD + header.length

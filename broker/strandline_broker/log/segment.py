@@ -242,7 +242,7 @@ class Segment:
             try:
                 self._build_indexes()
             except CorruptBatch as error:
-                logger.error("%s; what lies behind it cannot be read", error)
+                logger.error("%s; the rest of the segment cannot be read", error)
 
     def _build_indexes(self) -> None:
         """Rebuild both indexes from the batch headers.
@@ -434,7 +434,7 @@ class Segment:
                 file.datasync()
         except OSError as error:
             raise TornAppend(
-                f"{self.path}: cannot cut a failed append back to {position}: {error}"
+                f"{self.path}: cannot truncate a failed append to position {position}: {error}"
             ) from error
         self._allocated = 0
 
@@ -714,7 +714,7 @@ class SparseIndex:
         size = self.entry_format.size
         data = self._files.open(self.path).pread((end - start) * size, start * size)
         if len(data) != (end - start) * size:
-            raise DiskError(errno.EIO, "the index is shorter than it was", self.path)
+            raise DiskError(errno.EIO, "the index file was truncated unexpectedly", self.path)
         self._block, self._block_start, self._block_end = data, start, end
 
     def entry(self, number: int) -> IndexEntry:
@@ -734,7 +734,7 @@ class SparseIndex:
         size = self._stored * self.entry_format.size
         stored = self._files.open(self.path).pread(size, 0) if size else b""
         if len(stored) != size:
-            raise DiskError(errno.EIO, "the index is shorter than it was", self.path)
+            raise DiskError(errno.EIO, "the index file was truncated unexpectedly", self.path)
         pack = self.entry_format.pack
         return stored + b"".join([pack(*entry) for entry in self._tail])
 
@@ -769,7 +769,7 @@ class SparseIndex:
                 middle = (low + high) >> 1
                 data = file.pread(size, middle * size)
                 if len(data) != size:
-                    raise DiskError(errno.EIO, "the index is shorter than it was", self.path)
+                    raise DiskError(errno.EIO, "the index file was truncated unexpectedly", self.path)
                 if unpack(data)[column] <= limit:
                     low = middle + 1
                 else:
@@ -804,7 +804,12 @@ class SparseIndex:
                 file.truncate(expected)
             file.append([data])
         except OSError as error:
-            logger.warning("%s: %d entries stay in memory: %s", self.path, len(self._tail), error)
+            logger.warning(
+                "%s: cannot write the index, keeping its entries in memory (%d): %s",
+                self.path,
+                len(self._tail),
+                error,
+            )
             return False
         self._stored += count
         del self._tail[:count]

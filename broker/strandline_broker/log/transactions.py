@@ -69,11 +69,11 @@ def encode_aborted(transactions: Iterable[AbortedTransaction]) -> bytes:
 def decode_aborted(data: Buffer) -> list[AbortedTransaction]:
     """Return the entries of a `.txnindex` file. Raises DecodeError."""
     if len(data) % _ENTRY.size:
-        raise DecodeError(f"{len(data)} bytes are no index of aborted transactions")
+        raise DecodeError(f"{len(data)} bytes is not a valid size for a transaction index")
     entries = []
     for version, *fields in _ENTRY.iter_unpack(data):
         if version != 0:
-            raise DecodeError(f"an index of aborted transactions of version {version}")
+            raise DecodeError(f"unknown transaction index version {version}")
         entries.append(AbortedTransaction(*fields))
     return entries
 
@@ -112,7 +112,7 @@ class TransactionIndex:
             size = (stored - start) * _ENTRY.size
             data = self._files.open(self.path).pread(size, start * _ENTRY.size)
             if len(data) != size:
-                raise DiskError(errno.EIO, "the index is shorter than it was", self.path)
+                raise DiskError(errno.EIO, "the index file was truncated unexpectedly", self.path)
             try:
                 found = decode_aborted(data)
             except DecodeError as error:
@@ -174,7 +174,12 @@ class TransactionIndex:
             if self._tail:
                 file.append([encode_aborted(self._tail)])
         except OSError as error:
-            logger.warning("%s: %d entries stay in memory: %s", self.path, len(self._tail), error)
+            logger.warning(
+                "%s: cannot write the index, keeping its entries in memory (%d): %s",
+                self.path,
+                len(self._tail),
+                error,
+            )
             return None
         self._stored += len(self._tail)
         self._tail = []

@@ -68,7 +68,7 @@ class LongLookError(Exception):
     """
 
     def __init__(self, config: LogConfig) -> None:
-        super().__init__("looking into this batch takes a thread")
+        super().__init__("the records of this batch must be validated in a thread")
         self.config = config
 
 
@@ -91,17 +91,17 @@ def validate_client_batch(
     """
     size = len(batch)
     if size < HEADER_SIZE:
-        raise _invalid(f"{size} bytes are no record batch")
+        raise _invalid(f"{size} bytes are too short for a record batch")
     header = _unpack_header(batch)
     (
         base_offset, length, _, magic, crc, attributes, last_delta, _, max_timestamp, producer_id, _, sequence, count
     ) = header  # fmt: skip
     if magic != MAGIC:
-        raise _invalid(f"magic {magic}: only record batches of format v2 are taken")
+        raise _invalid(f"magic {magic}: only record batch format v2 is supported")
     if length + LOG_OVERHEAD != size:
         if HEADER_SIZE <= length + LOG_OVERHEAD < size:
             raise _invalid("exactly one record batch per partition is allowed")
-        raise _invalid(f"a batch of {length + LOG_OVERHEAD} bytes in {size}")
+        raise _invalid(f"the batch header claims {length + LOG_OVERHEAD} bytes, but {size} were sent")
     if base_offset != 0:
         raise _invalid(f"the base offset of a produced batch must be 0, not {base_offset}")
     if size > config.max_message_bytes:
@@ -115,7 +115,7 @@ def validate_client_batch(
     if attributes & _REFUSED_FLAGS:
         _check_flags(attributes, producer_id, verification)
     if producer_id >= 0 and sequence < 0 and not attributes & TRANSACTIONAL_FLAG:
-        raise _invalid(f"sequence {sequence} from producer {producer_id}")
+        raise _invalid(f"invalid sequence {sequence} from producer {producer_id}")
     codec = config.codec
     batch_codec = attributes & COMPRESSION_MASK
     if batch_codec > _LAST_CODEC:
@@ -136,7 +136,7 @@ def validate_client_batch(
 
 
 def _too_large(code: ErrorCode, size: int, setting: str, limit: int) -> KafkaError:
-    return KafkaError(code, f"a batch of {size} bytes; {setting} is {limit}")
+    return KafkaError(code, f"the batch has {size} bytes, but {setting} is {limit}")
 
 
 def _refuse_count(count: int, config: LogConfig) -> None:
@@ -158,10 +158,10 @@ def _check_flags(attributes: int, producer_id: int, verification: Verification |
     if verification is None:
         raise KafkaError(
             ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
-            "a batch of a transaction in a request without a transactional id",
+            "a transactional batch needs a transactional id in the request",
         )
     if producer_id < 0:
-        raise _invalid("a batch of a transaction needs a producer id")
+        raise _invalid("a transactional batch needs a producer id")
 
 
 def _timestamp_limits(config: LogConfig, now_ms: int) -> tuple[int, int]:
@@ -233,7 +233,7 @@ def _check_records(
     heads = iter_heads(batch, max_bytes, max_headers=max_headers)
     for index, (_, timestamp, has_key) in enumerate(breathing(heads) if breathe else heads):
         if compact and not has_key:
-            found.append((index, "a compacted topic takes no records without a key"))
+            found.append((index, "a compacted topic does not accept records without a key"))
         elif check_time and timestamp != NO_TIMESTAMP and not earliest <= timestamp <= latest:
             found.append((index, _out_of_range(timestamp, earliest, latest)))
             code = ErrorCode.INVALID_TIMESTAMP

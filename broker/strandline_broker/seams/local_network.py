@@ -164,7 +164,7 @@ class _Acceptor:
         except OSError:
             sock.close()  # reset between accept and setsockopt
         except Exception:  # noqa: BLE001  # one connection must not stop the listener
-            _log.exception("could not take over a connection")
+            _log.exception("cannot set up an accepted connection")
             sock.close()
 
     def _pause(self) -> None:

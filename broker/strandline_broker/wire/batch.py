@@ -288,7 +288,7 @@ def _open_batch(batch: Buffer, max_decompressed_bytes: int) -> tuple[BatchHeader
     """Return the header of one batch and its records, decompressed. Raises DecodeError."""
     header = read_header(batch)
     if header.magic != MAGIC:
-        raise DecodeError(f"record batch has magic {header.magic}, only {MAGIC} is understood")
+        raise DecodeError(f"record batch has magic {header.magic}, only {MAGIC} is supported")
     if header.size != len(batch) or header.record_count < 0:
         raise DecodeError(
             f"record batch of {len(batch)} bytes claims {header.size} and {header.record_count} records"
@@ -344,7 +344,7 @@ def _check_rest(data: Buffer, pos: int, end: int, headers_left: int) -> int:
         size, pos = read_varint(data, pos + size)
         pos += max(size, 0)
     if pos != end:
-        raise DecodeError("record is not as long as it says")
+        raise DecodeError("record does not match its length field")
     return headers_left - count
 
 
@@ -451,7 +451,7 @@ def _decode_record(data: Buffer, pos: int, end: int, base_offset: int, base_time
         content, pos = _read_bytes(data, pos, end)
         headers.append((str(name, "utf-8"), content))
     if pos != end:
-        raise DecodeError("record is not as long as it says")
+        raise DecodeError("record does not match its length field")
     return Record(base_offset + offset_delta, base_timestamp + timestamp_delta, key, value, tuple(headers))
 
 

@@ -101,7 +101,7 @@ def _decompress_gzip(data: Buffer, limit: int) -> bytes:
         if left < 0:
             raise TooLargeError(f"gzip records expand beyond {limit} bytes")
         if not decompressor.eof:
-            raise DecodeError("gzip records are cut short")
+            raise DecodeError("gzip records are truncated")
         parts.append(part)
         data = decompressor.unused_data
     return parts[0] if len(parts) == 1 else b"".join(parts)

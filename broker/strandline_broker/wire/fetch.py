@@ -690,7 +690,7 @@ def _decode_response(body: memoryview) -> FetchResponse:
         pos = pos + 1 if body[pos] == 0 else skip_tagged_fields(body, pos)
     pos = skip_tagged_fields(body, pos)
     if pos != size:
-        raise DecodeError(f"{size - pos} bytes behind the Fetch response")
+        raise DecodeError(f"{size - pos} unexpected bytes after the Fetch response")
     return FetchResponse(error_code, session_id, topics)
 
 
@@ -748,5 +748,5 @@ def _read_start(field: Buffer) -> TierStart:
             raise DecodeError(f"{count} leader epochs in {len(field)} bytes")
         epochs = tuple(_START_EPOCH.iter_unpack(field[_START.size : end]))
     except struct.error as error:
-        raise DecodeError(f"where a new replica begins cannot be read: {error}") from error
+        raise DecodeError(f"malformed start state of a tiered partition: {error}") from error
     return TierStart(offset, epochs, bytes(field[end:]))

@@ -110,7 +110,7 @@ def read_compact_string(buf: Buffer, pos: int) -> tuple[str, int]:
     """Read a compact string that may not be null."""
     value, pos = read_compact_nullable_string(buf, pos)
     if value is None:
-        raise DecodeError("null where a string must be")
+        raise DecodeError("null in a non-nullable string")
     return value, pos
 
 
@@ -132,7 +132,7 @@ def read_string(buf: Buffer, pos: int) -> tuple[str, int]:
     """Read a string with an int16 length that may not be null."""
     value, pos = read_nullable_string(buf, pos)
     if value is None:
-        raise DecodeError("null where a string must be")
+        raise DecodeError("null in a non-nullable string")
     return value, pos
 
 

@@ -131,7 +131,7 @@ def decode_sasl_authenticate_response(body: memoryview) -> AuthenticateResponse:
         message, pos = read_compact_nullable_string(body, 2)
         length, pos = read_compact_length(body, pos)
         if length < 0:
-            raise DecodeError("null where a token must be")
+            raise DecodeError("null instead of a token")
         token = bytes(body[pos : pos + length])
         (lifetime_ms,) = INT64.unpack_from(body, pos + length)
         skip_tagged_fields(body, pos + length + INT64.size)

@@ -207,7 +207,7 @@ def _not_null(read_nullable: Reader) -> Reader:
     def read(cursor: Cursor) -> Any:
         value = read_nullable(cursor)
         if value is None:
-            raise DecodeError("null where a value must be")
+            raise DecodeError("null in a non-nullable field")
         return value
 
     return read
@@ -383,11 +383,11 @@ def array_writer(write_element: Writer, *, flexible: bool, nullable: bool, name:
     def write(out: bytearray, value: Any) -> None:
         if value is None:
             if not nullable:
-                raise TypeError(f"null where array {name} must be")
+                raise TypeError(f"array {name} must not be null")
             out += _COMPACT_NULL if flexible else _NULL_BYTES
             return
         if isinstance(value, (str, bytes)) or not isinstance(value, Sized):
-            raise TypeError(f"{type(value).__name__} where array {name} must be")
+            raise TypeError(f"expected an array for {name}, got {type(value).__name__}")
         out += encode_uvarint(len(value) + 1) if flexible else INT32.pack(len(value))
         for element in value:  # type: ignore[attr-defined]
             write_element(out, element)

@@ -112,7 +112,7 @@ def test_an_exception_in_accepted_does_not_end_the_listener(caplog: pytest.LogCa
         _close(first, second, *accepted, listener)
 
     run(scenario)
-    assert "could not take over a connection" in caplog.text
+    assert "cannot set up an accepted connection" in caplog.text
 
 
 def test_connecting_to_nobody() -> None:

@@ -211,7 +211,7 @@ def test_what_is_no_object_is_refused_without_a_crash(manifest: Any) -> None:
 
 def test_a_key_that_appears_twice_is_refused() -> None:
     found = load_text("a: 1\nb: 2\na: 3\n", "topics.yaml")
-    assert 'topics.yaml: line 3 has the key "a" a second time; the first is in line 1' in str(
+    assert 'topics.yaml: line 3 has the key "a" a second time; the first is on line 1' in str(
         found.problems[0]
     )
 

@@ -189,7 +189,7 @@ def test_a_start_that_cannot_be_written_is_tried_again(caplog: pytest.LogCapture
         assert log.start_offset == 0
         await asyncio.sleep(2 * LOOK_INTERVAL_S)
         assert log.start_offset > 0
-        assert sum("local retention of" in record.message for record in caplog.records) == 1
+        assert sum("local retention failed" in record.message for record in caplog.records) == 1
         await broker.close()
 
     run(test)

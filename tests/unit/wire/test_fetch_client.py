@@ -257,7 +257,7 @@ def test_every_truncation_and_every_surplus_is_a_decode_error() -> None:
     for end in range(len(body)):
         with pytest.raises(DecodeError):
             decode_fetch_response(body[:end], 17)
-    with pytest.raises(DecodeError, match="1 bytes behind"):
+    with pytest.raises(DecodeError, match="1 unexpected bytes after"):
         decode_fetch_response(memoryview(bytes(body) + b"\0"), 17)
 
 
