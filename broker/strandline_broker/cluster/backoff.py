@@ -1,6 +1,6 @@
-"""Delays between attempts: exponential, capped, with full jitter so that a fleet does not retry in step.
+"""Exponential backoff with a cap and with jitter, so that many processes do not retry at the same moment.
 
-Pure; randomness is an argument.
+The module is pure: the caller supplies the random number generator.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ import random
 
 
 class Backoff:
-    """Yields delays in seconds, doubling from `first_s` to `cap_s`, each drawn from [half, whole]."""
+    """Delays that double from `first_s` to `cap_s` seconds. Jitter shortens each delay by up to half."""
 
     def __init__(self, rng: random.Random, *, first_s: float = 0.05, cap_s: float = 5.0) -> None:
         self._rng = rng
@@ -24,5 +24,5 @@ class Backoff:
         return delay * self._rng.uniform(0.5, 1.0)
 
     def reset(self) -> None:
-        """Start over, after a success."""
+        """Return to the first delay. Call this after a success."""
         self._next_s = self._first_s

@@ -1,15 +1,15 @@
-"""Configurations of brokers that can be changed while they run, through the Kafka admin API. Pure.
+"""Dynamic broker configs, which the Kafka admin API can change while brokers run. Pure.
 
-They are kept in `ClusterState.brokerConfigs`: by broker id, or under `ALL_BROKERS` as the default for all. A
-broker's own value wins over the default, and that over what the broker was started with. Three kinds:
+They are stored in `ClusterState.brokerConfigs`, by broker id or under `ALL_BROKERS` as the cluster-wide default. A
+per-broker value overrides the cluster-wide default, which overrides the broker's static config. There are three kinds:
 
-- settings of a running broker (`RUNNING`), for one broker or for all;
-- defaults of topic configurations, under their broker-level names (`log.retention.ms`): for all brokers only,
-  because a topic has one configuration wherever its partitions live. They win over `Cluster.spec.config`;
-- throttles of replication (`THROTTLES`), for one broker or for all, as `kafka-reassign-partitions --throttle` sets and
-  clears them.
+- Runtime settings (`RUNNING`), per broker or cluster-wide.
+- Topic defaults under their broker-level names (`log.retention.ms`). These are cluster-wide only, because a topic has the
+  same config on every broker. They override `Cluster.spec.config`.
+- Replication throttles (`THROTTLES`), per broker or cluster-wide, which `kafka-reassign-partitions --throttle` sets and
+  clears.
 
-Everything else is read when a broker starts and is refused here.
+All other settings are read at startup, and this module rejects them.
 
 Source: Apache Kafka 4.2, `DynamicBrokerConfig`, `DynamicConfig.Broker`.
 """
@@ -70,19 +70,19 @@ RUNNING: Mapping[str, ConfigKey] = {
         ),
     )
 }
-"""Settings that a running broker takes over, with Kafka's names; their defaults are those of `BrokerConfig`."""
+"""Settings that a broker applies at runtime, under Kafka's names. The defaults match those of `BrokerConfig`."""
 
 CLIENT_MINIMUMS: Mapping[str, int] = {
     "max.connections": 100,
     "max.connections.per.ip": 10,
     "producer.id.expiration.ms": 600_000,
 }
-"""Least values that a client may set, because it does so for all others: with them people and programs can still work."""
+"""The lowest values that an admin client may set. Lower values could lock out or break other clients."""
 
 TOPIC_DEFAULTS: Mapping[str, str] = {
     config.broker_synonyms[0]: config.name for config in TOPIC_CONFIGS.values() if config.broker_synonyms
 }
-"""Topic configuration that each broker-level name is the default of."""
+"""Maps each broker-level name to the topic config for which it sets the default."""
 
 
 def _throttle(name: str, documentation: str, *, supported: bool = True) -> ConfigKey:
@@ -107,7 +107,7 @@ THROTTLES: Mapping[str, ConfigKey] = {
         ),
     )
 }
-"""Limits of replication; shown only where they are set, as in Kafka."""
+"""Replication throttles. As in Kafka, they are described only if they are set."""
 
 
 DYNAMIC_CONFIGS: Mapping[str, ConfigKey] = {
@@ -115,14 +115,14 @@ DYNAMIC_CONFIGS: Mapping[str, ConfigKey] = {
     **THROTTLES,
     **{name: TOPIC_CONFIGS[topic_name] for name, topic_name in TOPIC_DEFAULTS.items()},
 }
-"""Every name that can be altered; defaults of topics stand under their broker-level names."""
+"""Every config that can be altered. Topic defaults appear under their broker-level names."""
 
 
 def validate(configs: Mapping[str, str], *, one_broker: bool) -> dict[str, str]:
-    """Return the given dynamic configurations in canonical spelling.
+    """Return the given dynamic configs in canonical form.
 
-    `one_broker`: they are for one broker, not for all. Raises InvalidTopicConfig, whose text is for the user,
-    for what is not dynamic at all or not at this level, and for values out of range.
+    `one_broker` is True for per-broker configs and False for cluster-wide ones. Raises InvalidTopicConfig, with a message
+    for the user, if a config is not dynamic at that level or its value is out of range.
     """
     static = sorted(configs.keys() - DYNAMIC_CONFIGS.keys())
     if static:
@@ -138,7 +138,7 @@ def validate(configs: Mapping[str, str], *, one_broker: bool) -> dict[str, str]:
 
 
 def check_minimums(configs: Mapping[str, str]) -> None:
-    """Refuse valid settings that would lock other clients out. Raises InvalidTopicConfig, whose text is for the user."""
+    """Raise InvalidTopicConfig for an otherwise valid value that would lock other clients out."""
     for name, minimum in CLIENT_MINIMUMS.items():
         if name in configs and int(configs[name]) < minimum:
             raise DYNAMIC_CONFIGS[name].refusal(
@@ -158,9 +158,9 @@ def _normalise(name: str, text: str) -> str:
 
 
 def topic_defaults(state: ClusterState | None) -> dict[str, str]:
-    """Return the dynamic defaults of topic configurations, under their topic-level names.
+    """Return the dynamic topic defaults under their topic-level names.
 
-    What does not make sense (it was written around the admin API) is left out.
+    Invalid values, which can only have been written without the admin API, are skipped.
     """
     defaults = {}
     for name, text in (state.broker_configs.get(ALL_BROKERS, {}) if state is not None else {}).items():
@@ -175,10 +175,7 @@ def topic_defaults(state: ClusterState | None) -> dict[str, str]:
 
 
 def for_broker(state: ClusterState | None, broker_id: int) -> dict[str, str]:
-    """Return the dynamic settings that one running broker is to use, each if set and valid.
-
-    They are those of `RUNNING`, and the throttles that have an effect.
-    """
+    """Return the runtime settings and supported throttles that are set for a broker. Invalid values are skipped."""
     if state is None:
         return {}
     given = {**state.broker_configs.get(ALL_BROKERS, {}), **state.broker_configs.get(str(broker_id), {})}

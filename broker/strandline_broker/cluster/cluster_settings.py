@@ -1,8 +1,8 @@
-"""What `Cluster.spec.config` may hold, what topics inherit from it, and how many partitions it allows. Pure.
+"""The settings in `Cluster.spec.config`, the defaults that topics inherit, and the partition limits. Pure.
 
-Besides defaults for topic configurations: how `__consumer_offsets` and `__transaction_state` are made, how the controller
-moves leaderships and partitions, how many there may be, and whether clients create topics by asking for them. Kafka's names
-and meanings where Kafka has them.
+Besides topic defaults, the settings control the layout of `__consumer_offsets` and `__transaction_state`, leader
+rebalancing, reassignments, the number of partitions and automatic topic creation. They have Kafka's names and meanings
+wherever Kafka has an equivalent.
 
 Source: Apache Kafka 4.2, `GroupCoordinatorConfig`, `TransactionLogConfig`, `ReplicationConfigs`.
 """
@@ -35,7 +35,7 @@ AUTO_CREATE_TOPICS = "auto.create.topics.enable"
 DEFAULT_MAX_PARTITIONS = 200_000
 DEFAULT_MAX_BROKER_PARTITIONS = 20_000
 _NEGLIGIBLE_DIVISOR = 100
-"""What takes no more than one in so many of the free places hardly changes them."""
+"""A request is negligible if it needs at most 1/N of the free capacity."""
 
 
 def _setting(name: str, default: int, minimum: int, maximum: int, documentation: str) -> ConfigKey:
@@ -138,11 +138,11 @@ CLUSTER_SETTINGS: Mapping[str, ConfigKey] = {
         ),
     )
 }
-"""All of them, by name."""
+"""Every cluster setting by name."""
 
 
 def validate(cluster_config: Mapping[str, str], *, tiering: bool) -> dict[str, str]:
-    """Return all of `Cluster.spec.config` in canonical spelling. Raises InvalidTopicConfig, whose text is for the user."""
+    """Return `Cluster.spec.config` in canonical form. Raises InvalidTopicConfig with a message for the user."""
     for name in cluster_config.keys() - TOPIC_CONFIGS.keys() - CLUSTER_SETTINGS.keys():
         hint = suggest(name, CLUSTER_SETTINGS)
         if hint:
@@ -156,12 +156,12 @@ def validate(cluster_config: Mapping[str, str], *, tiering: bool) -> dict[str, s
 
 
 def topic_defaults(cluster_config: Mapping[str, str]) -> dict[str, str]:
-    """Return the part of `Cluster.spec.config` that is defaults for topics."""
+    """Return the topic defaults in `Cluster.spec.config`."""
     return {name: text for name, text in cluster_config.items() if name not in CLUSTER_SETTINGS}
 
 
 def setting(cluster_config: Mapping[str, str], name: str) -> int:
-    """Return one of `CLUSTER_SETTINGS`, 1 and 0 for true and false. Raises InvalidTopicConfig."""
+    """Return the value of a cluster setting, with booleans as 1 and 0. Raises InvalidTopicConfig."""
     known = CLUSTER_SETTINGS[name]
     value = known.parse(cluster_config.get(name, known.default))
     assert isinstance(value, int)
@@ -169,7 +169,7 @@ def setting(cluster_config: Mapping[str, str], name: str) -> int:
 
 
 def setting_or_default(cluster_config: Mapping[str, str], name: str) -> int:
-    """Return one of `CLUSTER_SETTINGS`; its default where what is given makes no sense (the Cluster's status says so)."""
+    """Return the value of a cluster setting, or its default if the value is invalid (the Cluster's status reports that)."""
     try:
         return setting(cluster_config, name)
     except InvalidTopicConfig:
@@ -178,10 +178,10 @@ def setting_or_default(cluster_config: Mapping[str, str], name: str) -> int:
 
 @dataclass(frozen=True, slots=True)
 class ConfigDefaults:
-    """Defaults of topic configurations that make sense, under their topic-level names, in canonical spelling.
+    """Valid topic defaults in canonical form, under their topic-level names.
 
-    `static` is `Cluster.spec.config`; `dynamic` is what Kafka clients set as the default of all brokers, and
-    wins.
+    `static` comes from `Cluster.spec.config`. `dynamic` holds the cluster-wide defaults set through the Kafka admin API,
+    which take precedence.
     """
 
     static: Mapping[str, str] = field(default_factory=dict)
@@ -189,12 +189,12 @@ class ConfigDefaults:
 
     @property
     def merged(self) -> dict[str, str]:
-        """What applies."""
+        """The effective defaults."""
         return {**self.static, **self.dynamic}
 
 
 class Known(Protocol):
-    """Whoever knows the cluster's objects: a broker's view, the controller's world."""
+    """A source of the cluster's objects, such as a broker's view or the controller's world."""
 
     @property
     def cluster(self) -> Cluster | None:
@@ -206,7 +206,7 @@ class Known(Protocol):
 
 
 def config_defaults(known: Known) -> ConfigDefaults:
-    """Return what topics inherit. What cannot apply is left out; the Cluster's status names it."""
+    """Return the defaults that topics inherit. Invalid ones are skipped, and the Cluster's status reports them."""
     tiering = has_tiering(known)
     given = topic_defaults(known.cluster.config) if known.cluster is not None else {}
     static = topic_config.usable(given, tiering=tiering)
@@ -215,33 +215,33 @@ def config_defaults(known: Known) -> ConfigDefaults:
 
 
 def has_tiering(known: Known) -> bool:
-    """Say whether the cluster has a bucket."""
+    """Return whether the cluster has a bucket."""
     return known.cluster is not None and known.cluster.spec.get("tiering") is not None
 
 
 def count_replicas(part: PartitionSet) -> int:
-    """Return how many replicas a slice has, or will have when what moves has moved."""
-    # All partitions of a topic have the same number of replicas, but for the time in which that changes.
+    """Return the number of replicas that a slice will have once its reassignments are complete."""
+    # Assumes that all partitions of the slice have the same replication factor as the first.
     return len(part.partitions) * len(target_of(part.partitions[0])) if part.partitions else 0
 
 
 class PartitionCapacity:
-    """Counts what there is and what was granted since, against `cluster.max.partitions` and `broker.max.partitions`.
+    """Tracks existing and reserved partitions against `cluster.max.partitions` and `broker.max.partitions`.
 
-    Every partition costs memory, files and a place in the cluster store, which on Kubernetes is everybody's etcd. Brokers
-    ask before they write a Topic for a client, the operator before it makes partitions.
+    Every partition costs memory, files and space in the cluster store, which on Kubernetes is the shared etcd. Brokers
+    check the limits before they write a Topic for a client, and the operator checks them before it creates partitions.
     """
 
     __slots__ = ("_broker_count", "_config", "_partitions", "_replicas")
 
     def __init__(self, cluster: Cluster | None, known_brokers: int) -> None:
-        """Nothing is counted yet. `known_brokers` counts where the Cluster says nothing."""
+        """Start at zero. The broker count is the larger of `known_brokers` and the Cluster's `spec.replicas`."""
         self._config: Mapping[str, str] = cluster.config if cluster is not None else {}
         self._broker_count = max(1, known_brokers, cluster.replicas if cluster is not None else 0)
         self._partitions = self._replicas = 0
 
     def has_headroom(self, partitions: int) -> bool:
-        """Say whether so many more leave half of it free, or hardly change what is, whatever their number of replicas."""
+        """Return whether these partitions leave half the capacity free or are negligible, at any replication factor."""
         total = setting_or_default(self._config, MAX_PARTITIONS)
         each = setting_or_default(self._config, MAX_BROKER_PARTITIONS)
         return all(
@@ -253,17 +253,17 @@ class PartitionCapacity:
         )
 
     def count(self, partitions: int, factor: int) -> None:
-        """Count partitions that are asked for and not there yet."""
+        """Count partitions that were requested but do not exist yet."""
         self.add(partitions, partitions * factor)
 
     def add(self, partitions: int, replicas: int) -> None:
-        """Count partitions, with all their replicas."""
+        """Count partitions and their total number of replicas."""
         self._partitions += partitions
         self._replicas += replicas
 
     def take(self, partitions: int, factor: int) -> str:
-        """Grant so many new partitions of `factor` replicas, and return nothing; or return why not, for the user."""
-        # What there is stays out of the texts: they stand in the status of Topics, which would change with every other one.
+        """Reserve new partitions with `factor` replicas each. Return "" on success, or an error message for the user."""
+        # The messages omit current usage. They appear in Topic statuses, which would otherwise change with every new topic.
         total = setting_or_default(self._config, MAX_PARTITIONS)
         if self._partitions + partitions > total:
             return (
@@ -279,7 +279,7 @@ class PartitionCapacity:
         return ""
 
     def reserve_replicas(self, replicas: int) -> str:
-        """Grant so many more replicas of partitions that there are, and return nothing; or return why not, for the user."""
+        """Reserve more replicas for existing partitions. Return "" on success, or an error message for the user."""
         rejection = self._replica_limit_error(replicas, f"{replicas} more replicas")
         if not rejection:
             self._replicas += replicas

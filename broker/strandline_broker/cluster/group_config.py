@@ -1,10 +1,9 @@
-"""Configurations of groups (KIP-848, KIP-932, KIP-1071): names, types, defaults, valid values, documentation.
+"""Group configs (KIP-848, KIP-932, KIP-1071): names, types, defaults, valid values and documentation. Pure.
 
-Kept in `ClusterState.groupConfigs` by group id, read by coordinators, described and altered through the Kafka
-admin API. Pure.
+They are stored in `ClusterState.groupConfigs` by group id. The Kafka admin API describes and alters them.
 
-Source: Apache Kafka 4.2, `GroupConfig`, `GroupCoordinatorConfig`, `ShareGroupConfig`. The bounds are the
-defaults of Kafka's broker settings (`group.consumer.min.session.timeout.ms` and its kin).
+Source: Apache Kafka 4.2, `GroupConfig`, `GroupCoordinatorConfig`, `ShareGroupConfig`. The limits are the defaults of
+Kafka's broker settings, such as `group.consumer.min.session.timeout.ms`.
 """
 
 from __future__ import annotations
@@ -114,9 +113,9 @@ GROUP_CONFIGS: Mapping[str, ConfigKey] = {config.name: config for config in _TAB
 
 
 def validate(configs: Mapping[str, str]) -> dict[str, str]:
-    """Return the given configurations in canonical spelling.
+    """Return the given configs in canonical form.
 
-    Raises InvalidTopicConfig (its text is for the user) for unknown names and values out of range.
+    Raises InvalidTopicConfig, with a message for the user, for unknown names and values out of range.
     """
     checked = {}
     for name, text in configs.items():
@@ -130,7 +129,7 @@ def validate(configs: Mapping[str, str]) -> dict[str, str]:
 
 
 def effective(configs: Mapping[str, str]) -> dict[str, str]:
-    """Return every group configuration: what `configs` sets, else the default."""
+    """Return the value of every group config: the one in `configs`, or else the default."""
     return {name: configs.get(name, known.default) for name, known in GROUP_CONFIGS.items()}
 
 

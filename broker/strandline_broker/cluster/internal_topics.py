@@ -1,11 +1,10 @@
-"""The topics that a cluster makes for itself, and which of their partitions a group or a transactional id belongs to. Pure.
+"""The internal topics, and the mapping of group ids and transactional ids to their partitions. Pure.
 
-They are PartitionSets that belong to no Topic object. The controller makes `__consumer_offsets` with the Cluster, and
-`__transaction_state` when a producer needs it for the first time. Groups and transactional ids are found by the number of
-partitions, which is therefore fixed at that moment. Such a topic gets more replicas when the cluster gets more brokers.
+Internal topics are PartitionSets without a Topic object. The controller creates `__consumer_offsets` with the Cluster, and
+`__transaction_state` when a producer first needs it. The mapping depends on the partition count, so that count is fixed at
+creation. The replication factor grows as the cluster gains brokers.
 
-Clients never compute these partitions, but all brokers must agree on them, and tools that read the topics expect Kafka's
-choice.
+Clients never compute the mapping, but all brokers must agree on it, and tools that read the topics expect Kafka's.
 
 Source: Apache Kafka 4.2, `org.apache.kafka.common.internals.Topic`, `GroupCoordinatorConfig`, `TransactionLogConfig`,
 `GroupCoordinatorService.partitionFor`, `Utils.abs`; Java's `String.hashCode`.
@@ -36,13 +35,13 @@ TRANSACTION_STATE = "__transaction_state"
 SHARE_GROUP_STATE = "__share_group_state"
 INTERNAL_TOPICS = frozenset((CONSUMER_OFFSETS, TRANSACTION_STATE, SHARE_GROUP_STATE))
 _MIN_ISR = "min.insync.replicas"
-# With so many replicas, a committed offset must be on two of them, unless the Cluster says otherwise.
+# From this replication factor on, `min.insync.replicas` is 2 unless the Cluster sets it.
 _MIN_FACTOR_FOR_TWO_IN_SYNC = 3
 
 
 @dataclass(frozen=True, slots=True)
 class InternalTopic:
-    """How an internal topic is made."""
+    """The layout and config of an internal topic."""
 
     name: str
     partitions: int
@@ -51,10 +50,10 @@ class InternalTopic:
 
 
 def consumer_offsets(cluster_config: Mapping[str, str], *, brokers: int) -> InternalTopic:
-    """Return how `__consumer_offsets` is made on `brokers` brokers. Raises InvalidTopicConfig.
+    """Return the layout of `__consumer_offsets` for a cluster of `brokers` brokers. Raises InvalidTopicConfig.
 
-    A cluster smaller than the replication factor gets as many replicas as it has brokers. `min.insync.replicas` is what
-    the Cluster says; else 2 from three replicas on, and 1 below.
+    The replication factor is capped at the number of brokers. Unless the Cluster sets `min.insync.replicas`, it is 2 with
+    three or more replicas and 1 otherwise.
     """
     factor = min(setting(cluster_config, OFFSETS_REPLICATION_FACTOR), max(brokers, 1))
     config = _compacted(cluster_config, factor, OFFSETS_SEGMENT_BYTES)
@@ -62,10 +61,10 @@ def consumer_offsets(cluster_config: Mapping[str, str], *, brokers: int) -> Inte
 
 
 def transaction_state(cluster_config: Mapping[str, str], *, brokers: int) -> InternalTopic:
-    """Return how `__transaction_state` is made, by the rules of `consumer_offsets`. Raises InvalidTopicConfig.
+    """Return the layout of `__transaction_state`, by the rules of `consumer_offsets`. Raises InvalidTopicConfig.
 
-    It has a minimum of its own, and never an unclean election, whatever the Cluster's default is: the outcome of a
-    transaction that some partitions show already must not be forgotten.
+    The topic has its own minimum ISR setting. It never allows unclean elections, regardless of the Cluster's default,
+    because an outcome that is already visible in some partitions must not be lost.
     """
     factor = min(setting(cluster_config, TRANSACTIONS_REPLICATION_FACTOR), max(brokers, 1))
     config = _compacted(cluster_config, factor, TRANSACTIONS_SEGMENT_BYTES)
@@ -96,7 +95,7 @@ def partition_for(key: str, partition_count: int) -> int:
 
 
 def java_hash(text: str) -> int:
-    """Return `String.hashCode`: over UTF-16 code units, as a signed 32-bit integer."""
+    """Return Java's `String.hashCode`, a signed 32-bit hash of the UTF-16 code units."""
     result = 0
     data = text.encode("utf-16-be", "surrogatepass")
     for index in range(0, len(data), 2):

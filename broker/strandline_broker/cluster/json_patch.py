@@ -1,7 +1,6 @@
-"""JSON pointers and patches (RFC 6901, RFC 6902), as far as cluster stores need them. Pure.
+"""The subset of JSON Pointer (RFC 6901) and JSON Patch (RFC 6902) that cluster stores need. Pure.
 
-Only the operations `add`, `replace`, `remove` and `test` are there: `move` and `copy` are never needed here, and an
-operation that nobody uses is one that nobody tests.
+It supports `add`, `replace`, `remove` and `test`. No caller uses `move` or `copy`.
 """
 
 from __future__ import annotations
@@ -21,9 +20,9 @@ class PatchError(ValueError):
 
 
 class FailedTestError(PatchError):
-    """A `test` operation inside the patch did not hold."""
+    """A `test` operation in the patch failed."""
 
-    __test__ = False  # not a test class, whatever pytest thinks of its name
+    __test__ = False  # keeps pytest from collecting the class
 
     def __init__(self, path: str, expected: Any, actual: Any) -> None:
         super().__init__(f"test of {path} failed")
@@ -37,7 +36,7 @@ def pointer(*tokens: str | int) -> str:
     return "".join("/" + str(token).replace("~", "~0").replace("/", "~1") for token in tokens)
 
 
-@lru_cache(maxsize=1_024)  # the same few, in thousands of patches
+@lru_cache(maxsize=1_024)  # thousands of patches use the same few paths
 def parse(path: str) -> tuple[str, ...]:
     """Return the reference tokens of a JSON pointer. Raises PatchError."""
     if path == "":
@@ -48,7 +47,7 @@ def parse(path: str) -> tuple[str, ...]:
 
 
 def resolve(document: Any, path: str) -> Any:
-    """Return the value at `path`, or `MISSING` when its last token does not exist or any before it."""
+    """Return the value at `path`, or `MISSING` if any part of the path does not exist."""
     return _resolve(document, parse(path))
 
 
@@ -68,7 +67,7 @@ def _resolve(document: Any, tokens: Iterable[str]) -> Any:
 
 
 def copied(value: Any) -> Any:
-    """Return a deep copy, as whoever reads the value from JSON gets it. Raises PatchError."""
+    """Return a deep copy made by a round trip through JSON. Raises PatchError."""
     try:
         return orjson.loads(orjson.dumps(value))
     except TypeError as error:
@@ -76,9 +75,9 @@ def copied(value: Any) -> Any:
 
 
 def equal(a: Any, b: Any) -> bool:
-    """Return whether two JSON values are equal; unlike Python, JSON does not take `true` for 1."""
+    """Return whether two JSON values are equal. Unlike in Python, `true` does not equal 1."""
     if a is b:
-        return True  # a patched copy shares most with the original
+        return True  # a patched copy shares most values with the original
     if isinstance(a, bool) or isinstance(b, bool):
         return False
     if isinstance(a, dict) and isinstance(b, dict):
@@ -89,12 +88,9 @@ def equal(a: Any, b: Any) -> bool:
 
 
 def failed_tests(document: Any, tests: Iterable[tuple[str, Any]]) -> list[tuple[str, Any, Any]]:
-    """Return (pointer, expected, actual) of every test that does not hold.
+    """Return (pointer, expected, actual) for every test that fails. Raises PatchError for an invalid pointer.
 
-    Raises PatchError on a bad pointer.
-
-    An expected None also matches a last reference token that does not exist, as in the API server's patch library; below
-    something that does not exist, no test holds.
+    As in the API server's patch library, an expected None also matches a missing member, but only if its parent exists.
     """
     failed = []
     for path, expected in tests:
@@ -109,14 +105,14 @@ def failed_tests(document: Any, tests: Iterable[tuple[str, Any]]) -> list[tuple[
 
 
 def apply(document: Any, operations: Sequence[dict[str, Any]]) -> Any:
-    """Return `document`, which was read from JSON, with all operations applied.
+    """Return `document`, a parsed JSON value, with all operations applied.
 
-    The argument stays as it is, and shares with the result what no operation touches: a patch costs what it changes.
-    Raises PatchError, FailedTestError.
+    The argument is not modified. The result shares all untouched values with it, so the cost depends only on the size of
+    the change. Raises PatchError, FailedTestError.
     """
     result = copy(document)
     own = {id(result)}
-    # Copied: a value that appears twice in a patch must not become one shared value in the document.
+    # Copy the operations, so that a value that appears twice in the patch is not aliased in the document.
     for operation in copied(operations):
         _apply_one(result, operation, own)
     return result
@@ -146,7 +142,7 @@ def _apply_one(document: Any, operation: dict[str, Any], own: set[int]) -> None:
 
 
 def _unshared(document: Any, tokens: Iterable[str], own: set[int]) -> Any:
-    """Return the value at `tokens`, if any. All on the way whose id is not in `own` yet is replaced by a copy."""
+    """Return the value at `tokens`, if any. Containers on the path are copied unless their id is already in `own`."""
     value = document
     for token in tokens:
         child = value.get(token) if isinstance(value, dict) else _resolve(value, (token,))

@@ -1,7 +1,6 @@
-"""Where the API server is and who we are to it: from the pod's service account, or from a kubeconfig file.
+"""Finds the API server's address and credentials, from the pod's service account or from a kubeconfig file.
 
-Files are read once, at start. Only a token in a file is read again, because the kubelet replaces it while a broker
-runs.
+Files are read once at startup. Only a token file is read again, because the kubelet rotates it while the process runs.
 """
 
 from __future__ import annotations
@@ -25,19 +24,16 @@ from strandline_broker.cluster.store import StoreError
 logger = logging.getLogger(__name__)
 
 SERVICE_ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
-# A token in a file is trusted for so long, in seconds. The kubelet replaces it when a fifth of its life is left.
+# How long a token from a file is cached. The kubelet rotates the token when a fifth of its lifetime remains.
 _TOKEN_CACHE_S: Final = 60.0
 
 
 class AccessError(StoreError):
-    """The way to the API server is not described, or in a way that is not understood. The message is for the user."""
+    """The API server's address or credentials are missing or invalid. The message is meant for the user."""
 
 
 class BearerToken:
-    """A token that proves who we are: fixed, or in a file that changes.
-
-    `clock` returns seconds that only rise.
-    """
+    """A bearer token, either fixed or read from a file that is rotated. `clock` returns monotonic seconds."""
 
     def __init__(
         self, *, text: str = "", path: Path | None = None, clock: Callable[[], float] = time.monotonic
@@ -55,7 +51,7 @@ class BearerToken:
         return self._text
 
     def reload(self) -> bool:
-        """Read the file again, after the server refused the token; return whether there is another one now."""
+        """Reread the file after the server rejected the token, and return whether the token changed."""
         if self._path is None:
             return False
         before = self._text
@@ -65,7 +61,7 @@ class BearerToken:
     def _read(self, path: Path) -> None:
         self._read_at = self._clock()
         try:
-            # A few hundred bytes in memory: the kubelet's volumes are a tmpfs.
+            # Blocking is harmless here, because the file is small and on a tmpfs.
             text = path.read_text(encoding="ascii").strip()
         except (OSError, ValueError) as error:
             text = ""
@@ -78,10 +74,10 @@ class BearerToken:
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """How to reach one API server.
+    """The address and credentials of one API server.
 
-    `server`: https://host:port, perhaps with a path, without a slash at the end. `namespace`: of the service account or
-    the kubeconfig's context. `tls` is None for http alone, which only tests use.
+    `server` is https://host:port with an optional path and no trailing slash. `namespace` is that of the service account or
+    the kubeconfig context. `tls` is None for plain HTTP, which only tests use.
     """
 
     server: str
@@ -92,10 +88,7 @@ class Access:
 
 
 def from_pod(directory: Path = SERVICE_ACCOUNT) -> Access:
-    """Return what every pod knows: variables of the environment and the files of its service account.
-
-    Raises AccessError.
-    """
+    """Return the in-cluster access, from the pod's environment and service account files. Raises AccessError."""
     host, port = (
         os.environ.get("KUBERNETES_SERVICE_HOST", ""),
         os.environ.get("KUBERNETES_SERVICE_PORT", "443"),
@@ -117,10 +110,10 @@ def from_pod(directory: Path = SERVICE_ACCOUNT) -> Access:
 
 
 def from_kubeconfig(path: Path) -> Access:
-    """Return the cluster and the user of the current context of a kubeconfig file.
+    """Return the access described by the current context of a kubeconfig file. Raises AccessError.
 
-    Certificates, and tokens fixed or in a file, are understood. Programs that fetch credentials (`exec`), proxies and
-    impersonation are not: brokers run in pods. Raises AccessError.
+    Client certificates, tokens and token files are supported. Credential plugins (`exec`), proxies and impersonation are
+    not, because brokers normally run in pods.
     """
     try:
         config = yaml.safe_load(path.read_text(encoding="utf-8"))
@@ -133,7 +126,7 @@ def from_kubeconfig(path: Path) -> Access:
         return _access(path.parent, cluster, user, context.get("namespace") or "default")
     except AccessError as error:
         raise AccessError(f"the kubeconfig {path}: {error}") from error
-    except OSError as error:  # of a file that it names, or of OpenSSL
+    except OSError as error:  # from a referenced file, or from OpenSSL
         raise AccessError(f"the kubeconfig {path}: {error}") from error
     except (AttributeError, KeyError, TypeError, ValueError) as error:
         raise AccessError(f"the kubeconfig {path} is not understood: {error!r}") from error
@@ -168,7 +161,7 @@ def _access(directory: Path, cluster: dict[str, Any], user: dict[str, Any], name
 
 def _tls(directory: Path, cluster: dict[str, Any], user: dict[str, Any]) -> ssl.SSLContext:
     authorities = _content(directory, cluster, "certificate-authority")
-    # Without authorities of its own the system's are asked, as kubectl does.
+    # Like kubectl, fall back to the system's CAs if the kubeconfig names none.
     context = ssl.create_default_context(cadata=authorities.decode("ascii") if authorities else None)
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # kubectl accepts an intermediate CA, too
     if cluster.get("insecure-skip-tls-verify"):
@@ -179,7 +172,7 @@ def _tls(directory: Path, cluster: dict[str, Any], user: dict[str, Any]) -> ssl.
         _content(directory, user, "client-key"),
     )
     if certificate and key:
-        # OpenSSL reads both from a file only. The folder is this user's alone, and gone at once.
+        # OpenSSL loads certificates and keys only from files. The directory is private and is removed immediately.
         with tempfile.TemporaryDirectory(prefix="strandline-") as private:
             file = Path(private) / "client.pem"
             file.touch(mode=0o600)
@@ -189,7 +182,7 @@ def _tls(directory: Path, cluster: dict[str, Any], user: dict[str, Any]) -> ssl.
 
 
 def _content(directory: Path, section: dict[str, Any], key: str) -> bytes:
-    """Return what stands in `<key>-data`, or in the file that `<key>` names; paths count from the kubeconfig's folder."""
+    """Return the content of `<key>-data`, or of the file named by `<key>`, relative to the kubeconfig's directory."""
     if section.get(f"{key}-data"):
         try:
             return base64.b64decode(section[f"{key}-data"], validate=True)
@@ -201,7 +194,7 @@ def _content(directory: Path, section: dict[str, Any], key: str) -> bytes:
 
 
 def find_access(kubeconfig: str | None = None) -> Access:
-    """Return the way to the API server: `kubeconfig` if given, else the pod's, else $KUBECONFIG or ~/.kube/config.
+    """Return the access from `kubeconfig` if given, else from the pod, else from $KUBECONFIG or ~/.kube/config.
 
     Raises AccessError.
     """

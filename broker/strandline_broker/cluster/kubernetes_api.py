@@ -1,14 +1,14 @@
-"""KubernetesApi: HTTP to one API server with bounds on everything, and every failure under its name.
+"""An HTTP client for one Kubernetes API server, with limits on concurrency, time and size, and with typed errors.
 
-It speaks through aiohttp and orjson: the generated client (`kubernetes.aio`) takes nearly twice the memory and time.
-The class itself knows nothing of our objects: paths and bodies go in, JSON comes out. Pure functions beside it write
-paths and bodies, and read events and errors.
+It uses aiohttp and orjson, because the generated client (`kubernetes.aio`) needs nearly twice the memory and time.
+`KubernetesApi` is independent of our object kinds: it takes paths and bodies and returns JSON. The pure functions below it
+build paths and bodies, and parse events and errors.
 
-An answer that is no success says something either about the request or about the server. `ApiRejection`: the request
-was not carried out, and asking again the same way cannot help. `Unavailable`: whether a write happened is open.
-Bodies may be anything: a proxy's page, or plain text as the API server's own 429 has.
+Failures fall into two classes. `ApiRejection` means that the request was not executed and that retrying it unchanged cannot
+help. `Unavailable` means that the outcome of a write is unknown. An error body need not be a Status: it may be a proxy's
+page, or plain text as in the API server's own 429.
 
-A watch is an endless body of JSON objects, one a line: `{"type": "ADDED", "object": {...}}`.
+A watch is a stream of JSON objects, one per line: `{"type": "ADDED", "object": {...}}`.
 """
 
 from __future__ import annotations
@@ -38,38 +38,38 @@ from strandline_broker.cluster.store import (
     Unavailable,
 )
 
-# Longest message of a server that is passed on, in characters.
+# Longer server messages are shortened to this many characters.
 _MAX_MESSAGE: Final = 500
-# A server that asks for a longer pause than this is asked earlier all the same, in seconds.
+# Upper limit on the delay that a server may request with Retry-After.
 _MAX_RETRY_AFTER_S: Final = 30.0
-# Codes with which a server judges the request. 401 and 403 are not among them: credentials rotate, and roles and quotas
-# change while a broker runs. 404 and 410 have rules of their own.
+# Status codes that reject the request itself. 401 and 403 are excluded, because credentials rotate and roles and quotas
+# change while a broker runs. `_error` has further rules for 404 and 410.
 _REJECTION_CODES: Final = frozenset({400, 404, 409, 410, 413, 415, 422})
-# Cause by which a server says that a version lies in the future.
+# The Status cause for a resource version that the server has not reached.
 _TOO_NEW: Final = "ResourceVersionTooLarge"
 
-# Go's encoder escapes these inside strings, and the API server's patch library compares strings of a `test` as encoded.
-# None of them occurs in JSON outside strings.
+# Go's encoder escapes these characters, and the API server's patch library compares the strings of a `test` in encoded
+# form. In JSON they occur only inside strings, so a plain replacement is safe.
 _GO_ESCAPES: Final = tuple(
     (char.encode(), b"\\u%04x" % ord(char))
     for char in ("<", ">", "&", "\N{LINE SEPARATOR}", "\N{PARAGRAPH SEPARATOR}")
 )
 
-# An object has at most 1.5 MiB in etcd, escapes may make more of it on the wire.
+# etcd limits an object to 1.5 MiB, but escaping can make it larger on the wire.
 MAX_LINE_BYTES: Final = 16 << 20
 
 JSON: Final = "application/json"
 JSON_PATCH: Final = "application/json-patch+json"
-# Of an answer that is an error, so much is read.
+# Only this much of an error response is read.
 _MAX_ERROR_BYTES: Final = 64 << 10
-# Dead connections are found in this time, in seconds, well below the time after which a silent broker counts as dead.
+# TCP keepalive settings. They detect a dead connection well before a broker's Lease would expire.
 _KEEPALIVE_IDLE_S: Final = 3
 _PROBE_INTERVAL_S: Final = 1
 _PROBES: Final = 3
 
 
 class Cause(NamedTuple):
-    """One entry of a Status' `details.causes`."""
+    """One entry in `details.causes` of a Status."""
 
     reason: str
     message: str
@@ -77,9 +77,9 @@ class Cause(NamedTuple):
 
 
 class ApiRejection(Exception):  # noqa: N818 - named like the API server's reasons
-    """The API server judged the request and did not carry it out.
+    """The API server rejected the request without executing it.
 
-    `reason` is the Status' reason (`NotFound`, `AlreadyExists`, `Invalid`, ...), empty where the server gave none.
+    `reason` is the reason in the Status (`NotFound`, `AlreadyExists`, `Invalid`, ...), or empty if the server gave none.
     """
 
     def __init__(self, code: int, reason: str, message: str, causes: tuple[Cause, ...] = ()) -> None:
@@ -99,23 +99,23 @@ class ApiRejection(Exception):  # noqa: N818 - named like the API server's reaso
 
     @property
     def history_expired(self) -> bool:
-        """Whether the server cannot continue from a version: too old (410), or of a future that never was."""
+        """Whether the server cannot resume from a resource version, because it is too old (410) or too new."""
         return self.code == 410 or any(cause.reason == _TOO_NEW for cause in self.causes)
 
     @property
     def not_applied(self) -> bool:
-        """Whether a JSON patch could not be applied: a `test` did not hold, or a path is not there.
+        """Whether a JSON patch could not be applied, because a `test` failed or a path is missing.
 
-        The code is 422 as for a refused schema, but no cause is given.
+        The code is 422, as for a schema violation, but the Status has no causes.
         """
         return self.code == 422 and not self.causes
 
 
 class Denied(Unavailable):
-    """The API server understood the request and does not carry it out now: for want of a right, by a quota or a webhook.
+    """The API server denied the request because of a missing permission, a quota or a webhook.
 
-    Nothing was written. People can change the reason while a program runs, so asking again later can help, as with any
-    `Unavailable`; until then it is worth telling them.
+    Nothing was written. An administrator can remove the cause at any time, so a later retry can succeed, as with any
+    `Unavailable`. Until then the denial is worth reporting.
     """
 
     denied = True
@@ -127,12 +127,12 @@ class Denied(Unavailable):
 
 @dataclass(frozen=True, slots=True)
 class ApiLimits:
-    """Bounds of one client. At a bound requests wait; what waits too long is `Unavailable`.
+    """The limits of one client. Requests queue at a concurrency limit, and raise `Unavailable` if they wait too long.
 
-    Requests at once: more than 16 bring little, and 1,000 bring 429. Times in seconds: of
-    waiting for a turn, of connecting, of one request, of a watch without a byte. Leases have a shorter one: their brokers
-    renew them every 3 s, and a server that stands still must be found out before it looks as if all brokers did.
-    `answer_bytes`: largest answer.
+    More than 16 concurrent requests gain little, and 1,000 provoke 429 responses. The timeouts apply to queueing,
+    connecting, one request, and a watch that receives no bytes. Lease watches have a shorter idle timeout: brokers renew
+    every 3 s, and a stalled server must be detected before all brokers appear dead. `answer_bytes` limits the size of a
+    response.
     """
 
     requests: int = 16
@@ -146,7 +146,7 @@ class ApiLimits:
 
 
 class KubernetesApi:
-    """A pool of connections to the API server of `access`; belongs to the event loop of its first request."""
+    """A connection pool for the API server in `access`. It is bound to the event loop of its first request."""
 
     def __init__(self, access: Access, limits: ApiLimits | None = None) -> None:
         self.access = access
@@ -173,10 +173,10 @@ class KubernetesApi:
         accept: str = JSON,
         timeout_s: float | None = None,
     ) -> Any:
-        """Carry out one request and return the JSON of its answer, in the form that `accept` names.
+        """Send one request and return the parsed JSON response, in the representation that `accept` selects.
 
-        Raises ApiRejection when the server judged the request, Unavailable in any other case that is no success: a write
-        may or may not have happened then.
+        Raises ApiRejection if the server rejected the request. Any other failure raises Unavailable, and the outcome of a
+        write is then unknown.
         """
         headers = {"Content-Type": content_type} if body is not None else {}
         if accept != JSON:
@@ -196,10 +196,10 @@ class KubernetesApi:
     async def stream(
         self, path: str, query: Mapping[str, str], *, silence_s: float
     ) -> AsyncGenerator[bytes, None]:
-        """Yield the chunks of an answer that does not end by itself; return when the connection ends.
+        """Yield the chunks of a streaming response until the connection closes or is idle for `silence_s` seconds.
 
-        An end is nothing bad: servers restart, and end streams on purpose. Raises what `request` raises, only before the
-        first chunk. Returns, too, when nothing came for `silence_s` seconds.
+        A closed stream is not an error, because servers restart and also close streams deliberately. Raises the same errors
+        as `request`, but only before the first chunk.
         """
         begun = False
         try:
@@ -218,17 +218,17 @@ class KubernetesApi:
                 raise self._unavailable("GET", path, error) from None
 
     async def close(self) -> None:
-        """Close all connections; streams end, requests fail, now and later."""
+        """Close all connections. Open streams end, and current and future requests fail."""
         self._closed = True
         for answer in self._responses:
-            # The session closes their connections, and tells nobody who reads.
+            # Closing the session closes the connections, but does not wake their readers.
             answer.content.set_exception(aiohttp.ClientConnectionError("closed"))
         if self._session is not None:
             await self._session.close()
 
     @asynccontextmanager
     async def _slot(self, slots: asyncio.Semaphore) -> AsyncIterator[None]:
-        """Hold one of the bounded number of requests or watches. Raises TimeoutError when none comes free."""
+        """Hold one of the limited request or watch slots. Raises TimeoutError if none becomes free."""
         async with asyncio.timeout(self.limits.queue_s):
             await slots.acquire()
         try:
@@ -245,7 +245,7 @@ class KubernetesApi:
         headers: Mapping[str, str],
         body: bytes | None,
     ) -> AsyncIterator[aiohttp.ClientResponse]:
-        """Yield a successful answer, still unread. Raises ApiRejection, Unavailable, and aiohttp's errors."""
+        """Yield a successful response with its body unread. Raises ApiRejection, Unavailable and aiohttp's errors."""
         url = URL(self.access.server + path, encoded=True).with_query(query)
         session = self._open_session()
         token = self.access.token
@@ -264,7 +264,7 @@ class KubernetesApi:
                 if 200 <= response.status < 300:
                     yield response
                     return
-                # A request that was not authenticated was not carried out: once more with a token that changed meanwhile.
+                # An unauthenticated request was not executed, so it is safe to retry once with a rotated token.
                 if response.status == 401 and attempt == 0 and token is not None and token.reload():
                     continue
                 raise await self._error(response)
@@ -280,7 +280,7 @@ class KubernetesApi:
                 if len(body) >= _MAX_ERROR_BYTES:
                     break
         except aiohttp.ClientError:
-            pass  # what was read is all there is to say
+            pass  # report the part that was read
         return error_of(response.status, response.headers, body[:_MAX_ERROR_BYTES])
 
     async def _read(self, response: aiohttp.ClientResponse) -> bytes:
@@ -305,7 +305,7 @@ class KubernetesApi:
             )
             self._session = aiohttp.ClientSession(
                 connector=connector,
-                # The bounds of whole requests are above; aiohttp's own would count watches, too.
+                # This class enforces request timeouts itself, because aiohttp's total timeout would also end watches.
                 timeout=aiohttp.ClientTimeout(total=None, sock_connect=self.limits.connect_s),
                 headers={"User-Agent": "strandline", "Accept": JSON, "Accept-Encoding": "identity"},
                 cookie_jar=aiohttp.DummyCookieJar(),
@@ -313,7 +313,7 @@ class KubernetesApi:
         return self._session
 
     def _unavailable(self, method: str, path: str, error: Exception) -> Unavailable:
-        """Return the error for the caller: what the operating system said, and never a header of the request."""
+        """Return the error for the caller. It may quote the operating system, but never a request header."""
         text = str(error) if isinstance(error, OSError | AccessError) else ""
         if isinstance(error, TimeoutError):
             text = "no answer in time"
@@ -321,9 +321,9 @@ class KubernetesApi:
 
 
 def _release_response(response: aiohttp.ClientResponse) -> None:
-    """End what was not read to its end: without TLS' goodbye, for which the loop may not live long enough.
+    """Abort a partly read response without a TLS shutdown, because the event loop may stop before that completes.
 
-    An answer that was read to its end gave its connection back already.
+    A fully read response has already returned its connection to the pool.
     """
     connection = response.connection
     if connection is not None and connection.transport is not None:
@@ -332,10 +332,10 @@ def _release_response(response: aiohttp.ClientResponse) -> None:
 
 
 def _keepalive_socket(address: Any) -> socket.socket:
-    """Return a socket whose connection breaks when the other side's machine does not answer for some seconds.
+    """Return a socket whose connection fails if the peer's machine is unresponsive for a few seconds.
 
-    A watch has nothing to send: without probes it would wait on a cut network for minutes, and see no broker's Lease
-    change meanwhile.
+    A watch sends nothing. Without keepalive probes it would hang for minutes after a network partition and miss all Lease
+    renewals.
     """
     family, type_, protocol, _, _ = address
     sock = socket.socket(family, type_, protocol)
@@ -346,7 +346,7 @@ def _keepalive_socket(address: Any) -> socket.socket:
         ("TCP_KEEPCNT", _PROBES),
         ("TCP_USER_TIMEOUT", 1000 * (_KEEPALIVE_IDLE_S + _PROBE_INTERVAL_S * _PROBES)),
     ):
-        if hasattr(socket, name):  # not every system has all of them
+        if hasattr(socket, name):  # not available on every platform
             sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
     return sock
 
@@ -365,15 +365,15 @@ def object_path(kind: str, namespace: str, name: str, subresource: Subresource |
 
 
 def selector(kind: str) -> dict[str, str]:
-    """Return the query parameters that leave out what is not ours.
+    """Return the query parameters that exclude other applications' objects.
 
-    Leases belong to everybody: to nodes' agents, to whoever elects a leader. Ours carry the label of their Cluster.
+    Kubelets and leader elections also use Leases. Ours carry the label of their Cluster.
     """
     return {"labelSelector": LABEL_CLUSTER} if kind == LEASE else {}
 
 
 def encode(value: Any) -> bytes:
-    """Return JSON as Go would write it, see `patch_body`. Raises Invalid for what is not JSON."""
+    """Encode JSON with Go's escapes (see `_GO_ESCAPES`). Raises Invalid if the value is not serializable."""
     try:
         body = orjson.dumps(value)
     except TypeError as error:
@@ -393,9 +393,9 @@ def patch_body(uid: str, tests: Sequence[Test], operations: Sequence[Operation])
 
 
 def delete_body(uid: str, version: str | None) -> bytes:
-    """Return DeleteOptions that hold only for this UID and, if given, this version.
+    """Return DeleteOptions with the UID and, if given, the resource version as preconditions.
 
-    Dependents go in the background, as with kubectl: nothing of ours waits for that.
+    Dependents are deleted in the background, as with kubectl.
     """
     preconditions = {"uid": uid} if version is None else {"uid": uid, "resourceVersion": version}
     return orjson.dumps(
@@ -409,10 +409,10 @@ def delete_body(uid: str, version: str | None) -> bytes:
 
 
 def received(kind: str, obj: Object) -> Object:
-    """Return an object as the contract has it; the argument is changed.
+    """Normalize an object in place to the form of the store contract, and return it.
 
-    Items of a list of Leases come without their kind. `managedFields` is half of an object's bytes, and nobody here
-    reads it.
+    Items in a list of Leases arrive without their kind. `managedFields` is dropped, because it is half of an object's size
+    and is never used.
     """
     obj["apiVersion"] = KINDS[kind].api_version
     obj["kind"] = kind
@@ -421,7 +421,7 @@ def received(kind: str, obj: Object) -> Object:
 
 
 class LineSplitter:
-    """Cuts a stream of chunks into lines. Holds at most `limit` bytes of an unfinished one."""
+    """Splits a stream of chunks into lines, buffering at most `limit` bytes of an incomplete line."""
 
     __slots__ = ("_limit", "_rest", "_size")
 
@@ -431,7 +431,7 @@ class LineSplitter:
         self._size = 0
 
     def feed(self, chunk: bytes) -> Iterator[bytes]:
-        """Yield the lines that `chunk` completes, without their ends. Raises Unavailable for an endless line."""
+        """Yield the lines that `chunk` completes, without newlines. Raises Unavailable if a line exceeds the limit."""
         *lines, last = chunk.split(b"\n")
         for line in lines:
             self._rest.append(line)
@@ -446,10 +446,10 @@ class LineSplitter:
 
 
 def event_of(kind: str, line: bytes) -> Event | None:
-    """Return the event of one line of a watch, or None for what is none (an empty line, a bookmark).
+    """Parse one line of a watch. Return None for an empty line or a bookmark.
 
-    Raises Gone when the history is no longer kept (it comes as an event, after HTTP 200), Unavailable for any other
-    error of the server and for what is no watch event.
+    Raises Gone if the history has expired, which the server reports as an event after HTTP 200. Raises Unavailable for any
+    other server error and for a malformed line.
     """
     if not line.strip():
         return None
@@ -468,7 +468,7 @@ def event_of(kind: str, line: bytes) -> Event | None:
 
 
 def watch_error(kind: str, error: ApiRejection | Unavailable) -> Gone | Unavailable:
-    """Return what the contract calls an error of a watch."""
+    """Translate a watch failure into an error of the store contract."""
     if isinstance(error, Unavailable):
         return error
     if error.history_expired:
@@ -477,7 +477,7 @@ def watch_error(kind: str, error: ApiRejection | Unavailable) -> Gone | Unavaila
 
 
 def error_of(code: int, headers: Mapping[str, str], body: bytes) -> ApiRejection | Unavailable:
-    """Return the error that an answer with an HTTP code of 300 or above stands for."""
+    """Return the error for a response with an HTTP status of 300 or above."""
     return _error(code, _status_of(body), body, _retry_after_s(headers))
 
 
@@ -493,7 +493,7 @@ def _error(
     if status is None:
         text = body[: 4 * _MAX_MESSAGE].decode("utf-8", "replace").strip()
         message = f"{code} {text}"[:_MAX_MESSAGE]
-        # Without a Status it is no judgement: a path that no API serves (its CRD is missing), or a proxy's page.
+        # A response without a Status is not a rejection. Either a CRD is missing, or a proxy responded.
         return Unavailable(f"the API server answers {message}", retry_after_s=retry_after_s)
     details = status.get("details") or {}
     causes = tuple(
@@ -516,7 +516,7 @@ def _error(
 
 
 def _shortened(text: str) -> str:
-    """Return a message of bearable length: some hold the whole object in the middle, and what is wrong at the end."""
+    """Shorten a long message in the middle, because some quote the whole object and end with the actual problem."""
     if len(text) <= _MAX_MESSAGE:
         return text
     head = _MAX_MESSAGE // 4
@@ -524,7 +524,7 @@ def _shortened(text: str) -> str:
 
 
 def _is_missing_namespace_or_kind(code: int, details: Mapping[str, Any]) -> bool:
-    """Return whether a 404 says that there is no such namespace, or no such kind: nothing about the object."""
+    """Return whether a 404 is about a missing namespace or kind, and not about the object."""
     return code == 404 and (details.get("kind") == "namespaces" or not details.get("name"))
 
 
@@ -537,7 +537,7 @@ def _status_of(body: bytes) -> dict[str, Any] | None:
 
 
 def _retry_after_s(headers: Mapping[str, str]) -> float | None:
-    """Return the pause that the server asks for. Only seconds are understood, which is what API servers send."""
+    """Return the delay in the Retry-After header. Only seconds are supported, which is the form that API servers send."""
     text = headers.get("Retry-After", "").strip()
     if not (text.isascii() and text.isdigit()):
         return None

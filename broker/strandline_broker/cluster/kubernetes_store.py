@@ -1,13 +1,13 @@
-"""KubernetesStore: a cluster store that is a namespace of a Kubernetes API server (design sections 3.1, 3.5).
+"""A cluster store backed by one namespace of a Kubernetes API server (design sections 3.1, 3.5).
 
-Custom resources hold the cluster's objects, `coordination.k8s.io/v1` Leases what brokers say of themselves. Brokers and
-the operator hold one each. How the contract maps to the API:
+The cluster's objects are custom resources, and brokers register in `coordination.k8s.io/v1` Leases. Each broker and the
+operator has its own store instance. The contract maps to the API as follows:
 
-- get and list are consistent reads: no `resourceVersion` is ever sent with them.
-- `patch_if` is a JSON patch that tests the UID and the fields. A failed test, an operation that cannot be applied and a
-  refused schema all answer 422: the object is read again to tell which, and to say what differs.
-- `delete_if` carries the UID as a precondition, and with further tests the version that they were seen to hold in.
-- A watch resumes from a version. When the history is gone it says so with 410, mostly inside a stream that began with 200.
+- `get` and `list` are consistent reads, because they never send a `resourceVersion`.
+- `patch_if` is a JSON patch that tests the UID and the given fields. A failed test, an inapplicable operation and a schema
+  violation all return 422, so the store rereads the object to tell them apart and to report the difference.
+- `delete_if` sends the UID as a precondition. With further tests, it also sends the version at which they passed.
+- A watch resumes from a version. The server reports expired history with 410, usually inside a stream that began with 200.
 """
 
 from __future__ import annotations
@@ -47,27 +47,25 @@ from strandline_broker.cluster.store import (
 
 logger = logging.getLogger(__name__)
 
-Objects = list[Object]  # inside the class `list` is an operation
+Objects = list[Object]  # inside the class, `list` is a method
 
-# Objects in one page of a list: a PartitionSet of 100 partitions has 30 KiB, and the event loop parses one page at once.
+# Objects per list page. A PartitionSet of 100 partitions is 30 KiB, and parsing a page blocks the event loop.
 _PAGE: Final = 100
-# Seconds for one page: the API server may read all of it from etcd.
+# Generous, because the API server may read the whole page from etcd.
 _PAGE_TIMEOUT_S: Final = 30.0
-# A list whose continuation expired begins again so many times, a delete whose object changed meanwhile is tried as often.
+# Attempts for a list whose continue token expired, and for a delete whose object changed concurrently.
 _ATTEMPTS: Final = 5
-# Seconds after which the API server ends a watch: a range, so that watches that began together do not end together.
+# Server-side watch timeout. It is drawn from a range so that watches that start together do not end together.
 _WATCH_S: Final = (240, 360)
 
-# A field that the schema does not know is refused, not dropped: what a newer version of us writes into an older schema
-# must not lose half of its meaning.
+# Reject unknown fields instead of pruning them, so that an outdated CRD cannot silently drop part of a write.
 _STRICT: Final = {"fieldValidation": "Strict"}
 
 
 class KubernetesStore:
-    """See `ClusterStore` for the contract. One instance belongs to one event loop.
+    """A `ClusterStore` on Kubernetes. An instance is bound to one event loop.
 
-    Several Clusters may share `namespace`. Of the Leases in it only those with the label `strandline.io/cluster` are
-    listed and watched.
+    Several Clusters may share `namespace`. Only Leases with the label `strandline.io/cluster` are listed and watched.
     """
 
     def __init__(self, api: KubernetesApi, namespace: str, *, rng: random.Random | None = None) -> None:
@@ -77,7 +75,7 @@ class KubernetesStore:
 
     @property
     def namespace(self) -> str:
-        """The namespace whose objects these are."""
+        """The namespace that holds the objects."""
         return self._namespace
 
     async def get(self, kind: str, name: str) -> Object:
@@ -126,7 +124,7 @@ class KubernetesStore:
     async def watch(self, kind: str, version: str) -> AsyncGenerator[Event, None]:
         """See `ClusterStore.watch`.
 
-        Ends after some minutes, when the connection breaks, and when nothing came for longer than `ApiLimits` says.
+        The watch ends after a few minutes, when the connection breaks, or after the idle timeout in `ApiLimits`.
         """
         object_rules.check_kind(kind)
         if not (version.isascii() and version.isdigit()):
@@ -134,7 +132,7 @@ class KubernetesStore:
         query = {
             "watch": "1",
             "resourceVersion": version,
-            # They keep quiet connections from looking dead. Nobody resumes from one.
+            # Bookmarks only keep quiet connections from timing out. The watch never resumes from one.
             "allowWatchBookmarks": "true",
             "timeoutSeconds": str(self._rng.randint(*_WATCH_S)),
             **objects.selector(kind),
@@ -189,13 +187,13 @@ class KubernetesStore:
         except ApiRejection as rejection:
             if rejection.code not in (409, 422):
                 raise _translated(kind, name, rejection) from None
-            # Raises NotFound, or Conflict with what differs, or Invalid with what cannot be applied.
+            # Find the cause. These calls raise NotFound, Conflict with the differences, or Invalid.
             current = await self.get(kind, name)
             object_rules.check_tests(kind, current, uid, tests)
             if rejection.not_applied:
                 object_rules.apply_operations(kind, current, operations)
             if rejection.code == 409 or rejection.not_applied:
-                # It differed for a moment; or other writers were always faster.
+                # The tests pass now, so the object differed only briefly, or other writers kept winning the race.
                 raise Conflict(kind, name, ()) from None
             raise Invalid(str(rejection)) from None
         return objects.received(kind, patched)
@@ -215,7 +213,7 @@ class KubernetesStore:
             except ApiRejection as rejection:
                 if rejection.code != 409:
                     raise _translated(kind, name, rejection) from None
-                # Another UID, or another version, in which the tests may hold as well.
+                # Either the UID or the version changed. Retry if the tests still pass on the new version.
                 object_rules.check_tests(kind, await self.get(kind, name), uid, tests)
             else:
                 return
@@ -234,9 +232,9 @@ class KubernetesStore:
 
 
 async def open_kubernetes_store(namespace: str | None, kubeconfig: str | None = None) -> KubernetesStore:
-    """Return a store for `namespace`, by default the one of the service account or the kubeconfig's context.
+    """Return a store for `namespace`, which defaults to that of the service account or the kubeconfig context.
 
-    The API server is found as `kubernetes_access.find_access` says; it need not answer yet. Raises AccessError.
+    `kubernetes_access.find_access` locates the API server, which need not be reachable yet. Raises AccessError.
     """
     access = find_access(kubeconfig)
     return KubernetesStore(KubernetesApi(access), namespace or access.namespace)

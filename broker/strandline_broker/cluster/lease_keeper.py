@@ -1,11 +1,11 @@
-"""LeaseKeeper: a broker's own Lease, taken at start, renewed while it runs, let go when it stops.
+"""Maintains a broker's own Lease: acquires it at startup, renews it periodically and releases it at shutdown.
 
-The Lease says that the broker lives and what it is; it grants nothing. Safety comes from epochs and generations, and
-a broker whose renewals fail because the store is away goes on (invariant 3). Only another *incarnation* in the Lease
-means something: a successor was started under the same broker id, and this process must end.
+The Lease announces that the broker is alive and describes it, but grants no authority. Safety comes from epochs and
+generations, so a broker keeps serving when renewals fail because the store is unavailable (invariant 3). The broker must
+exit only if it finds another *incarnation* in the Lease, which means that a successor started with the same broker id.
 
-The keeper lives on the broker's event loop, which decides everything that the Lease says. While that loop is too busy to
-renew in time, a `LeaseThread` repeats what was stored last, so that a busy broker does not look like a dead one.
+`LeaseKeeper` runs on the broker's event loop and decides the content of the Lease. If that loop is too busy to renew in
+time, `LeaseThread` renews the stored Lease unchanged, so that a busy broker is not declared dead.
 """
 
 from __future__ import annotations
@@ -37,12 +37,12 @@ from strandline_broker.cluster.store import (
 logger = logging.getLogger(__name__)
 
 _MAX_ATTEMPTS: Final = 16
-# Of the time between two renewals: so late is the event loop when the thread renews in its place.
+# The thread takes over when a renewal is late by this fraction of the renewal interval.
 _LATE_FRACTION: Final = 0.5
-# Looks of the thread within the time between two renewals.
+# How often the thread checks the event loop per renewal interval.
 _CHECKS_PER_INTERVAL: Final = 3
-# With the last Lease duration, a loop that stands still is held for alive three of them: 30 s, as long as Kafka's clients
-# wait for an answer. Whoever gives up then finds another leader.
+# Including the final Lease duration, a busy loop is considered alive for three durations. That is 30 s by default, the
+# request timeout of Kafka's clients, so a client that gives up finds a new leader.
 _MAX_BUSY_LEASE_DURATIONS: Final = 2
 _STOP_TIMEOUT_S: Final = 1.0
 
@@ -52,13 +52,13 @@ class LeaseLost(Exception):  # noqa: N818 - it names what happened
 
 
 def micro_time(now_ms: int | None = None) -> str:
-    """Return wall-clock milliseconds, by default the machine's, as Kubernetes' MicroTime."""
+    """Format wall-clock milliseconds, by default the current time, as a Kubernetes MicroTime."""
     now = datetime.now(tz=UTC) if now_ms is None else datetime.fromtimestamp(now_ms / 1000, tz=UTC)
     return now.strftime("%Y-%m-%dT%H:%M:%S.%fZ")
 
 
 def _retired(current: Object) -> int:
-    """Return the round in which a broker retired, by its stored Lease; 0 for a Lease that says nothing of it."""
+    """Return the retirement round in a stored Lease, or 0 if it has none or is malformed."""
     try:
         return BrokerLease.from_object(current).retired
     except MALFORMED:
@@ -66,13 +66,13 @@ def _retired(current: Object) -> int:
 
 
 class LeaseKeeper:
-    """Keeps `lease` in the store.
+    """Keeps `lease` up to date in the store.
 
-    `lease` holds this broker's details and a new incarnation. `on_lost` is called once, on the event loop,
-    with the Lease that a successor wrote (None where it cannot be read). `now` returns an RFC 3339 time with
-    microseconds.
+    `lease` holds this broker's details and a new incarnation. `on_lost` is called once, on the event loop, with the
+    successor's Lease, or with None if that is malformed. `now` returns an RFC 3339 time with microseconds.
 
-    Life: `acquire`, then `run` in a task beside `set_state` and `update`, then (task cancelled) `release`.
+    Call `acquire` first, then start `run` as a task. `set_state` and `update` may be called while it runs. At shutdown,
+    cancel the task and call `release`.
     """
 
     def __init__(
@@ -95,7 +95,7 @@ class LeaseKeeper:
         self._lock = asyncio.Lock()
         self._lost = False
         self.renewed_at = float("-inf")
-        """Event-loop time at which the store last took a renewal."""
+        """Event-loop time of the last successful renewal."""
 
     @property
     def renew_interval_s(self) -> float:
@@ -104,7 +104,7 @@ class LeaseKeeper:
 
     @property
     def lease(self) -> BrokerLease:
-        """What this broker says about itself; with a UID once it was stored."""
+        """This broker's Lease. It has a UID once it is stored."""
         return self._lease
 
     @property
@@ -113,10 +113,10 @@ class LeaseKeeper:
         return self._lost
 
     async def acquire(self) -> BrokerLease:
-        """Create the Lease or take it over from whoever held it, and return it.
+        """Create the Lease or take it over from its previous holder, and return it.
 
-        `retired` stays as the last incarnation wrote it, even if this one began with an empty volume. Waits, with back-off,
-        while the store is away. Raises Invalid.
+        The previous incarnation's `retired` is preserved, even if this one started with an empty volume. Retries with
+        backoff while the store is unavailable. Raises Invalid.
         """
         await self._retry_while_unavailable(lambda: self._converge(take_over=True))
         return self._lease
@@ -131,25 +131,21 @@ class LeaseKeeper:
             return
 
     async def set_state(self, state: BrokerPhase) -> None:
-        """Store another state at once; waits while the store is away. Raises LeaseLost."""
+        """Store a new state immediately, retrying while the store is unavailable. Raises LeaseLost."""
         await self.update(state=state)
 
     async def update(self, **changes: Any) -> None:
-        """Store other details at once. `changes` are fields of `BrokerLease`, but for those that say whose Lease it is.
+        """Store changed fields of `BrokerLease` immediately. The fields that identify the holder cannot change.
 
-        Raises LeaseLost.
-
-        Waits while the store is away; when cancelled meanwhile, the next renewal carries the change.
+        Retries while the store is unavailable. If the call is cancelled, the next renewal stores the change. Raises
+        LeaseLost.
         """
         assert not changes.keys() & {"broker_id", "incarnation", "generation", "uid", "cluster"}
         self._lease = dataclasses.replace(self._lease, **changes)
         await self._retry_while_unavailable(self._renew)
 
     async def release(self) -> None:
-        """Let go, so that the controller need not wait for the Lease to expire.
-
-        One attempt; raises Unavailable.
-        """
+        """Release the Lease, so that the controller need not wait for it to expire. Tries once, and raises Unavailable."""
         async with self._lock:
             if self._lost or not self._lease.uid:
                 return
@@ -169,10 +165,10 @@ class LeaseKeeper:
                 logger.info("the lease %s was not ours to release any more: %s", self._lease.name, error)
 
     async def repeat(self, store: ClusterStore) -> None:
-        """Renew the Lease as it is stored, by another connection; from any thread.
+        """Try once to renew the stored Lease through another connection. Any thread may call this.
 
-        One attempt. It changes nothing else, so it cannot undo what the event loop writes meanwhile. Raises Conflict and
-        NotFound when the Lease is not this incarnation's any more, Unavailable.
+        Only the renewal time changes, so this cannot undo a concurrent write by the event loop. Raises Conflict or NotFound
+        if this incarnation no longer holds the Lease, and Unavailable.
         """
         lease = self._lease
         await store.patch_if(
@@ -199,7 +195,7 @@ class LeaseKeeper:
                 return
 
     async def _renew(self) -> None:
-        # All annotations each time: what an interrupted `update` left behind goes out with the next renewal.
+        # Write all annotations every time, so that a renewal also completes an interrupted `update`.
         operations: list[Operation] = [
             {"op": "add", "path": pointer("metadata", "annotations", key), "value": value}
             for key, value in self._lease.annotations_object().items()
@@ -215,11 +211,10 @@ class LeaseKeeper:
             self._adopt(stored)
 
     async def _converge(self, *, take_over: bool) -> None:
-        """Bring the Lease from whatever it is to ours.
+        """Create or overwrite the stored Lease so that it matches this broker's.
 
-        Raises LeaseLost if somebody else holds it, unless `take_over`.
-
-        An empty holder is nobody: somebody released it, or deleted and re-created the object.
+        Raises LeaseLost if another incarnation holds it, unless `take_over` is set. An empty holder is not a successor: the
+        Lease was released, or deleted and recreated.
         """
         for _ in range(_MAX_ATTEMPTS):
             try:
@@ -298,17 +293,17 @@ class LeaseKeeper:
 
 
 class Pulse:
-    """Tells a busy event loop from a hung one.
+    """Distinguishes a busy event loop from a hung one.
 
-    A loop that handles what it is asked is well. One that does not, but uses processor time, is busy with something long;
-    `patience_s` bounds how long that is believed. One that uses none waits for something that does not come, such as a disk
-    that hangs, and cannot serve anybody. Times are seconds of one monotonic clock.
+    A loop that runs a scheduled probe is healthy. A loop that does not, but uses CPU time, is busy with a long computation,
+    which is tolerated for `patience_s`. A loop that uses no CPU time is blocked, for example on a hung disk, and cannot
+    serve clients. All times are seconds on one monotonic clock.
     """
 
     def __init__(
         self, ask: Callable[[Callable[[], None]], object], used_s: Callable[[], float], *, patience_s: float
     ) -> None:
-        """`ask` has the loop call a function; `used_s` returns the processor time that its thread has used."""
+        """`ask` schedules a callback on the loop. `used_s` returns the CPU time of the loop's thread."""
         self._schedule = ask
         self._used_s = used_s
         self._patience_s = patience_s
@@ -317,7 +312,7 @@ class Pulse:
         self._worked_at = 0.0
 
     def look(self, now: float) -> None:
-        """Ask the loop, unless it owes an answer, and see whether it works; call this every second or so."""
+        """Send a probe unless one is outstanding, and sample the loop's CPU time. Call this about once per second."""
         if self._probe_sent_at is None:
             self._probe_sent_at = now
             self._schedule(self._acknowledge_probe)
@@ -326,12 +321,12 @@ class Pulse:
             self._last_used_s, self._worked_at = used_s, now
 
     def silent_s(self, now: float) -> float:
-        """Return for how long the loop has owed an answer."""
+        """Return how long the current probe has been outstanding."""
         sent_at = self._probe_sent_at
         return now - sent_at if sent_at is not None else 0.0
 
     def lives(self, now: float, *, idle_s: float) -> bool:
-        """Say whether the loop is well or busy; it is neither once its thread has done nothing for `idle_s`."""
+        """Return whether the loop is healthy or busy. It is neither once its thread has used no CPU time for `idle_s`."""
         return self.silent_s(now) <= self._patience_s and now - self._worked_at <= idle_s
 
     def _acknowledge_probe(self) -> None:
@@ -339,12 +334,11 @@ class Pulse:
 
 
 class LeaseThread:
-    """Renews a broker's Lease while its event loop is too busy to do so, but not for one that hangs (`Pulse`).
+    """Renews a broker's Lease while the broker's event loop is busy, but not while it is hung (see `Pulse`).
 
-    It has a thread, an event loop and a connection to the store of its own. While the keeper renews in time, it only
-    looks. Example, with 3 s between renewals and a Lease of 10 s: when the keeper is 1.5 s late, the thread renews, and
-    again every 3 s. It stops when the broker's loop has not turned for 20 s, so that the broker counts as dead after 30
-    s.
+    The thread has its own event loop and store connection, and writes nothing while the keeper renews in time. For example,
+    with a renewal interval of 3 s and a Lease of 10 s, the thread renews when the keeper is 1.5 s late and every 3 s after
+    that. It gives up when the broker's loop has been unresponsive for 20 s, so the broker is declared dead after 30 s.
     """
 
     def __init__(self, open_store: Callable[[], Awaitable[ClusterStore]]) -> None:
@@ -355,7 +349,7 @@ class LeaseThread:
         self._thread: threading.Thread | None = None
 
     def start(self, keeper: LeaseKeeper) -> None:
-        """Begin; call it on the broker's event loop, once, also before the Lease is acquired."""
+        """Start the thread. Call this once, on the broker's event loop. The Lease need not be acquired yet."""
         pulse = Pulse(
             asyncio.get_running_loop().call_soon_threadsafe,
             thread_cpu_clock(),
@@ -365,10 +359,10 @@ class LeaseThread:
         self._thread.start()
 
     def stop(self) -> None:
-        """End the thread, without waiting long for a store that does not answer."""
+        """Stop the thread, waiting only briefly if the store is unresponsive."""
         if self._thread is None:
             return
-        with contextlib.suppress(RuntimeError):  # it has ended by itself
+        with contextlib.suppress(RuntimeError):  # the thread has already exited
             if self._loop is not None and self._running is not None:
                 self._loop.call_soon_threadsafe(self._running.cancel)
         self._thread.join(_STOP_TIMEOUT_S)
@@ -409,7 +403,7 @@ class LeaseThread:
 
 
 async def _try_renewal(keeper: LeaseKeeper, store: ClusterStore) -> bool:
-    """Make one attempt, and return whether the next may wait until it is due."""
+    """Try one renewal. Return False if it should be retried before the next one is due."""
     try:
         await keeper.repeat(store)
     except (Conflict, NotFound) as error:
@@ -421,8 +415,8 @@ async def _try_renewal(keeper: LeaseKeeper, store: ClusterStore) -> bool:
 
 
 def thread_cpu_clock() -> Callable[[], float]:
-    """Return what tells the processor time, in seconds, of the thread that calls this now; any thread may ask it."""
-    if not hasattr(time, "pthread_getcpuclockid"):  # macOS: every loop that does not answer counts as busy
+    """Return a function that reads the calling thread's CPU time in seconds. Any thread may call that function."""
+    if not hasattr(time, "pthread_getcpuclockid"):  # on macOS, an unresponsive loop always appears busy
         return time.monotonic
     clock = time.pthread_getcpuclockid(threading.get_ident())
     return lambda: time.clock_gettime(clock)

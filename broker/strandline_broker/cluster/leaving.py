@@ -1,15 +1,15 @@
-"""Brokers that a Cluster is to lose, or that are to hold less: who takes no new replicas, and who takes no role. Pure.
+"""Rules for brokers that are leaving, drained or cordoned: which may get replicas, and which may take a role. Pure.
 
-A broker leaves in steps that controller and broker take in turn (design section 4, "Scaling"). Each step is stored before
-the next one begins, so that whoever dies in between goes on where it was:
+A broker leaves in steps that alternate between the controller and the broker (design section 4, "Scaling"). Each step is
+stored before the next begins, so either process can resume after a crash:
 
-    in use ──the controller stores `Leaving`──▶ emptied ──nothing names it: the broker stores `retired`──▶ retired
-    retired ──a later list names it nowhere: the controller stores `removing`──▶ may be removed
-    retired ──something names it after all: the controller stores another round──▶ emptied
+    in use ──the controller stores `Leaving`──▶ emptied ──no partition lists it: the broker stores `retired`──▶ retired
+    retired ──a later list confirms that: the controller stores `removing`──▶ may be removed
+    retired ──a partition lists it again: the controller stores another round──▶ emptied
 
-A late writer can place a replica on a leaving broker at any time, because no write can test a PartitionSet and a
-ClusterState together. So a retired broker leads and copies nothing, whatever names it: it cannot acknowledge a record that
-its removal would lose.
+A delayed write can place a replica on a leaving broker at any time, because no write can test a PartitionSet and a
+ClusterState together. A retired broker therefore neither leads nor follows, even if a partition lists it. That way it
+cannot acknowledge a record that its removal would lose.
 """
 
 from __future__ import annotations
@@ -29,16 +29,16 @@ if TYPE_CHECKING:
 
 
 def names(state: PartitionState, broker_id: int) -> bool:
-    """Whether a partition has a replica on a broker, or is to have one."""
+    """Whether a broker is among a partition's current or requested replicas."""
     return broker_id in state.replicas or broker_id in state.target
 
 
 def retirement_round(
     state: ClusterState | None, broker_id: int, partition_sets: Iterable[PartitionSet]
 ) -> int:
-    """Return the round in which a broker that serves nothing may retire: it leaves, and nothing names it. 0 for none.
+    """Return the round in which a leaving broker may retire, or 0 if it is not leaving or a partition still lists it.
 
-    `partition_sets` are all that there are, also of deleted topics: these may be brought back with their records.
+    `partition_sets` must include those of deleted topics, because these can be undeleted with their records.
     """
     entry = state.leaving.get(broker_id) if state is not None else None
     if entry is None or any(names(one, broker_id) for part in partition_sets for one in part.partitions):
@@ -47,10 +47,10 @@ def retirement_round(
 
 
 def is_retired(state: ClusterState | None, broker_id: int, retired: int) -> bool:
-    """Whether a broker that retired in the round `retired` (0: never) leads and copies nothing now, whatever names it.
+    """Whether a broker must neither lead nor follow. `retired` is the round in which it retired, or 0 for never.
 
-    Its retirement ends when the store says so: the broker leaves no more, or has to come back for another round. A
-    ClusterState that is not known ends nothing.
+    Retirement ends only when the ClusterState shows that the broker is no longer leaving, or that a new round has begun. It
+    does not end while the ClusterState is unknown.
     """
     if state is None:
         return retired > 0
@@ -66,9 +66,10 @@ def placement_obstacle(
     *,
     holds: bool = False,
 ) -> str:
-    """Return why a broker must not stand in an assignment, as the end of a sentence; empty where it may.
+    """Return why a broker must not appear in an assignment, as the predicate of a sentence, or "" if it may.
 
-    `lease` is the broker's. `holds`: it has a replica of the partition already, which a cordoned broker may keep.
+    `lease` is the broker's Lease. `holds` means that it already has a replica of the partition, which a cordoned broker may
+    keep.
     """
     if state is not None and broker_id in state.leaving:
         return "is leaving the Cluster (spec.replicas)"

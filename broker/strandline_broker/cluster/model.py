@@ -1,28 +1,25 @@
-"""The objects of a cluster store as frozen Python values, and how they are named. Pure, without asyncio.
+"""The objects of a cluster store as frozen Python values, and the rules for naming them. Pure, without asyncio.
 
-Each type reads the Kubernetes-shaped object with `from_object` and writes it with `to_object`; a shape that is not
-theirs raises one of `MALFORMED`.
+`from_object` parses a Kubernetes-shaped object and `to_object` builds one. A malformed object raises one of `MALFORMED`.
 
-- `Cluster` and `Topic` are read-only views of what users declare. The CRDs in `crds/` define both completely; the
-  views hold what operator and brokers decide by. Defaults are those of the CRDs, so that a view reads the same before
-  and after the API server filled them in.
-- `PartitionSet` is the operator's working record of (a slice of) one topic's partitions; each partition's leader
-  writes its ISR. Changes go through the functions of `transitions` and become patches in `patches`.
-- `BrokerLease` is what a broker says about itself, in a `coordination.k8s.io/v1` Lease that it alone writes.
-  `spec.holderIdentity` is the broker's incarnation, new at every start; what Leases have no field for stands in
-  annotations. An empty holder is the usual sign that the broker stopped and let go.
-- `StorageReport` is the part of a Lease about bucket and disk, and decides nothing; the controller makes conditions
-  of the Cluster from it (design section 7.4). It is small, and changes only when a person should learn of something:
-  every broker sees the Leases of all others, and a Lease is written whole at each renewal. Brokers tell by HTTP what
-  changes all the time (bytes, ages).
-- `ClusterState` holds the few facts that belong to no topic and no broker. The operator makes it once; operator and
-  brokers change it by patches that test the value they read.
-- `AccessRules` holds some of the rules about who may do what, and quotas about how much, all from one source. Brokers obey
-  all of them together.
-- `Rebalance` is a plan that moves partitions between brokers, made for a person or by the operator itself, and how far it
-  has come. Only the operator reads it.
+- `Cluster` and `Topic` are read-only views of user-declared resources. The CRDs in `crds/` are the full definitions, and
+  the views hold only the fields that the operator and brokers need. Their defaults match the CRDs, so a view is the same
+  before and after the API server applies defaults.
+- `PartitionSet` is the operator's record of one slice of a topic's partitions. Each partition's leader writes its ISR.
+  `transitions` computes the changes, and `patches` turns them into writes.
+- `BrokerLease` is a broker's registration, a `coordination.k8s.io/v1` Lease that only the broker writes.
+  `spec.holderIdentity` is the broker's incarnation, which is new at every start, and annotations hold the other details. An
+  empty holder usually means that the broker stopped and released the Lease.
+- `StorageReport` is the informational part of a Lease about bucket and disk, from which the controller derives Cluster
+  conditions (design section 7.4). It is small and changes rarely, because every broker watches all Leases and each renewal
+  writes the whole Lease. Brokers serve fast-changing values (bytes, ages) over HTTP instead.
+- `ClusterState` holds the state that belongs to no single topic or broker. The operator creates it, and the operator and
+  brokers change it with patches that test the value they read.
+- `AccessRules` holds the ACLs and quotas from one source. Brokers enforce the union of all such objects.
+- `Rebalance` is a plan for moving partitions between brokers, with its progress. A user or the operator requests it, and
+  brokers do not read it.
 
-Names and ids of objects are made here alone, so that no two writers spell the same object differently.
+Object names and ids are derived only here, so that all writers agree on them.
 """
 
 from __future__ import annotations
@@ -64,14 +61,14 @@ LABEL_CREATED_BY: Final = f"{GROUP}/created-by"
 CREATED_BY_KAFKA_ADMIN: Final = "kafka-admin"
 CLIENT_QUOTAS_MANAGER: Final = f"Quotas/{CREATED_BY_KAFKA_ADMIN}"
 
-# For names that are made of others. Kubernetes allows 253, but a label value only 63 and a pod name even less in practice.
+# Keeps generated names short. Kubernetes allows 253 characters in a name, but only 63 in a label value.
 _MAX_SLUG_LENGTH: Final = 40
 _HASH_LENGTH: Final = 10
 _NAMESPACE: Final = UUID("6d0a3c0e-5b57-4c0e-9a52-6f1b8a3c7d21")
 _DNS_1123_SUBDOMAIN: Final = re.compile(r"[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*")
 _MAX_NAME_LENGTH: Final = 253
 
-# Key of `broker_configs` for what holds for all brokers (Kafka's empty resource name).
+# Key of the cluster-wide defaults in `broker_configs` (Kafka's empty resource name).
 ALL_BROKERS: Final = "default"
 ANNOTATION_AUTO_CREATE_TOPICS = "strandline.io/auto-create-topics"
 ANNOTATION_USERS_VERSION: Final = f"{GROUP}/users-version"
@@ -109,7 +106,7 @@ HIDDEN_PARTITIONS_VERSION: Final = 3
 MAX_PURGED_IDS: Final = 10_000
 """Length of `ClusterState.purged_topic_ids`. A broker that misses the purge of a topic keeps its logs as strays."""
 
-# What `from_object` raises on an object of another shape.
+# The exceptions that `from_object` raises for a malformed object.
 MALFORMED: Final = (KeyError, TypeError, ValueError, AttributeError)
 
 
@@ -117,9 +114,9 @@ MALFORMED: Final = (KeyError, TypeError, ValueError, AttributeError)
 class KindInfo:
     """How the API server treats one kind.
 
-    `generation`: the server counts changes outside metadata (and outside status, where that is a
-    subresource), as it does for custom resources but not for Leases. `status`: the kind has a status
-    subresource, so ordinary writes leave status alone and status writes leave everything else alone.
+    `generation` is True if the server counts changes outside metadata and the status subresource, as it does for custom
+    resources but not for Leases. `status` is True if the kind has a status subresource. Ordinary writes then ignore the
+    status, and status writes ignore everything else.
     """
 
     api_version: str
@@ -137,17 +134,14 @@ KINDS: Final[dict[str, KindInfo]] = {
     REBALANCE: KindInfo(API_VERSION, "rebalances", generation=True, status=True),
     ACCESS_RULES: KindInfo(API_VERSION, "accessrules", generation=True, status=False),
     USER: KindInfo(API_VERSION, "users", generation=True, status=True),
-    # By name alone: nobody of ours may list or watch them.
+    # Accessed by name only. No component has permission to list or watch Secrets.
     SECRET: KindInfo("v1", "secrets", generation=False, status=False),
 }
 
 
 @dataclass(frozen=True, slots=True)
 class ObjectMeta:
-    """The part of `metadata` that decisions read.
-
-    Objects that were never stored have an empty uid and version.
-    """
+    """The fields of `metadata` that Strandline uses. An object that was never stored has an empty UID and version."""
 
     name: str
     uid: str
@@ -189,9 +183,9 @@ def new_object(
     uid: str = "",
     resource_version: str = "",
 ) -> Object:
-    """Return an object of `kind` for `ClusterStore.create`; with UID and version, as it was stored, for caches on disk.
+    """Return an object of `kind` for `ClusterStore.create`, or, given a UID and version, in its stored form.
 
-    Empty parts are left out (GitOps tools diff them).
+    Empty fields are omitted, because GitOps tools would report them as differences.
     """
     metadata: dict[str, Any] = {"name": name}
     if labels:
@@ -213,7 +207,7 @@ def new_secret(name: str, data: dict[str, str], *, labels: dict[str, str] | None
 
 
 def is_object_name(name: str) -> bool:
-    """Return whether Kubernetes takes `name` as an object's name (RFC 1123 subdomain)."""
+    """Return whether `name` is a valid Kubernetes object name (RFC 1123 subdomain)."""
     return len(name) <= _MAX_NAME_LENGTH and _DNS_1123_SUBDOMAIN.fullmatch(name) is not None
 
 
@@ -230,8 +224,8 @@ def _digest(*parts: str) -> str:
 def partition_set_name(topic_name: str, topic_id: UUID, slice_index: int) -> str:
     """Return `<slug>-<hash>-<slice>`.
 
-    The hash covers the topic id too: a topic that is re-created while its predecessor waits for the end of
-    its grace period gets objects of its own.
+    The hash includes the topic id, so a topic that is recreated during its predecessor's grace period gets separate
+    objects.
     """
     return f"{slug(topic_name)}-{_digest(topic_name, str(topic_id))}-{slice_index}"
 
@@ -239,8 +233,8 @@ def partition_set_name(topic_name: str, topic_id: UUID, slice_index: int) -> str
 def topic_object_name(topic_name: str) -> str:
     """Return the name of the Topic object for a topic that a Kafka client creates.
 
-    The topic's own name where Kubernetes allows it, otherwise a slug and a hash (then `spec.topicName`
-    carries the name).
+    This is the topic name if Kubernetes allows it. Otherwise it is a slug and a hash, and `spec.topicName` holds the topic
+    name.
     """
     return topic_name if is_object_name(topic_name) else f"{slug(topic_name)}-{_digest(topic_name)}"
 
@@ -268,19 +262,18 @@ def access_rules_name(cluster: str, managed_by: str, part: int = 0) -> str:
 
 
 def topic_label(topic_name: str) -> str:
-    """Return the value of the label `strandline.io/topic`: the name itself where a label can hold it."""
+    """Return the value of the label `strandline.io/topic`, which is the topic name if that is a valid label value."""
     if len(topic_name) <= 63 and re.fullmatch(r"[A-Za-z0-9]([-A-Za-z0-9_.]*[A-Za-z0-9])?", topic_name):
         return topic_name
     return f"{slug(topic_name)}-{_digest(topic_name)}"
 
 
 def derive_topic_id(owner_uid: str, topic_name: str) -> UUID:
-    """Return the topic id that follows from the object that asked for the topic.
+    """Derive a topic id from the UID of its owner, which is a Topic or, for internal topics, the Cluster.
 
-    That is a Topic, or for internal topics the Cluster. Derived, not drawn: two controllers that both think
-    they are alone create the same PartitionSet, and one of them is told AlreadyExists. UIDs never repeat, so
-    neither do topic ids. As Kafka's `Uuid.randomUuid`, ids whose base64 form starts with a dash are passed
-    over, since command lines take them for options.
+    The id is deterministic so that two concurrent controllers create the same PartitionSet, and one of them gets
+    AlreadyExists. UIDs never repeat, so topic ids do not either. Like Kafka's `Uuid.randomUuid`, this skips ids whose
+    base64 form starts with a dash, because command-line tools would parse them as options.
     """
     for attempt in range(64):
         topic_id = uuid5(_NAMESPACE, f"{owner_uid}\0{topic_name}\0{attempt}")
@@ -291,7 +284,7 @@ def derive_topic_id(owner_uid: str, topic_name: str) -> UUID:
 
 @dataclass(frozen=True, slots=True)
 class DeclaredObject:
-    """What Cluster and Topic have in common: the metadata of an object that users declare."""
+    """Base class of the resources that users declare."""
 
     meta: ObjectMeta
 
@@ -312,7 +305,10 @@ class DeclaredObject:
 
 
 class Authorization(NamedTuple):
-    """That clients need rights. `super_users` have all; `allow_if_no_rule`: what no rule names is open to everybody."""
+    """Authorization settings.
+
+    `super_users` have every permission. With `allow_if_no_rule`, a resource that no ACL matches is open to all clients.
+    """
 
     super_users: frozenset[str] = frozenset()
     allow_if_no_rule: bool = False
@@ -322,9 +318,9 @@ class Authorization(NamedTuple):
 class Cluster(DeclaredObject):
     """A Cluster object.
 
-    `config` holds the cluster's defaults for topic configurations; `spec` is all of it. `rebalance_automatic`: whether
-    partitions spread to new brokers by themselves. `cordoned` brokers take no new replicas, and `drained` ones are to hold
-    none at all; both go on running.
+    `config` is `spec.config` with string values, and `spec` is the whole spec. With `rebalance_automatic`, partitions
+    spread to new brokers automatically. `cordoned` brokers get no new replicas, and `drained` brokers lose all of theirs.
+    Both keep running.
     """
 
     replicas: int
@@ -385,10 +381,10 @@ class Cluster(DeclaredObject):
 
 @dataclass(frozen=True, slots=True)
 class User(DeclaredObject):
-    """A User object: who may log in to a Cluster, and what the user may do there.
+    """A User object: a client identity in a Cluster, with its ACLs and quotas.
 
-    `authentication` is how clients show who they are. `acls` and `quotas` have the shape of the manifest. The Cluster is in
-    `cluster_namespace`, which is empty where there are no namespaces.
+    `authentication` is the authentication type. `acls` and `quotas` have the same shape as in the manifest.
+    `cluster_namespace` is the Cluster's namespace, and is empty in a store without namespaces.
     """
 
     cluster: str
@@ -401,7 +397,7 @@ class User(DeclaredObject):
 
     @property
     def has_password(self) -> bool:
-        """Whether the user logs in by a password."""
+        """Whether the user authenticates with a password."""
         return self.authentication == "scram-sha-512"
 
     @classmethod
@@ -410,7 +406,7 @@ class User(DeclaredObject):
         meta, spec = ObjectMeta.from_object(obj), obj["spec"]
         username = spec.get("username") or meta.name
         if spec.get("serviceAccountName"):
-            # As the API server names it in tokens.
+            # The user name that the API server reports for the service account's tokens.
             username = f"system:serviceaccount:{meta.namespace}:{spec['serviceAccountName']}"
         return cls(
             meta=meta,
@@ -449,7 +445,7 @@ class Topic(DeclaredObject):
 
     @property
     def created_by_kafka_admin(self) -> bool:
-        """Whether a Kafka client made it."""
+        """Whether a Kafka client created the topic."""
         return self.meta.labels.get(LABEL_CREATED_BY) == CREATED_BY_KAFKA_ADMIN
 
     @classmethod
@@ -471,9 +467,9 @@ class Topic(DeclaredObject):
 
 
 class Move(NamedTuple):
-    """One partition that a plan puts on other brokers, preferred leaders first.
+    """The reassignment of one partition in a plan. Replica lists start with the preferred leader.
 
-    `before` is the goal that the plan found (`transitions.target_of`); `reason` is for people.
+    `before` is the partition's target when the plan was made (`transitions.target_of`). `reason` is informational.
     """
 
     topic: str
@@ -501,7 +497,7 @@ class Move(NamedTuple):
 
 
 class RebalanceMode(StrEnum):
-    """What a person wants of a Rebalance."""
+    """The requested action for a Rebalance."""
 
     DRY_RUN = "DryRun"
     RUN = "Run"
@@ -510,9 +506,9 @@ class RebalanceMode(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Rebalance(DeclaredObject):
-    """A Rebalance object. `leaving`: brokers that are to hold nothing afterwards.
+    """A Rebalance object. `leaving` lists the brokers to empty.
 
-    `plan` is None until it was made, and never changes after. Its first `begun` moves have begun, or were passed over.
+    `plan` is None until it is computed, and immutable after that. Its first `begun` moves have been started or skipped.
     """
 
     cluster: str
@@ -524,7 +520,7 @@ class Rebalance(DeclaredObject):
 
     @property
     def ended(self) -> bool:
-        """Whether nothing will come of it any more."""
+        """Whether the Rebalance has reached a final state."""
         return bool(self.status.get("completionTime"))
 
     @classmethod
@@ -544,7 +540,7 @@ class Rebalance(DeclaredObject):
 
 
 class ReplicaRef(NamedTuple):
-    """A broker together with the log generation it must have to count (design section 3.2)."""
+    """A broker and the log generation that it must have for its ISR or ELR entry to be valid (design section 3.2)."""
 
     broker_id: int
     generation: int
@@ -552,15 +548,16 @@ class ReplicaRef(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class PartitionState:
-    """One partition as the store has it.
+    """The stored state of one partition.
 
-    `replicas` are broker ids in order of preference; during a reassignment they are the target followed by
-    the brokers in `removing`, and those that were added stand in `adding` too. `target` are the replicas that
-    a reassignment asks for which has not begun: the controller begins a bounded number at once. `leader` is
-    -1 for none. `leader_incarnation` names the start of the leader to which `leader_epoch` was given: a
-    restarted leader finds another one and waits. `recovering`: an election may have lost records that the bucket holds, or
-    the partition was restored from there, and no leader has said since that its log agrees with the bucket (design
-    section 3.3).
+    `replicas` are broker ids in order of preference. During a reassignment they are the target followed by the brokers in
+    `removing`, and the new ones are also in `adding`. `target` is a requested reassignment that has not started, because
+    the controller limits how many run at once.
+
+    `leader` is -1 if there is none. `leader_incarnation` identifies the broker process that was given `leader_epoch`, so a
+    restarted leader sees a mismatch and waits. `recovering` means that an election may have lost records that the bucket
+    has, or that the partition was restored from the bucket. It stays set until a leader confirms that its log agrees with
+    the bucket (design section 3.3).
 
     `previous` is the replica list from before a reassignment, to which a cancellation returns. It is empty if that list
     equals `replicas` without `adding`. `overrides_factor` is the Topic's `spec.replicas` at the time when a Kafka client
@@ -607,7 +604,7 @@ class PartitionState:
 
     def to_object(self) -> dict[str, Any]:
         """Return the JSON shape of one element of `spec.partitions`."""
-        # What is rarely there is left out: brokers read slices of a hundred partitions again and again.
+        # Rarely used fields are omitted, because brokers parse slices of a hundred partitions on every change.
         waiting = {"target": list(self.target)} if self.target else {}
         recovering = {"recovering": True} if self.recovering else {}
         return {
@@ -629,10 +626,10 @@ class PartitionState:
 
 @lru_cache(maxsize=4_096)
 def _shared_state(encoded: bytes) -> PartitionState:
-    """Return the one value of all partitions that are stored alike. Raises `MALFORMED`.
+    """Parse a partition state, returning one shared instance for identical input. Raises `MALFORMED`.
 
-    Most partitions of a slice that changed are as they were, and thousands are like some other: they are not read again,
-    take no memory of their own, and compare at once.
+    Most partitions of a changed slice are unchanged, and many partitions have equal states. Sharing saves parsing and
+    memory, and speeds up comparisons.
     """
     return PartitionState.from_object(orjson.loads(encoded))
 
@@ -647,11 +644,11 @@ def _ref_object(ref: ReplicaRef) -> dict[str, int]:
 
 @dataclass(frozen=True, slots=True)
 class PartitionSet:
-    """A slice of at most `SLICE_SIZE` partitions; element i is partition `slice_index * SLICE_SIZE + i`.
+    """A slice of at most `SLICE_SIZE` partitions. Element i is partition `slice_index * SLICE_SIZE + i`.
 
-    `topic_epoch` guards everything outside the partitions (config, deleting, their number). Slice 0 is
-    authoritative for the topic; but what decides about a partition (`min.insync.replicas` with the ISR) is
-    always read from the partition's own slice, so that one object version holds all of it.
+    `topic_epoch` guards the config, `deleting` and the number of partitions. Slice 0 is authoritative for the topic.
+    Decisions about a partition still read `min.insync.replicas` from the partition's own slice, so that the setting and the
+    ISR come from the same object version.
     """
 
     name: str
@@ -665,16 +662,16 @@ class PartitionSet:
     deleting: bool
     topic_epoch: int
     partitions: tuple[PartitionState, ...]
-    # RFC 3339; when `deleting` was set: the grace period counts from here. None while not deleting.
+    # When `deleting` was set and the grace period began (RFC 3339), or None.
     deleting_since: str | None = None
     creation_timestamp: str = ""
     _groups: tuple[tuple[PartitionState, int], ...] = field(default=(), init=False, compare=False, repr=False)
 
     @property
     def groups(self) -> tuple[tuple[PartitionState, int], ...]:
-        """One partition of each group that differs in epochs only, and how many these are.
+        """Partitions grouped by state, ignoring epochs, as (representative, count) pairs.
 
-        A cluster has thousands of partitions, and few groups. Who looks at all of them, but not at epochs, looks at these.
+        A cluster has thousands of partitions but few distinct states, so scans that do not need epochs use these groups.
         """
         if not self._groups:
             counted: dict[object, int] = {}
@@ -693,7 +690,7 @@ class PartitionSet:
                 counted[key] = counted.get(key, 0) + 1
                 first.setdefault(key, one)
             groups = tuple((first[key], number) for key, number in counted.items())
-            # Kept in the value, which never changes: whoever follows the cluster keeps it until the slice does.
+            # Caching is safe because the instance is immutable. A changed slice is a new instance.
             object.__setattr__(self, "_groups", groups)
         return self._groups
 
@@ -717,15 +714,12 @@ class PartitionSet:
 
     @property
     def tierable(self) -> bool:
-        """Whether the topic's records move to the bucket, where the Cluster has one (design section 7.2)."""
+        """Whether the topic is tiered if the Cluster has a bucket (design section 7.2)."""
         compacted = "compact" in self.config.get("cleanup.policy", "delete").split(",")
         return self.config.get("remote.storage.enable", "true").lower() == "true" and not compacted
 
     def position_of(self, index: int) -> int:
-        """Return where partition number `index` stands in `partitions`.
-
-        Raises KeyError when it is not in here.
-        """
+        """Return the position of partition number `index` in `partitions`. Raises KeyError if it is in another slice."""
         position = index - self.first_partition
         if not 0 <= position < len(self.partitions):
             raise KeyError(f"partition {index} of {self.topic_name} is not in {self.name}")
@@ -816,7 +810,7 @@ def new_partition_set(
 
 
 MAX_MESSAGE: Final = 300
-"""Longest text of a bucket's error that is passed on, in characters."""
+"""Bucket error messages are truncated to this many characters."""
 BUCKET_READY: Final = "Ready"
 PRODUCERS_FREE: Final = "free"
 PRODUCERS_THROTTLED: Final = "throttled"
@@ -825,14 +819,14 @@ PRODUCERS_REFUSED: Final = "refused"
 
 @dataclass(frozen=True, slots=True)
 class StorageReport:
-    """What a broker says of its bucket and disk. Times are RFC 3339, empty for never.
+    """A broker's report on its bucket and disk. Times are RFC 3339, or empty if they do not apply.
 
-    `bucket` is one word: `Ready`, or why the bucket is of no use now; empty where there is none, or before it was asked.
-    `message` says it to people. `conditional_writes`: whether it honours them.
+    `bucket` is `Ready`, or a one-word reason why the bucket is unusable. It is empty without a bucket and before the first
+    check. `message` is the human-readable explanation. `conditional_writes` is whether the bucket supports them.
 
-    `away_since` is the last answer of the bucket, while it gives none. `unprotected_since` is when the oldest record was
-    written that should be in the bucket by now, as it was when that was noticed. `stuck` counts partitions, led here, that
-    are not tiered until somebody looks after them. `producers` is `free`, `throttled` or `refused`.
+    While the bucket is unreachable, `away_since` is the time of its last response. `unprotected_since` is the write time of
+    the oldest record that was overdue for upload when the delay was detected. `stuck` counts the partitions led by this
+    broker whose tiering needs manual intervention. `producers` is `free`, `throttled` or `refused`.
     """
 
     bucket: str = ""
@@ -845,7 +839,10 @@ class StorageReport:
 
     @classmethod
     def parse(cls, text: str) -> StorageReport:
-        """Read an annotation. What is missing or malformed is as if it had not been said: it is for people only."""
+        """Parse the annotation.
+
+        Missing or malformed fields get their defaults, because the report is only informational.
+        """
         try:
             document = json.loads(text)
         except ValueError:
@@ -864,7 +861,7 @@ class StorageReport:
         )
 
     def to_annotation(self) -> str:
-        """Return the text of the annotation; empty where there is nothing to say."""
+        """Return the value of the annotation, which is empty if there is nothing to report."""
         if self == EMPTY_STORAGE_REPORT:
             return ""
         document: dict[str, Any] = {
@@ -888,9 +885,9 @@ def _text(document: dict[str, Any], key: str) -> str:
 
 
 class BrokerPhase(StrEnum):
-    """Life of a broker, as its Lease says.
+    """The lifecycle phase that a broker publishes in its Lease.
 
-    starting ──recovered its logs──▶ running ──SIGTERM──▶ draining ──leads nothing any more──▶ (Lease let go)
+    starting ──logs recovered──▶ running ──SIGTERM──▶ draining ──all leaderships handed over──▶ (Lease released)
     """
 
     STARTING = "starting"
@@ -906,10 +903,10 @@ class Endpoint(NamedTuple):
 
 
 class BrokerIdentity(NamedTuple):
-    """What decisions about partitions need to know of a broker that lives.
+    """The facts about a live broker that elections and replica placement use.
 
-    `draining`: the others are to do without it, because it is about to stop or cannot write to its disk (ADR 0010). `node`:
-    the machine that it runs on, where it knows; two copies of a partition should not share one.
+    `draining` means that partitions should stop depending on the broker, because it is shutting down or cannot write to its
+    disk (ADR 0010). `node` is its machine, if known. Two replicas of a partition should not share a node.
     """
 
     broker_id: int
@@ -924,25 +921,25 @@ class BrokerIdentity(NamedTuple):
 class BrokerLease:
     """A broker's Lease. `generation` is the log generation (design section 3.2), in [1, 2**53).
 
-    `writable` is False while the broker cannot write to its disk, `full` if that is for lack of space. `storage` is for
-    people (`StorageReport`), and so is `unopened`: what the broker should lead and cannot, because it cannot open the log
-    (`format_partitions`).
+    `writable` is False while the broker cannot write to its disk, and `full` is True if the cause is lack of space.
 
-    `retired` is the round (`Leaving`) in which the broker found that nothing names it any more: it takes no role until that
-    round is over, whatever names it by then, and however often it starts anew. 0 for never.
+    `storage`, `unopened` and `stuck_transactions` are informational. `unopened` lists the partitions that the broker should
+    lead but whose logs it cannot open (`format_partitions`). `stuck_transactions` describes the transactions that it
+    coordinates and cannot complete.
 
-    `obeys_rules`: it refuses clients that lack a right, where the Cluster wants that. Older versions do not.
+    `retired` is the round (`Leaving`) in which the broker found that no partition lists it, or 0. Until that round ends,
+    the broker takes no role, even after a restart or if a partition lists it again.
 
-    `transaction_version` is the highest that the broker has, 0 for older versions, which have no transactions.
+    `obeys_rules` is True if the broker enforces ACLs when the Cluster enables authorization. Older versions do not.
+
+    `transaction_version` is the highest version that the broker supports, or 0 if it does not support transactions.
 
     `stuck_transactions` describes, for people, the transactions that this broker coordinates and cannot complete.
 
-    `format_version` is the highest format version that the broker supports. It stays valid while the broker is down.
+    `certificate` identifies the broker to its peers (DER in base64). It is empty if inter-broker traffic is unencrypted.
 
-    `certificate` is by what other brokers know this one (DER in base64), empty if it does not encrypt what it sends them.
-
-    An older version leaves annotations as they are that it does not know. So they name the incarnation that wrote them, and
-    say nothing of another one that holds the Lease.
+    An older version leaves unknown annotations in place when it takes over a Lease. The annotations therefore record the
+    incarnation that wrote them, and the capabilities in them are ignored if another incarnation holds the Lease.
     """
 
     broker_id: int
@@ -965,7 +962,7 @@ class BrokerLease:
     certificate: str = ""
     cluster: str = ""
     lease_duration_ms: int = 10_000
-    # RFC 3339 with microseconds, as Kubernetes' MicroTime. Only that they change matters, never what they say.
+    # Kubernetes MicroTime values. Readers only check whether they change, and never compare them with a clock.
     acquire_time: str = ""
     renew_time: str = ""
     transitions: int = 0
@@ -979,12 +976,12 @@ class BrokerLease:
 
     @property
     def held(self) -> bool:
-        """Whether a broker holds it; False after a broker stopped and let go."""
+        """Whether a broker holds the Lease. False after the broker released it."""
         return self.incarnation != ""
 
     @property
     def identity(self) -> BrokerIdentity:
-        """The broker as the transitions want it."""
+        """The broker in the form that `transitions` uses."""
         return BrokerIdentity(
             self.broker_id,
             self.generation,
@@ -1035,10 +1032,7 @@ class BrokerLease:
         )
 
     def annotations_object(self) -> dict[str, str]:
-        """Return the annotations that carry the broker's details.
-
-        All of them, so that an update leaves no old one.
-        """
+        """Return the annotations with the broker's details. Empty ones are included, to overwrite stale values."""
         listeners = {name: {"host": host, "port": port} for name, (host, port) in self.listeners.items()}
         return {
             ANNOTATION_BROKER_ID: str(self.broker_id),
@@ -1062,7 +1056,7 @@ class BrokerLease:
         }
 
     def spec_object(self) -> dict[str, Any]:
-        """Return the JSON shape of `spec`. The duration is rounded up to whole seconds, as Leases have it."""
+        """Return the JSON shape of `spec`. The duration is rounded up, because Leases store whole seconds."""
         return {
             "holderIdentity": self.incarnation,
             "leaseDurationSeconds": max(1, -(-self.lease_duration_ms // 1000)),
@@ -1106,7 +1100,7 @@ _MAX_RANGE_LENGTH: Final = 10_000
 
 
 def format_partitions(partitions: Iterable[tuple[str, int]]) -> str:
-    """Return partitions as text, `orders:0-3,7 users:1`; of very many only the first."""
+    """Format partitions as `orders:0-3,7 users:1`, truncating a very long list."""
     numbers: dict[str, list[int]] = {}
     for topic, number in partitions:
         numbers.setdefault(topic, []).append(number)
@@ -1130,7 +1124,7 @@ def format_partitions(partitions: Iterable[tuple[str, int]]) -> str:
 
 
 def parse_partitions(text: str) -> dict[str, frozenset[int]]:
-    """Return the partitions of each topic that `format_partitions` wrote; what is malformed is left out."""
+    """Parse the output of `format_partitions` into partitions by topic, skipping malformed parts."""
     found: dict[str, frozenset[int]] = {}
     for word in text[:_MAX_UNOPENED_CHARACTERS].split():
         topic, _, ranges = word.partition(":")
@@ -1145,9 +1139,9 @@ def parse_partitions(text: str) -> dict[str, frozenset[int]]:
 
 
 def http_endpoint(lease: BrokerLease, internal_listener: str) -> Endpoint | None:
-    """Return where a broker's HTTP port is reached, None if it has none.
+    """Return a broker's HTTP endpoint, or None if it has none.
 
-    A broker that listens on every address is asked where other brokers reach it.
+    A wildcard address is replaced by the host of the broker's internal listener, or else of its first listener.
     """
     if lease.http is None:
         return None
@@ -1171,11 +1165,11 @@ def _parse_endpoint(text: str) -> Endpoint:
 
 
 class Leaving(NamedTuple):
-    """What is stored of a broker that the Cluster is to lose (design section 4, "Scaling down").
+    """The stored state of a broker that is being removed from the Cluster (design section 4, "Scaling down").
 
-    `round` is another one whenever the same broker is to leave again, or has to come back from its retirement because
-    something was placed on it too late. `removing`: nothing is on it, and its process may end for good; from here no way
-    leads back but through that end.
+    `round` changes whenever the broker starts to leave again, or must return from retirement because a delayed write placed
+    a replica on it. `removing` means that the broker is empty and may be stopped permanently. After that, the removal must
+    complete before the broker can return.
     """
 
     round: int
@@ -1184,23 +1178,21 @@ class Leaving(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ClusterState:
-    """The cluster's id, next producer-id block, dynamic configs, and the topics whose data may be deleted.
+    """The cluster id, the next producer id block, dynamic configs, and the topics whose data may be deleted.
 
-    `cluster_id` is the UID of the Cluster object that the cluster began with, and stays when that is deleted and applied
-    anew: clients, volumes and the bucket know the cluster by it. Empty until the operator has said it.
+    `cluster_id` is the UID of the original Cluster object, and is empty until the operator sets it. It survives deletion
+    and recreation of that object, because clients, volumes and the bucket identify the cluster by it.
 
-    `next_producer_id_block` counts blocks, see `strandline_broker.coordinator.producer_ids`. `broker_configs` is
-    keyed by broker id in decimal or `ALL_BROKERS`, `group_configs` by group id. Brokers delete the data of a
-    topic only when its id stands in `purged_topic_ids`, never because a PartitionSet is absent.
+    `next_producer_id_block` counts blocks, see `strandline_broker.coordinator.producer_ids`. `broker_configs` is keyed by
+    decimal broker id or `ALL_BROKERS`, and `group_configs` by group id. Brokers delete a topic's data only if its id is in
+    `purged_topic_ids`, never because a PartitionSet is absent.
 
-    `auto_create_topics`: what holds where nobody said whether clients create topics by asking for them. It is an annotation
-    that new clusters on Kubernetes get once, so that older ones keep what they have.
+    Three fields are stored as annotations. `auto_create_topics` applies if `auto.create.topics.enable` is not set. Only new
+    clusters on Kubernetes get that annotation, so older ones keep their behavior. `users_version` changes whenever user
+    credentials do (`cluster.user_credentials`). `uses_transactions` is set once a producer needs `__transaction_state`.
 
-    `users_version` changes when the credentials of users do (`cluster.user_credentials`). It is an annotation, too, and so
-    is `uses_transactions`: some producer has asked for transactions, which need `__transaction_state`.
-
-    `leaving`: brokers that take nothing new and are emptied, by id. `spread_over`: the brokers over which partitions were
-    spread last; None where an older version ran the cluster. A broker that is not in it is new.
+    `leaving` holds the brokers that are being emptied for removal, by id. `spread_over` holds the brokers over which
+    partitions were last spread, so any other broker is new. It is None if an older version ran the cluster.
     """
 
     cluster: str
@@ -1290,23 +1282,22 @@ def leaving_object(leaving: Mapping[int, Leaving]) -> dict[str, Any]:
 
 
 MAX_RULES: Final = 500
-"""In one AccessRules object. With the longest names that is about half of what etcd takes."""
+"""Rules per AccessRules object. With the longest names, this is about half of etcd's size limit."""
 
 
 @dataclass(frozen=True, slots=True)
 class AccessRules:
-    """Rules about who may do what, from one source, which alone writes and deletes the object.
+    """The ACLs and quotas from one source. Only that source writes and deletes the object.
 
-    `managed_by` is the source: `CREATED_BY_KAFKA_ADMIN` for rules that Kafka clients make (brokers write those, in as many
-    parts as they need), or `User/<name>` for those of a User object. A rule may stand in several objects; it ends with the
-    last of them.
+    `managed_by` identifies the source. It is `User/<name>` for a User object, or `CREATED_BY_KAFKA_ADMIN` for ACLs from the
+    Kafka admin API, which brokers write in as many parts as needed. A rule may appear in several objects, and applies until
+    it is removed from the last one.
 
-    Another source writes an object of its own and never touches any other: it makes `AccessRules(cluster, "User/orders",
-    rules)` and creates its `to_object()`. For a change it replaces `/spec/rules` of the object of that name with the new
-    list, and it deletes the object when it goes away itself. Pass each rule through `acl.check_rule` first, which refuses
-    what could never apply. Brokers obey a change as soon as they see it.
+    A new source creates its own object, such as `AccessRules(cluster, "User/orders", rules).to_object()`. It replaces
+    `/spec/rules` to make a change, and deletes the object when it is deleted itself. It should first pass each rule through
+    `acl.check_rule`, which rejects rules that can never match. Brokers enforce a change as soon as they see it.
 
-    Quotas that Kafka clients set stand in an object of their own, managed by `CLIENT_QUOTAS_MANAGER`; `MAX_QUOTAS` fit in.
+    Up to `MAX_QUOTAS` quotas from the Kafka admin API are kept in a separate object, managed by `CLIENT_QUOTAS_MANAGER`.
     """
 
     cluster: str

@@ -1,8 +1,8 @@
-"""What an API server does to an object before it stores it, as pure functions.
+"""The API server's rules for storing objects, as pure functions.
 
-Embedded stores follow these rules, so that what works on them works on Kubernetes: metadata that only the server
-sets, generation, the status subresource, finalizers, size. The Kubernetes client makes the same checks first, to
-refuse the same in the same words. Callers of a store need none of this.
+Embedded stores apply these rules so that they behave like Kubernetes: server-set metadata, generations, the status
+subresource, finalizers and the size limit. The Kubernetes store runs the same checks before it sends a request, so both
+reject the same input with the same message. Callers of a store do not need this module.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ from strandline_broker.cluster.store import (
     Validator,
 )
 
-# etcd refuses requests above 1.5 MiB; an object must fit with room for managedFields.
+# etcd rejects requests above 1.5 MiB, and an object must leave room for managedFields.
 MAX_OBJECT_BYTES: Final = 1_000_000
-# Metadata that the server alone sets.
+# Metadata that only the server sets.
 _SERVER_FIELDS: Final = (
     "name",
     "namespace",
@@ -38,21 +38,21 @@ _SERVER_FIELDS: Final = (
 
 
 def check_kind(kind: str) -> None:
-    """Raise Invalid for a kind that no store holds."""
+    """Raise Invalid for an unknown kind."""
     if kind not in KINDS:
         raise Invalid(f"there is no kind {kind}; known are {', '.join(KINDS)}")
 
 
 def has_label(obj: Object, label: Label | None) -> bool:
-    """Say whether an object has this label; None stands for any object."""
+    """Return whether an object has the label. None matches every object."""
     return label is None or (obj["metadata"].get("labels") or {}).get(label[0]) == label[1]
 
 
 def check_tests(kind: str, obj: Object, uid: str, tests: Sequence[Test]) -> None:
-    """Raise Conflict if the UID differs or a test fails; Invalid if a test is no JSON pointer."""
+    """Raise Conflict if the UID differs or a test fails, and Invalid if a test has a malformed JSON pointer."""
     metadata = obj["metadata"]
     if metadata["uid"] != uid:
-        # Another object under the same name: what its fields say does not matter.
+        # This is a different object with the same name, so the tests are irrelevant.
         raise Conflict(kind, metadata["name"], [Difference("/metadata/uid", uid, metadata["uid"])])
     try:
         failed = json_patch.failed_tests(obj, tests)
@@ -69,7 +69,7 @@ def check_subresource(kind: str, subresource: Subresource | None) -> None:
 
 
 def check_new(kind: str, obj: Object) -> None:
-    """Raise Invalid if no server would take `obj` as a new object of `kind`, whatever its schema says."""
+    """Raise Invalid if every server would reject `obj` as a new object of `kind`, regardless of the schema."""
     check_kind(kind)
     _check_envelope(kind, obj)
     metadata = obj["metadata"]
@@ -98,7 +98,7 @@ def created(kind: str, obj: Object, *, uid: str, now: str, validator: Validator 
     if info.status:
         result.pop("status", None)
     if kind == LEASE:
-        # A typed kind: the API server writes out every part that is no pointer.
+        # Lease is a built-in kind, so the API server always serializes its `spec`.
         result.setdefault("spec", {})
     if validator is not None:
         validator(kind, result, None)
@@ -124,10 +124,10 @@ def patched(
     subresource: Subresource | None,
     validator: Validator | None,
 ) -> Object | None:
-    """Return the object to store for a patch whose tests hold, or None when it changes nothing.
+    """Return the object to store for a patch whose tests passed, or None if the patch changes nothing.
 
-    It has metadata of its own, and shares with `old` what else is the same. Raises Invalid, and Conflict for a `test` among
-    the operations.
+    The result has its own metadata and shares other unchanged values with `old`. Raises Invalid, and Conflict for a failed
+    `test` operation.
     """
     info = KINDS[kind]
     check_subresource(kind, subresource)
@@ -142,7 +142,7 @@ def patched(
     result["metadata"] = dict(result["metadata"])
     _check_metadata_change(old["metadata"], result["metadata"])
     if validator is not None:
-        result = json_patch.copied(result)  # it may fill in defaults
+        result = json_patch.copied(result)  # the validator may fill in defaults
         validator(kind, result, old)
     if not _differ(old, result):
         return None
@@ -152,25 +152,25 @@ def patched(
 
 
 def marked_for_deletion(kind: str, old: Object, now: str) -> Object | None:
-    """Return the object as it waits for its finalizers, or None when it waits already."""
+    """Return the object with a deletion timestamp, or None if it already has one."""
     if old["metadata"].get("deletionTimestamp"):
         return None
     result: Object = json_patch.copied(old)
     result["metadata"]["deletionTimestamp"] = now
     if KINDS[kind].generation:
-        # As the API server does: the controller has something new to observe.
+        # The API server does this too, so that controllers notice the deletion.
         result["metadata"]["generation"] += 1
     return result
 
 
 def is_finished(obj: Object) -> bool:
-    """Return whether nothing keeps an object whose deletion was requested."""
+    """Return whether an object is marked for deletion and has no finalizers left."""
     metadata = obj["metadata"]
     return bool(metadata.get("deletionTimestamp")) and not metadata.get("finalizers")
 
 
 def _differ(old: Object, new: Object) -> bool:
-    # Python finds nearly every difference, and far sooner; but it takes `true` for 1.
+    # Python's comparison is much faster and finds nearly every difference, but it treats `true` as equal to 1.
     return old != new or not json_patch.equal(old, new)
 
 

@@ -1,8 +1,7 @@
-"""Patches of PartitionSets: what each writer tests and what it changes. And annotations of ClusterState, which any may set.
+"""Builds the conditional patches for PartitionSets, and sets annotations on the ClusterState.
 
-Every write of a PartitionSet is built here, so that no decision is stored without testing what it was made from. Pass
-the result to `ClusterStore.patch_if(PARTITION_SET, ps.name, uid=ps.uid, tests=..., operations=...)`: the store itself
-tests the UID.
+Every PartitionSet patch is built here, so that each write tests the state on which it was decided. Pass the result to
+`ClusterStore.patch_if(PARTITION_SET, ps.name, uid=ps.uid, tests=..., operations=...)`. The store tests the UID itself.
 """
 
 from __future__ import annotations
@@ -23,16 +22,16 @@ class Patch(NamedTuple):
     operations: list[Operation]
 
 
-# When a broker dies, thousands of partitions get one of a few states. Stores do not change what a patch holds.
+# When a broker dies, thousands of partitions get one of a few states. Sharing is safe because stores never modify a patch.
 _stored_form = lru_cache(maxsize=256)(PartitionState.to_object)
 
 
 def patch_partitions(ps: PartitionSet, new_states: Mapping[int, PartitionState]) -> Patch:
-    """Return the patch that replaces partitions, by number, decided from `ps`.
+    """Return the patch that replaces the given partitions of `ps`, keyed by partition number.
 
-    It tests each touched partition's `partitionEpoch`, so writers of different partitions never conflict, and
-    `topicEpoch`: the ELR of the new state follows from `min.insync.replicas`, and must not be stored after
-    that setting changed. Raises ValueError when a new state does not have a higher partition epoch.
+    The patch tests the `partitionEpoch` of each replaced partition, so writers of different partitions never conflict. It
+    also tests `topicEpoch`, because the new ELR depends on `min.insync.replicas` and must not be stored after that setting
+    changed. Raises ValueError if a new state does not have a higher partition epoch.
     """
     tests: list[Test] = [("/spec/topicEpoch", ps.topic_epoch)]
     operations: list[Operation] = []
@@ -48,11 +47,11 @@ def patch_partitions(ps: PartitionSet, new_states: Mapping[int, PartitionState])
 
 
 def patch_topic_epoch(old: PartitionSet, new: PartitionSet) -> Patch:
-    """Return the patch from `old` to `new` where config, `deleting` or the number of partitions changed.
+    """Return the patch from `old` to `new` for a change of the config, `deleting` or the number of partitions.
 
-    Tests `topicEpoch`, and the `partitionEpoch` of every partition that differs too (see
-    `transitions.change_config`). Partitions are only ever appended. Raises ValueError when `new` does not
-    have the next topic epoch, or fewer partitions.
+    The patch tests `topicEpoch`, and the `partitionEpoch` of every partition that also changed (see
+    `transitions.change_config`). Partitions can only be appended. Raises ValueError if `new` lacks the next topic epoch or
+    has fewer partitions.
     """
     if new.topic_epoch != old.topic_epoch + 1:
         raise ValueError(f"{old.name} changed without the next topic epoch")
@@ -81,7 +80,7 @@ def patch_topic_epoch(old: PartitionSet, new: PartitionSet) -> Patch:
 
 
 async def annotate_state(store: ClusterStore, cluster: str, annotation: str, value: str) -> None:
-    """Set an annotation of a cluster's ClusterState, and leave the others as they are. Raises StoreError."""
+    """Set one annotation on a cluster's ClusterState without changing the others. Raises StoreError."""
     name = cluster_state_name(cluster)
 
     async def attempt() -> None:

@@ -1,17 +1,16 @@
-"""Which brokers hold a partition: new ones, those that get another number of replicas, those that a user places.
+"""Replica placement for new partitions, replication factor changes and manual assignments.
 
-New replicas are spread over racks, then over machines, then over brokers; leaders over brokers. An election takes the first
-replica that is in sync, so the second replica is the leader's *successor*: the successors of each broker are spread over
-all others, and so is its work when it dies. Pure and deterministic: the same input gives the same answer, so two
-controllers at once want the same.
+New replicas are spread over racks, then nodes, then brokers, and leaders are spread over brokers. An election picks the
+first in-sync replica, so the second replica is the leader's *successor*. Each broker's successors are spread over all other
+brokers, so that they share its load if it fails. The functions are pure and deterministic, so two concurrent controllers
+choose the same placement.
 
-Users can place the replicas of new partitions themselves, as with Kafka's manual assignment, by an annotation of the
-Topic:
+Users can place new partitions themselves, like Kafka's manual assignment, with an annotation on the Topic:
 
     strandline.io/replica-assignment: '{"0":[1,2],"1":[2,0]}'
 
-It counts when a partition is made, and never after: later moves are reassignments. Partitions that it does not name
-go where the controller puts them.
+The annotation applies only when a partition is created. Later moves are reassignments. The controller places the partitions
+that it does not list.
 """
 
 from __future__ import annotations
@@ -31,18 +30,18 @@ from strandline_broker.cluster.model import (
 from strandline_broker.cluster.transitions import target_of
 
 ANNOTATION_REPLICA_ASSIGNMENT = "strandline.io/replica-assignment"
-# Kubernetes takes 256 KiB of annotations for an object.
+# Kubernetes allows 256 KiB of annotations per object.
 MAX_TEXT = 200_000
 
 
 class NotEnoughBrokers(ValueError):  # noqa: N818 - a condition's reason has the same name
-    """The replication factor exceeds the brokers, or none of the chosen ones lives."""
+    """The replication factor exceeds the number of brokers, or none of the chosen brokers is alive."""
 
 
 class Domains:
-    """Which brokers fail together: those on one machine, and those in one rack.
+    """The failure domains of brokers: nodes and racks.
 
-    A broker that knows no machine is a machine of its own, and so is a machine that knows no rack a rack.
+    A broker with an unknown node is treated as its own node, and a node with an unknown rack as its own rack.
     """
 
     __slots__ = ("_nodes", "_racks")
@@ -56,7 +55,7 @@ class Domains:
             self._racks[broker.broker_id] = broker.rack if broker.rack is not None else node
 
     def node(self, broker_id: int) -> str | int:
-        """Return the broker's machine."""
+        """Return the broker's node."""
         return self._nodes.get(broker_id, broker_id)
 
     def rack(self, broker_id: int) -> str | int:
@@ -64,10 +63,10 @@ class Domains:
         return self._racks.get(broker_id, broker_id)
 
     def sharing(self, others: Iterable[int]) -> Callable[[int], tuple[int, int]]:
-        """Return a function that counts how many of `others` share a broker's machine, and how many its rack.
+        """Return a function that counts how many of `others` share a broker's node, and how many share its rack.
 
-        Of several brokers the one with the least such pair is the best for another copy: in a rack without a copy nobody
-        shares a machine either, and a machine without a copy is worth more than an even number of copies in each rack.
+        The broker with the smallest pair is the best choice for another replica. Nodes are compared first, because an
+        unused rack has only unused nodes, and an unused node matters more than equal replica counts per rack.
         """
         nodes = [self._nodes.get(broker_id, broker_id) for broker_id in others]
         racks = [self._racks.get(broker_id, broker_id) for broker_id in others]
@@ -84,9 +83,9 @@ class Domains:
 
 @dataclass(slots=True)
 class Load:
-    """How many replicas, and how many preferred leaderships (first replicas), each broker has already.
+    """The number of replicas and of preferred leaderships (first replicas) on each broker.
 
-    `successions` counts partitions by their first and their second replica.
+    `successions` counts partitions by their first two replicas.
     """
 
     replicas: Counter[int] = field(default_factory=Counter)
@@ -95,13 +94,13 @@ class Load:
 
     @classmethod
     def of(cls, partition_sets: Iterable[PartitionSet]) -> Load:
-        """Count what is placed. Replicas on their way out do not count, those asked for do."""
+        """Count the given slices as they will be once all requested reassignments are complete."""
         load = cls()
         load.replace((), partition_sets)
         return load
 
     def replace(self, old: Iterable[PartitionSet], new: Iterable[PartitionSet]) -> None:
-        """Take PartitionSets back that were counted, and count others. Most changes move no replica."""
+        """Subtract the `old` slices and add the `new` ones. Most changes move no replica and cancel out."""
         differences: dict[tuple[int, ...], int] = {}
         for parts, sign in ((old, -1), (new, 1)):
             for part in parts:
@@ -113,7 +112,7 @@ class Load:
                 self.count(target, times)
 
     def count(self, replicas: Sequence[int], times: int = 1) -> None:
-        """Count partitions with these replicas; -1 `times` takes one back."""
+        """Count `times` partitions with these replicas. A negative number subtracts them."""
         for broker_id in replicas:
             self.replicas[broker_id] += times
         if replicas:
@@ -135,12 +134,12 @@ def assign(
     first_leader_epoch: int = 0,
     recovering: bool = False,
 ) -> list[PartitionState]:
-    """Return the states of new partitions: placed, with a leader, and every living replica in the ISR.
+    """Return the states of new partitions, each with replicas, a leader and all live replicas in the ISR.
 
-    That everybody is in sync holds for partitions that never had a record, and for no others. A broker with
-    an empty incarnation is placed on but counts as dead. `first_leader_epoch` must lie above every epoch that
-    this topic id ever had, in the bucket or on a broker. `recovering`: the partitions' records are in the bucket. Raises
-    NotEnoughBrokers also when no replica of a partition lives.
+    A full ISR is correct only for partitions that never had a record. A broker with an empty incarnation gets replicas but
+    is treated as dead. `first_leader_epoch` must exceed every epoch that this topic id ever had, in the bucket or on a
+    broker. `recovering` means that the records are in the bucket. Raises NotEnoughBrokers, also if a partition has no live
+    replica.
     """
     by_id = {broker.broker_id: broker for broker in brokers}
     placements = assign_replicas(partition_count, replication_factor, brokers, load=load)
@@ -179,11 +178,11 @@ def assign_replicas(
     *,
     load: Load | None = None,
 ) -> list[tuple[int, ...]]:
-    """Return the replicas of each new partition, the preferred leader first.
+    """Return the replicas of each new partition, with the preferred leader first.
 
-    A partition uses as many racks and machines as it can; within that, brokers with the fewest replicas are filled up, and
-    brokers that share many partitions already are kept apart, so that what a dead broker led can spread over many. Raises
-    NotEnoughBrokers, and ValueError for a factor below one.
+    Each partition uses as many racks and nodes as possible. Within that constraint, brokers with the fewest replicas come
+    first. Brokers that already share many partitions are kept apart, so that a failed broker's leaderships spread widely.
+    Raises NotEnoughBrokers, and ValueError for a factor below one.
     """
     if replication_factor < 1:
         raise ValueError(f"the replication factor must be at least 1, not {replication_factor}")
@@ -205,7 +204,7 @@ def assign_replicas(
         )
         placed.count(result[-1])
     balance_leaders(result, placed.leaders)
-    # Some have another leader now.
+    # Balancing changed some leaders, so choose the successors again.
     for index, replicas in enumerate(result):
         result[index] = with_successor(replicas, successions)
         successions[result[index][:2]] += 1
@@ -213,7 +212,7 @@ def assign_replicas(
 
 
 def with_successor(replicas: tuple[int, ...], successions: Counter[tuple[int, ...]]) -> tuple[int, ...]:
-    """Return the replicas with that follower in second place which succeeds their leader in the fewest partitions."""
+    """Move to second place the follower that is this leader's successor in the fewest partitions."""
     leader, *followers = replicas
     if len(followers) < 2:
         return replicas
@@ -244,7 +243,7 @@ def _choose(
                 placed.replicas[broker_id],
                 placed.successions[chosen[0], broker_id] if chosen else 0,
                 sum(together[broker_id, other] for other in chosen),
-                # The first of the chosen is to lead, so who leads little comes first; who follows may lead much.
+                # The first pick is meant to lead, so it should have few leaderships. Followers may have many.
                 -placed.leaders[broker_id] if chosen else placed.leaders[broker_id],
                 broker_id,
             ),
@@ -256,13 +255,13 @@ def _choose(
 def balance_leaders(
     placements: list[tuple[int, ...]], leaders: Counter[int], *, most: int | None = None
 ) -> None:
-    """Reorder replicas until no chain of swaps could make the most loaded leader lead less.
+    """Reorder replicas until no chain of transfers can reduce the load of the busiest leader.
 
-    `leaders` counts each broker's preferred leaderships, also those of other partitions, and is kept up to date. A chain
-    passes one leadership from broker to broker along partitions that both have a replica of. Each chain makes the
-    numbers more even, which bounds them; `most` bounds the leaderships that pass.
+    `leaders` counts each broker's preferred leaderships, including those of other partitions, and is updated in place. A
+    chain passes one leadership from broker to broker through partitions that they share. Every chain improves the balance,
+    so the loop terminates. `most` limits the number of transfers.
     """
-    # By leader and follower: the partitions by which one could hand a leadership to the other.
+    # By leader and follower: the partitions whose leadership the leader could transfer to that follower.
     offers: dict[int, dict[int, list[int]]] = defaultdict(lambda: defaultdict(list))
     for index, replicas in enumerate(placements):
         for other in replicas[1:]:
@@ -276,7 +275,7 @@ def balance_leaders(
         if most is not None and passed > most:
             return
         if not chain:
-            # Nor will there be one later: whoever it could reach leads nearly as much, so no other chain ends among them.
+            # No chain will appear later either. Every reachable broker leads nearly as many, so no other chain ends there.
             waiting.remove(source)
         for index, new_leader in chain:
             leaders[placements[index][0]] -= 1
@@ -293,14 +292,14 @@ def _chain_to_less_loaded(
     leaders: Counter[int],
     source: int,
 ) -> list[tuple[int, int]]:
-    """Return (partition, new leader) steps from `source` to a broker that leads at least two less."""
+    """Return (partition, new leader) steps from `source` to a broker with at least two fewer leaderships."""
     reached: dict[int, list[tuple[int, int]]] = {source: []}
     queue = deque([source])
     while queue:
         broker_id = queue.popleft()
         for other, indexes in offers[broker_id].items():
             while indexes and placements[indexes[-1]][0] != broker_id:
-                indexes.pop()  # somebody else leads it by now
+                indexes.pop()  # the partition has another leader by now
             if not indexes or other in reached:
                 continue
             reached[other] = [*reached[broker_id], (indexes[-1], other)]
@@ -318,12 +317,15 @@ def with_factor(
     in_sync: Collection[int],
     load: Load,
 ) -> tuple[int, ...]:
-    """Return the replicas of a partition with another factor, the preferred leader first.
+    """Return a partition's replicas for a new replication factor, with the preferred leader first.
 
-    `brokers` are those that may take replicas. Added are brokers in racks and on machines that have no copy yet, then those
-    with the fewest replicas; one of them becomes the preferred leader if that evens out leaderships. Taken away are
-    replicas that are not in sync, then those on brokers that may take none (they may be about to leave), then those that
-    share a machine or a rack, then those on the brokers with the most; before the last two, the preferred leader is spared.
+    `brokers` are the brokers that may receive replicas. New replicas go to unused racks and nodes first, then to the
+    brokers with the fewest replicas. A new replica becomes the preferred leader if that improves the leader balance.
+
+    Out-of-sync replicas are removed first, then those on brokers that may not receive replicas, because these may be about
+    to leave. After that the preferred leader is kept, and replicas that share a node or rack are removed before those on
+    the fullest brokers.
+
     Raises NotEnoughBrokers, and ValueError for a factor below one.
     """
     if factor < 1:
@@ -367,7 +369,7 @@ def format_assignment(assignment: Mapping[int, Sequence[int]]) -> str:
 
 
 def parse_assignment(text: str) -> dict[int, tuple[int, ...]]:
-    """Return the replicas of each partition that the annotation names. Raises ValueError, whose text is for the user."""
+    """Parse the annotation into replicas by partition. Raises ValueError with a message for the user."""
     try:
         found = {
             int(number): tuple(map(_broker_id, replicas)) for number, replicas in json.loads(text).items()

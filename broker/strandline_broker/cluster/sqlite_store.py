@@ -1,14 +1,16 @@
-"""SqliteStore: a cluster store in one file, shared by processes on one host.
+"""A cluster store in one SQLite file, shared by the processes on one host.
 
-It is the embedded default of `strandline dev`. Operations run in two worker threads, one for reads and one for
-writes, so that the event loop never waits for the disk, and a watch never waits behind a write: who decides from old
-news decides wrongly. Watches learn of this process's writes at once, and of other processes' writes by looking at
-SQLite's change counter every few milliseconds (a read of shared memory).
+It is the default store of `strandline dev`. Reads and writes run in separate worker threads, so the event loop never waits
+for the disk and a watch is never delayed by a write. Watches see this process's writes immediately. They detect other
+processes' writes by polling SQLite's change counter every few milliseconds, which only reads shared memory.
 
-`Engine` is the synchronous half: transactions on one connection, used by one thread at a time. Its tables: `objects`
-holds each object's JSON; `events` the recent history of every kind, with the object after each change; `kinds` per
-kind the version of its last change (`head`), the version up to which its history was cut (`floor`), and how many
-events it has; `counter` the last version given. Versions are one sequence over all kinds.
+`Engine` is the synchronous part. It runs transactions on one connection, from one thread at a time, over these tables:
+
+- `objects`: the JSON of each object.
+- `events`: the recent history of every kind, with the object after each change.
+- `kinds`: per kind, the version of the last change (`head`), the version up to which the history was trimmed (`floor`), and
+  the number of events.
+- `counter`: the last version assigned. All kinds share one sequence.
 """
 
 from __future__ import annotations
@@ -45,15 +47,15 @@ from strandline_broker.cluster.store import (
     Validator,
 )
 
-# Of the file, as `PRAGMA user_version` has it.
+# The file format, stored in `PRAGMA user_version`.
 _FORMAT: Final = 1
 _PAGE_BYTES: Final = 4096
-# SQLite's log starts over after a checkpoint, which comes when it has 1000 pages.
+# SQLite reuses its WAL after a checkpoint, which happens at 1,000 pages.
 _RESERVED_PAGES: Final = 1_200
 _RESERVE_BYTES: Final = _RESERVED_PAGES * _PAGE_BYTES
 _BUSY_TIMEOUT_MS: Final = 5_000
-# Who waits to write asks again after so long. SQLite asks every 100 ms in the end: beside a process that writes all the
-# time, others would not get their turn for seconds.
+# Retry interval for the write lock. SQLite's own backoff grows to 100 ms, which lets a busy writer starve other processes
+# for seconds.
 _LOCK_RETRY_MS: Final = 10
 _SCHEMA: Final = (
     "CREATE TABLE counter (only INTEGER PRIMARY KEY CHECK (only = 1), version INTEGER NOT NULL)",
@@ -69,7 +71,7 @@ _SCHEMA: Final = (
         PRIMARY KEY (kind, version)
     ) WITHOUT ROWID""",
 )
-# The controller lists by this label before it makes a topic. SQLite keeps the index also for versions that do not know it.
+# The controller lists by this label before it creates a topic. SQLite also maintains the index when older versions write.
 _TOPIC: Final = f"""json_extract(CAST(body AS TEXT), '$.metadata.labels."{LABEL_TOPIC}"')"""
 _INDEX: Final = f"CREATE INDEX IF NOT EXISTS by_topic ON objects (kind, {_TOPIC})"
 _OF_TOPIC: Final = f"SELECT body FROM objects INDEXED BY by_topic WHERE kind=? AND {_TOPIC}=? ORDER BY name"  # noqa: S608
@@ -78,23 +80,21 @@ _OF_KIND: Final = "SELECT body FROM objects WHERE kind=? ORDER BY name"
 T = TypeVar("T")
 # Events that a watch reads at once.
 _BATCH: Final = 256
-# Writes of this process that share one transaction, and with it one sync of the disk; fewer where they take longer than
-# others should wait.
+# Limits on the writes that share one transaction and one fsync. The time limit keeps other processes from waiting long.
 _MAX_BATCH_WRITES: Final = 64
 _MAX_BATCH_S: Final = 0.05
-# After so many looks that found nothing but Leases, watches look so many times as rarely: to wake up is most of what an
-# idle process does.
+# Polling slows down by this factor after this many polls that found only Lease changes, because wakeups dominate the CPU
+# use of an idle process.
 _IDLE_POLLS_BEFORE_SLOWDOWN: Final = 100
 _IDLE_POLL_FACTOR: Final = 3
 
 
 def connect(path: str, *, durable: bool = True) -> sqlite3.Connection:
-    """Open a connection that commits only on request. Any thread may use it, one at a time."""
+    """Open a connection without implicit transactions. Any thread may use it, but only one at a time."""
     connection = sqlite3.connect(
         path, isolation_level=None, check_same_thread=False, timeout=_BUSY_TIMEOUT_MS / 1000
     )
-    # FULL: a write that was acknowledged is on disk, also after a power cut. An ISR or an epoch must never
-    # step back.
+    # With FULL, an acknowledged write survives a power failure. An ISR or an epoch must never be rolled back.
     try:
         connection.execute(f"PRAGMA synchronous={'FULL' if durable else 'NORMAL'}")
     except sqlite3.Error:
@@ -118,7 +118,7 @@ def prepare(connection: sqlite3.Connection) -> None:
             connection.execute(f"PRAGMA user_version={_FORMAT}")
         elif found != _FORMAT:
             raise Unavailable(f"the cluster store has format {found}; this version reads format {_FORMAT}")
-        # On every open: a newer version may know more kinds than the one that made the file.
+        # Run on every open, because this version may have more kinds than the version that created the file.
         connection.executemany("INSERT OR IGNORE INTO kinds VALUES (?, 0, 0, 0)", [(kind,) for kind in KINDS])
         connection.execute(_INDEX)
         connection.execute("COMMIT")
@@ -144,7 +144,7 @@ def _switch_to_wal(connection: sqlite3.Connection) -> None:
 class Engine:
     """The store's operations as transactions. Raises the store's errors and `sqlite3.Error`.
 
-    `history`: events kept per kind; up to a quarter more are there before they are cut.
+    `history` is the number of events kept per kind. Up to a quarter more accumulate before they are trimmed.
     """
 
     def __init__(
@@ -164,11 +164,11 @@ class Engine:
         self._now_ms = now_ms
 
     def run_batch(self, operations: Sequence[Callable[[Engine], object]]) -> list[object]:
-        """Run operations of this engine in one transaction; return what each returned, or the error that it raised.
+        """Run operations in one transaction, and return the result or exception of each.
 
-        These are the first ones only, at least one, where all would keep other processes from writing for long. One
-        that fails leaves no trace. Raises sqlite3.Error for all of them: none happened then, or, where the commit
-        failed, nobody knows.
+        If the batch would hold the write lock too long, only a prefix of at least one operation runs. A failed operation is
+        rolled back on its own. A sqlite3.Error fails the whole batch: nothing was written, or, if the commit failed, the
+        outcome is unknown.
         """
         if len(operations) == 1:
             return [self._outcome(operations[0])]
@@ -186,7 +186,7 @@ class Engine:
             return operation(self)
         except sqlite3.Error:
             raise
-        except Exception as error:  # noqa: BLE001 - whoever asked gets it
+        except Exception as error:  # noqa: BLE001 - passed to the caller
             return error
 
     # -- reads --
@@ -276,13 +276,13 @@ class Engine:
                 self._store(kind, marked, EventType.MODIFIED)
 
     def reserve_space(self) -> None:
-        """Let the file have room for writes that come when the disk is full.
+        """Preallocate space so that writes still succeed when the disk is full.
 
-        Pages that were used once belong to the file for good, and so does what the log beside it grew to: more than it
-        needs from one checkpoint to the next.
+        The database file never returns freed pages, and the WAL never shrinks. Writing and dropping a filler table
+        therefore leaves both with more space than they need between two checkpoints.
         """
         execute = self._connection.execute
-        if self._connection.in_transaction:  # together with others: next time
+        if self._connection.in_transaction:  # part of a batch, so leave it to the next call
             return
         (free_pages,) = execute("PRAGMA freelist_count").fetchone()
         (_, _, path) = execute("PRAGMA database_list").fetchone()
@@ -301,7 +301,10 @@ class Engine:
         self._connection.close()
 
     def _restrict_permissions(self) -> None:
-        """Let only the owner of the file read it from now on; SQLite gives the files beside it the same mode."""
+        """Make the database and its WAL files readable only by their owner.
+
+        SQLite creates later ones with the same mode.
+        """
         (_, _, path) = self._connection.execute("PRAGMA database_list").fetchone()
         for file in map(Path, (path, f"{path}-wal", f"{path}-shm") if path else ()):
             try:
@@ -328,7 +331,7 @@ class Engine:
         else:
             execute("INSERT OR REPLACE INTO objects VALUES (?, ?, ?)", (kind, name, body))
         if kind == SECRET:
-            # Nobody watches them, and what was removed must not live on in a history.
+            # Secrets are never watched, and a removed credential must not survive in the history.
             execute("UPDATE kinds SET head=?, floor=? WHERE kind=?", (version, version, kind))
             return obj
         execute("INSERT INTO events VALUES (?, ?, ?, ?)", (kind, version, type_.value, body))
@@ -368,7 +371,7 @@ class Engine:
             raise
 
     def _begin_write(self) -> None:
-        """Wait for this connection's turn. Raises sqlite3.OperationalError when it does not come."""
+        """Acquire the write lock. Raises sqlite3.OperationalError on timeout."""
         execute = self._connection.execute
         deadline = time.monotonic() + _BUSY_TIMEOUT_MS / 1000
         execute(f"PRAGMA busy_timeout={_LOCK_RETRY_MS}")
@@ -395,7 +398,7 @@ def _load(body: bytes) -> Object:
 
 
 class _Watcher:
-    """One running watch: how far it got, and what wakes it."""
+    """The position and wakeup event of one running watch."""
 
     __slots__ = ("kind", "position", "wake")
 
@@ -406,10 +409,9 @@ class _Watcher:
 
 
 class _Worker:
-    """One thread with one connection, opened at first use.
+    """A thread with one connection, which is opened on first use.
 
-    Up to `batch_size` operations that wait while the thread is busy run in one transaction: a disk that syncs a hundred
-    times a second takes more than a hundred writes.
+    Up to `batch_size` queued operations run in one transaction, so the write rate is not limited by the fsync rate.
     """
 
     __slots__ = ("_batch_size", "_engine", "_executor", "_open", "_waiting")
@@ -422,14 +424,17 @@ class _Worker:
         self._waiting: deque[tuple[Callable[[Engine], Any], Future[Any]]] = deque()
 
     def submit(self, operation: Callable[[Engine], T]) -> asyncio.Future[T]:
-        """Run `operation` in the thread, after all that was submitted before. Raises what it raises, and Unavailable."""
+        """Queue `operation` for the thread. The future raises the operation's error, or Unavailable."""
         done: Future[T] = Future()
         self._waiting.append((operation, done))
         self._executor.submit(self._work)
         return asyncio.wrap_future(done)
 
     def _work(self) -> None:
-        """Run what waits; there is one call for each operation, and most find that an earlier one took theirs along."""
+        """Run the queued operations.
+
+        There is one call per operation, so most calls find that a batch already ran theirs.
+        """
         batch = [self._waiting.popleft() for _ in range(min(len(self._waiting), self._batch_size))]
         if not batch:
             return
@@ -440,20 +445,20 @@ class _Worker:
             outcomes = self._engine.run_batch([operation for operation, _ in batch])
         except sqlite3.Error as error:
             outcomes = [Unavailable(f"the cluster store: {error}") for _ in batch]
-        except Exception as error:  # noqa: BLE001 - whoever asked gets it
+        except Exception as error:  # noqa: BLE001 - passed to the caller
             outcomes = [error] * len(batch)
         left = batch[len(outcomes) :]
-        self._waiting.extendleft(reversed(left))  # they are next: every operation has a call of this
+        self._waiting.extendleft(reversed(left))  # each of these still has a `_work` call queued
         for (_, done), outcome in zip(batch, outcomes, strict=False):
             if isinstance(outcome, Exception):
                 done.set_exception(outcome)
             else:
                 done.set_result(outcome)
         if left:
-            time.sleep(_LOCK_RETRY_MS / 1000)  # other processes, which asked meanwhile, have their turn
+            time.sleep(_LOCK_RETRY_MS / 1000)  # let waiting processes take the write lock
 
     async def close(self) -> None:
-        """Close the connection when everything before is done."""
+        """Close the connection after all queued operations have finished."""
         await asyncio.wrap_future(self._executor.submit(self._close))
         self._executor.shutdown(wait=False)
 
@@ -463,13 +468,11 @@ class _Worker:
 
 
 class SqliteStore:
-    """See `ClusterStore` for the contract.
+    """A `ClusterStore` in SQLite. An instance is bound to one event loop and opens the file on first use.
 
-    One instance belongs to one event loop; the file is opened at first use.
-
-    `path` may be ":memory:" for a store of this instance alone. `history` bounds the events kept per kind.
-    Without `durable`, writes do not wait for the disk, and a power cut may take the last ones back: for renewals
-    of Leases. `new_uid` and `now_ms` (wall clock) are there for tests and the simulator.
+    `path` may be ":memory:" for a private store. `history` limits the events kept per kind. Without `durable`, writes do
+    not wait for the disk and a power failure may lose the latest ones, which is acceptable for Lease renewals. Tests and
+    the simulator override `new_uid` and `now_ms` (wall clock).
     """
 
     def __init__(
@@ -494,7 +497,7 @@ class SqliteStore:
         }
         self._poll_interval_s = poll_interval_s
         self._writer = _Worker(self._open, "cluster-store-writes", batch_size=_MAX_BATCH_WRITES)
-        # One connection is all that a store in memory has.
+        # An in-memory database has only one connection.
         self._reader = (
             _Worker(self._open, "cluster-store-reads", batch_size=1) if self._shared else self._writer
         )
@@ -506,7 +509,7 @@ class SqliteStore:
         self._closed = False
 
     async def cluster_name(self, wanted: str) -> str:
-        """Return the name of the one cluster that is kept here; `wanted` where there is none yet, or several."""
+        """Return the name of the only cluster in this store, or `wanted` if there are none or several."""
         names = {
             obj["metadata"]["name"] for kind in (CLUSTER, CLUSTER_STATE) for obj in (await self.list(kind))[0]
         }
@@ -552,7 +555,7 @@ class SqliteStore:
         self._watchers.add(watcher)
         try:
             while not self._closed:
-                # Cleared before reading: what is written after the read sets it again.
+                # Clear before reading, so that a write after the read wakes the watch again.
                 watcher.wake.clear()
                 events = await self._read(
                     lambda engine: engine.events_after(watcher.kind, watcher.position, _BATCH)
@@ -571,7 +574,7 @@ class SqliteStore:
                 self._stop_polling()
 
     async def reserve_space(self) -> None:
-        """Let the store take writes also when its disk is full; to be called now and then. Raises Unavailable."""
+        """Preallocate space so that writes succeed on a full disk. Call this periodically. Raises Unavailable."""
         if self._shared:
             await self._writer.submit(lambda engine: engine.reserve_space())
 
@@ -597,11 +600,11 @@ class SqliteStore:
         return await asyncio.shield(self._reader.submit(operation))
 
     async def _write(self, kind: str, operation: Callable[[Engine], T]) -> T:
-        """Run `operation`, which writes objects of a kind; that kind's watches wake afterwards."""
+        """Run `operation`, which writes objects of `kind`, and then wake the watches of that kind."""
         if self._closed:
             raise Unavailable("the cluster store is closed")
         future = self._writer.submit(operation)
-        # Also when the caller is cancelled meanwhile: the write still happens.
+        # Use a callback, because the write still happens if the caller is cancelled.
         future.add_done_callback(functools.partial(self._written, kind))
         return await asyncio.shield(future)
 
@@ -646,13 +649,13 @@ class SqliteStore:
             (data_version,) = self._poll_connection.execute("PRAGMA data_version").fetchone()
             if data_version != self._seen_data_version:
                 heads = dict(self._poll_connection.execute("SELECT kind, head FROM kinds"))
-                # Remembered only after the heads were read: an error in between means to look again.
+                # Record this only after reading the heads, so that an error leads to another check.
                 self._seen_data_version = data_version
                 for watcher in self._watchers:
                     if heads[watcher.kind] > watcher.position:
                         watcher.wake.set()
         except sqlite3.Error:
-            # Locked for a moment, or broken: the watches find out which when they read.
+            # The database is briefly locked or is broken. The watches find out which when they read.
             for watcher in self._watchers:
                 watcher.wake.set()
         self._start_polling()

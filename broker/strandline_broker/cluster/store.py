@@ -1,15 +1,16 @@
-"""The cluster store: the one place where cluster state lives, and the contract every implementation keeps.
+"""The contract of the cluster store, which holds all cluster metadata.
 
-`SqliteStore` (embedded) and `KubernetesStore` implement it; `tests/harness/cluster/store_contract.py` holds both to it.
-Objects are Kubernetes-shaped JSON values (`model.Object`): callers own what they pass in and what they get back; a
-store keeps copies.
+`SqliteStore` (embedded) and `KubernetesStore` implement it, and `tests/harness/cluster/store_contract.py` tests both.
+Objects are Kubernetes-shaped JSON values (`model.Object`). A store keeps copies, so callers own both their arguments and
+the results.
 
-What holds for every operation:
+These rules apply to every operation:
 
-- **Linearizable.** A read returns the newest state. A write that returned is seen by every read and watch after it.
-- **Unknown outcomes.** `Unavailable`, and being cancelled, leave open whether a write happened. Read again and decide
-  again; never repeat a write blindly.
-- **No garbage collection.** `ownerReferences` are stored, nothing more; who deletes an owner deletes what it owns.
+- **Linearizable.** A read returns the newest state. A completed write is visible to every later read and watch.
+- **Unknown outcomes.** After `Unavailable` or cancellation, a write may or may not have happened. Read and decide again
+  instead of repeating the write.
+- **No garbage collection.** `ownerReferences` are stored but have no effect. A caller that deletes an owner must also
+  delete its dependents.
 """
 
 from __future__ import annotations
@@ -27,8 +28,7 @@ _Result = TypeVar("_Result")
 
 # (JSON pointer, expected value). None matches null and also a last reference token that does not exist.
 Test = tuple[str, Any]
-# One JSON patch operation (RFC 6902): {"op": "add" | "replace" | "remove" | "test", "path": ..., "value":
-# ...}
+# One JSON patch operation (RFC 6902): {"op": "add" | "replace" | "remove" | "test", "path": ..., "value": ...}
 Operation = dict[str, Any]
 Subresource = Literal["status"]
 # (key, value)
@@ -36,7 +36,7 @@ Label = tuple[str, str]
 
 
 class StoreError(Exception):
-    """Base of everything a cluster store raises on purpose."""
+    """Base class of all expected cluster store errors."""
 
 
 class NotFound(StoreError):  # noqa: N818 - named like the API server's reasons
@@ -48,7 +48,7 @@ class AlreadyExists(StoreError):  # noqa: N818 - named like the API server's rea
 
 
 class Difference(NamedTuple):
-    """A test that failed: what was expected at the JSON pointer and what is there (None: nothing)."""
+    """A failed test, with the expected and the actual value at the JSON pointer. None means that the value is missing."""
 
     pointer: str
     expected: Any
@@ -56,10 +56,7 @@ class Difference(NamedTuple):
 
 
 class Conflict(StoreError):  # noqa: N818 - named like the API server's reasons
-    """The object is not the one the caller decided about: its UID or a tested field differs.
-
-    Read and decide again.
-    """
+    """The object's UID or a tested field changed since the caller read it. Read it and decide again."""
 
     def __init__(self, kind: str, name: str, differences: Sequence[Difference]) -> None:
         super().__init__(kind, name, tuple(differences))
@@ -73,10 +70,7 @@ class Conflict(StoreError):  # noqa: N818 - named like the API server's reasons
 
 
 class Invalid(StoreError):  # noqa: N818 - named like the API server's reasons
-    """The object would break its schema or a rule.
-
-    The message says which, for the user. Repeating cannot help.
-    """
+    """The object would violate its schema or a rule. The message is meant for the user, and retrying cannot help."""
 
 
 class Gone(StoreError):  # noqa: N818 - named like the API server's reasons
@@ -84,10 +78,10 @@ class Gone(StoreError):  # noqa: N818 - named like the API server's reasons
 
 
 class Unavailable(StoreError):  # noqa: N818 - named like the API server's reasons
-    """The store cannot be reached or is overloaded.
+    """The store is unreachable or overloaded.
 
-    The outcome of a write is unknown. Retry later, with jitter. `denied`: nothing was written, for want of a right or
-    because of a rule that only people can change.
+    The outcome of a write is unknown. Retry later, with jitter. If `denied` is set, nothing was written, because a
+    permission is missing or a policy forbids the write, and an administrator must intervene.
     """
 
     denied = False
@@ -134,12 +128,12 @@ class Validator(Protocol):
 
 
 class ClusterStore(Protocol):
-    """Five operations on small versioned objects.
+    """Reads, watches and conditional writes of small versioned objects.
 
-    `kind` is one of `model.KINDS`. What the server sets, whatever the caller says: `metadata.uid` (never used
-    twice, not even for the same name), `resourceVersion` (opaque; changes with every change of the object),
-    `creationTimestamp`, `deletionTimestamp`, and where the kind has it `generation` (1 at first; one more
-    whenever something outside metadata and status changed).
+    `kind` is one of `model.KINDS`. The server sets these metadata fields regardless of the caller's values: `uid` (never
+    reused, even for the same name), `resourceVersion` (opaque, and new after every change), `creationTimestamp`,
+    `deletionTimestamp` and, if the kind has it, `generation`. The generation starts at 1 and increases with every change
+    outside metadata and status.
     """
 
     async def get(self, kind: str, name: str) -> Object:
@@ -154,13 +148,13 @@ class ClusterStore(Protocol):
         ...
 
     def watch(self, kind: str, version: str) -> AsyncGenerator[Event, None]:
-        """Yield every change of a kind after `version` (of a list or an event), in order, without gaps.
+        """Yield every change of a kind after `version`, which comes from a list or an event, in order and without gaps.
 
-        Events of one kind have one order, the same for all watchers; nothing is promised across kinds. Raises
-        Gone when the history was cut after `version` or never had it; but an API server whose etcd was put back
-        in time keeps a watch from a version of its future waiting: list now and then all the same. The
-        generator may end at any time (an API server does that): resume from the last event's version. Raises
-        Unavailable. Close it (`aclose`) when done.
+        All watchers see the events of one kind in the same order. There is no order across kinds. The generator may end at
+        any time, and the caller then resumes from the last event's version. Close it with `aclose` when done.
+
+        Raises Unavailable, and Gone if the history does not include `version`. However, an API server whose etcd was
+        restored from a backup lets a watch from a future version hang, so callers must also relist periodically.
         """
         ...
 
@@ -182,29 +176,28 @@ class ClusterStore(Protocol):
         operations: Sequence[Operation],
         subresource: Subresource | None = None,
     ) -> Object:
-        """Apply a JSON patch if the UID and all tests hold, atomically, and return the object as stored.
+        """Atomically apply a JSON patch if the UID matches and all tests pass, and return the stored object.
 
-        `tests` are evaluated against the whole object, status included. `replace` of an object's member that is
-        not there may be refused, or add it as an API server does: use `add` for what may be missing. With
-        `subresource="status"` only `status` changes; otherwise everything but `status` where it is a subresource.
-        A patch that changes nothing stores nothing and makes no event. Finalizers may not be added once deletion
-        was requested; when the last one goes then, the object is deleted with it.
+        `tests` are evaluated against the whole object, including its status. A `replace` of a missing member may be
+        rejected or may add it, so use `add` for members that may be missing. With `subresource="status"` only `status`
+        changes. Otherwise a status subresource stays unchanged. A patch that changes nothing causes no write and no event.
+        Once an object is marked for deletion, finalizers cannot be added, and removing the last one deletes the object.
 
-        Raises NotFound, Conflict (with what differed), Invalid (an operation cannot be applied, or the result
-        breaks a rule), Unavailable.
+        Raises NotFound, Conflict (with the differences), Invalid (an operation cannot be applied, or the result violates a
+        rule), Unavailable.
         """
         ...
 
     async def delete_if(self, kind: str, name: str, *, uid: str, tests: Sequence[Test] = ()) -> None:
-        """Delete the object if the UID and all tests hold.
+        """Delete the object if the UID matches and all tests pass.
 
-        With finalizers it stays, marked with `metadata.deletionTimestamp`; deleting it again then changes
-        nothing. Raises NotFound, Conflict, Unavailable.
+        An object with finalizers is only marked with `metadata.deletionTimestamp`, and deleting it again has no effect.
+        Raises NotFound, Conflict, Unavailable.
         """
         ...
 
     async def close(self) -> None:
-        """Let go of connections and threads; running watches end. Further calls raise Unavailable."""
+        """Release connections and threads, and end running watches. Later calls raise Unavailable."""
         ...
 
 
@@ -215,9 +208,9 @@ async def retry_on_conflict(
     attempts: int = 10,
     backoff: Backoff | None = None,
 ) -> _Result:
-    """Read, decide and write in one `attempt`, and in others while somebody else is quicker; return what the last returns.
+    """Run a read-modify-write `attempt`, retrying while other writers win the race, and return its result.
 
-    `changed` are the errors that mean: the object is another one by now. The last attempt's goes to the caller.
+    `changed` lists the errors that indicate a concurrent change. The error of the last attempt propagates to the caller.
     """
     for _ in range(attempts - 1):
         try:

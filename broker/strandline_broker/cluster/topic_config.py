@@ -1,21 +1,19 @@
-"""Kafka 4.2's topic configurations: names, types, defaults, valid values, documentation.
+"""Kafka 4.2's topic configs: names, types, defaults, valid values and documentation.
 
-`TABLE` declares each of them once. It serves the operator (admission of a Topic), the broker (CreateTopics,
-IncrementalAlterConfigs, DescribeConfigs) and the rules of the CustomResourceDefinitions. The descriptions are our
-own.
+`TABLE` declares each config once, for the operator (Topic admission), the broker (CreateTopics, IncrementalAlterConfigs,
+DescribeConfigs) and the validation rules of the CRDs. The descriptions are our own.
 
-Values are strings everywhere, as in Kafka's protocol; `parse_value` turns one into Python. A `PartitionSet` carries
-what `validate` returns: only what was set, normalised; `effective` fills in the rest.
+Values are strings everywhere, as in Kafka's protocol, and `parse_value` converts one to its Python type. A `PartitionSet`
+stores the result of `validate`, which has only the configs that were set, in canonical form. `effective` adds the defaults.
 
-People may type a whole number as `604800000`, `604800000.0` or `6.048e+08`, which is what Helm makes of it. Where the
-end of the key says what it counts, a unit may follow, in any letter case:
+An integer may be written as `604800000`, `604800000.0` or `6.048e+08`, which is how Helm renders it. Depending on the key's
+suffix, a case-insensitive unit may follow:
 
-- keys that end in `ms` take times: `ms`, `s`, `m` (minutes), `h`, `d`, `w`; of the first four also several, as in
-  `1h30m`;
-- keys that end in `bytes` take sizes: `k`, `M`, `G`, `T`, `P` count in steps of 1000, `Ki`, `Mi`, `Gi`, `Ti`, `Pi` in
-  steps of 1024, with or without a `B`.
+- Keys that end in `ms` accept `ms`, `s`, `m` (minutes), `h`, `d` and `w`. The first four can be combined, as in `1h30m`.
+- Keys that end in `bytes` accept `k`, `M`, `G`, `T`, `P` (powers of 1000) and `Ki`, `Mi`, `Gi`, `Ti`, `Pi` (powers of
+  1024), with or without a `B`.
 
-What is stored and shown to clients is always Kafka's plain number.
+The value that is stored and shown to clients is always Kafka's plain number.
 
 Source: Apache Kafka 4.2, `TopicConfig`, `LogConfig`, `ServerTopicConfigSynonyms`, `ConfigDef.parseType` and its
 validators; KIP-405 for the tiered ones.
@@ -52,7 +50,7 @@ class InvalidTopicConfig(ValueError):  # noqa: N818 - named after Kafka's INVALI
 
 
 class Unit(Enum):
-    """What a whole number counts, with the units that may follow it, in lower case, and what to tell who typed another."""
+    """The dimension of an integer config, with its lower-case unit suffixes and the advice to give for invalid input."""
 
     NOTHING = (dict[str, int](), "a whole number")
     TIME = (
@@ -72,24 +70,24 @@ class Unit(Enum):
 
     @classmethod
     def of(cls, key: str) -> Unit:
-        """Return what the values of a key count, by its last word: `retention.ms`, `lease_duration_ms`."""
+        """Return the dimension of a key from its last word, as in `retention.ms` or `lease_duration_ms`."""
         return {"ms": cls.TIME, "bytes": cls.SIZE}.get(re.split(r"[._]", key)[-1], cls.NOTHING)
 
 
 def parse_whole_number(text: str, unit: Unit = Unit.NOTHING) -> int:
-    """Return the number that `text` stands for; fractions of a unit are rounded up. Raises ValueError with advice."""
+    """Parse an integer with an optional unit, rounding fractions up. Raises ValueError with advice for the user."""
     word = text.strip().lower().replace(" ", "")
     if _INTEGER.fullmatch(word):
         return int(word)
     if _WHOLE_FLOAT.fullmatch(word):
         if float(word) == 2.0**63:
-            return LONG_MAX  # a program that keeps numbers as floats cannot say it more exactly
+            return LONG_MAX  # this is how LONG_MAX comes back from a tool that stores numbers as floats
         number = Fraction(word)
         if number.denominator == 1:
             return int(number)
     parts = _WITH_UNIT.findall(word)
     known = all(suffix in unit.factors for _, suffix in parts)
-    # Several parts only of hours, minutes and seconds, as Go and with it Kubernetes have them.
+    # As in Go and Kubernetes durations, days and weeks cannot be combined with other units.
     several = (
         unit is Unit.TIME and len(parts) <= _MAX_PARTS and not {"d", "w"}.intersection(s for _, s in parts)
     )
@@ -99,7 +97,7 @@ def parse_whole_number(text: str, unit: Unit = Unit.NOTHING) -> int:
 
 
 def config_strings(values: Mapping[str, Any] | None) -> dict[str, str]:
-    """Return a map of settings from a manifest as Kafka's texts: YAML also has numbers, `true`, and nothing at all."""
+    """Convert a manifest's config values to Kafka's strings. YAML numbers and booleans are formatted, and nulls dropped."""
     return {str(name): _text_of(value) for name, value in (values or {}).items() if value is not None}
 
 
@@ -126,11 +124,11 @@ class ConfigType(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class TopicConfig:
-    """One topic configuration.
+    """The definition of one topic config.
 
-    `default` is Kafka's default as a string. `broker_synonyms` are the broker-level keys that set the
-    default for all topics, most specific first. `supported` is False where a value is validated and reported
-    but has no effect here (the documentation then says why). No topic configuration is sensitive.
+    `default` is Kafka's default as a string. `broker_synonyms` are the broker-level keys that set the default for all
+    topics, most specific first. `supported` is False if a value is validated and reported but has no effect, and the
+    documentation then explains why. No topic config is sensitive.
     """
 
     name: str
@@ -147,7 +145,7 @@ class TopicConfig:
     sensitive: bool = False
 
     def parse(self, text: str) -> Value:
-        """Return the typed value of `text`; raises InvalidTopicConfig when Kafka would refuse it."""
+        """Return the typed value of `text`. Raises InvalidTopicConfig if the value is invalid."""
         stripped = text.strip()
         value = _PARSERS[self.type](self, stripped)
         if isinstance(value, (int, float)) and not isinstance(value, bool):
@@ -157,7 +155,7 @@ class TopicConfig:
         return value
 
     def normalise(self, text: str) -> str:
-        """Return the canonical spelling of a valid value; raises InvalidTopicConfig."""
+        """Return the canonical form of a value. Raises InvalidTopicConfig."""
         value = self.parse(text)
         if isinstance(value, bool):
             return "true" if value else "false"
@@ -527,7 +525,7 @@ TOPIC_CONFIGS: Mapping[str, TopicConfig] = {config.name: config for config in TA
 _DEFAULTS = {name: config.default for name, config in TOPIC_CONFIGS.items() if not config.internal}
 
 
-# Names that brokers have for the defaults of topics, as in a server.properties.
+# Maps broker-level names, as used in server.properties, to topic config names.
 _BROKER_NAMES = {synonym: config.name for config in TABLE for synonym in config.broker_synonyms}
 
 
@@ -550,14 +548,13 @@ def parse_value(name: str, text: str) -> Value:
 def validate(
     configs: Mapping[str, str], *, defaults: Mapping[str, str] | None = None, tiering: bool = False
 ) -> dict[str, str]:
-    """Return the given configurations in canonical spelling, or refuse them.
+    """Validate the given configs and return them in canonical form, as a `PartitionSet` stores them.
 
-    Only what was set comes back: an unset key must stay unset so that a later change of the default reaches
-    it, and so that DescribeConfigs can tell the two apart. `defaults` are the values that unset keys have
-    (Kafka's where it is None); `tiering` says whether the Cluster has a bucket.
+    Unset keys stay unset, so that a later change of the default applies to them and DescribeConfigs can report their
+    source. `defaults` overrides Kafka's defaults for unset keys. `tiering` is whether the Cluster has a bucket.
 
-    Raises InvalidTopicConfig for unknown names, values that do not parse or lie out of range, and
-    combinations that Kafka refuses (`LogConfig.validate`). A `PartitionSet` stores what this returns.
+    Raises InvalidTopicConfig for unknown names, malformed or out-of-range values, and combinations that Kafka rejects
+    (`LogConfig.validate`).
     """
     checked: dict[str, str] = {}
     for name, text in configs.items():
@@ -569,10 +566,7 @@ def validate(
 def usable(
     configs: Mapping[str, str], *, defaults: Mapping[str, str] | None = None, tiering: bool = False
 ) -> dict[str, str]:
-    """Return what `validate` would, without the configurations that it refuses.
-
-    For defaults: one that makes no sense must not keep the others from applying.
-    """
+    """Like `validate`, but skip invalid configs, so that one invalid default does not disable the others."""
     try:
         return validate(configs, defaults=defaults, tiering=tiering)
     except InvalidTopicConfig:
@@ -586,7 +580,7 @@ def usable(
 
 
 def effective(configs: Mapping[str, str], defaults: Mapping[str, str] | None = None) -> dict[str, str]:
-    """Return every topic configuration: what `configs` sets, else `defaults`, else Kafka's default."""
+    """Return the value of every topic config, taken from `configs`, else from `defaults`, else from Kafka's defaults."""
     values = _DEFAULTS.copy()
     if defaults:
         values.update(defaults)
@@ -595,7 +589,7 @@ def effective(configs: Mapping[str, str], defaults: Mapping[str, str] | None = N
 
 
 def is_compacted(configs: Mapping[str, str]) -> bool:
-    """Say whether the cleanup policy contains `compact`."""
+    """Return whether the cleanup policy contains `compact`."""
     return "compact" in configs.get("cleanup.policy", "delete").split(",")
 
 

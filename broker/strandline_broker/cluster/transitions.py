@@ -1,17 +1,17 @@
-"""Legal changes of partitions and PartitionSets: ISR, elections, reassignments, configuration. Pure.
+"""The legal transitions of partitions and PartitionSets: ISR changes, elections, reassignments and configs. Pure.
 
-Each function takes a frozen state and what was observed, and returns a new state. It returns the very argument when
-nothing changes; otherwise `partition_epoch` (of a PartitionSet `topic_epoch`) is higher. Store the result with
-`patches`, which tests what the decision was made from: so the store tells two controllers apart that decide at once.
+Each function takes a frozen state and some observations, and returns the next state. If nothing changes, it returns the
+same object. Otherwise `partition_epoch`, or a PartitionSet's `topic_epoch`, is higher. Store the result with `patches`,
+which tests the original epochs, so that only one of two concurrent decisions succeeds.
 
-**Rules.** The first functions are the rules that keep acknowledged records alive, one predicate each. Without any of
-them a short trace loses an acknowledged record (design sections 3.2 to 3.4). The transitions ask a `Rules` value
-instead of calling the predicates directly: the model checker replaces one rule by a constant and must find its trace
-again. Everybody else uses `RULES`. *Live* maps the ids of brokers that are alive to what their Leases say; the
-*effective* minimum is `min.insync.replicas`, but never more than the partition has replicas.
+**Rules.** The first functions are the predicates that protect acknowledged records. Removing any of them allows a short
+trace that loses such a record (design sections 3.2 to 3.4). Transitions call them through a `Rules` value, so that the
+model checker can replace one rule with a constant and verify that it finds that trace. All other callers use `RULES`.
+`live` maps the ids of live brokers to the details in their Leases. The *effective* minimum ISR is `min.insync.replicas`,
+capped at the partition's replication factor.
 
-**In-sync replicas.** The controller fences dead brokers; the leader shrinks and grows the ISR, and steps down. A
-replica is:
+**In-sync replicas.** The controller fences dead brokers. The leader shrinks and grows the ISR, and steps down. A replica
+moves between these states:
 
     outside ──grow_isr: caught up in this epoch──▶ in sync
     in sync ──fence, step_down or shrink_isr (it lags, or is spared), ISR stays at the minimum──▶ outside
@@ -20,20 +20,20 @@ replica is:
     eligible ──the ISR is back at the minimum──▶ outside
     in sync or eligible ──its log generation changed──▶ outside
 
-**Elections.** The controller calls `react`, which is `fence` and `elect` as one change, whenever Leases changed. A
-partition is:
+**Elections.** Whenever Leases change, the controller calls `react`, which combines `fence` and `elect` in one change. A
+partition moves between these states:
 
-    led ──leader dead, or started anew; somebody eligible lives──▶ led, in a new epoch
-    led ──nobody eligible lives──▶ offline (leader -1), in a new epoch
-    offline ──somebody eligible is back──▶ led, in a new epoch
+    led ──leader dead or restarted; an eligible replica is alive──▶ led, in a new epoch
+    led ──no eligible replica is alive──▶ offline (leader -1), in a new epoch
+    offline ──an eligible replica returns──▶ led, in a new epoch
     any ──an election that may lose records which the bucket has──▶ led, in a new epoch, recovering
-    restored: recovering, and nobody is in sync or eligible ──a replica lives──▶ led, in a new epoch, recovering
+    restored: recovering, with empty ISR and ELR ──a replica is alive──▶ led, in a new epoch, recovering
     led, recovering ──its leader's log agrees with the bucket (`recovered`)──▶ led
     led ──nothing more may be written to the bucket in this epoch (`renew_epoch`)──▶ led by the same, in a new epoch
 
-**Reassignments** move a partition to other brokers, as Kafka does: add, wait until in sync, hand over, drop. All
-progress is in the partition's own state (`replicas`, `adding`, `removing`, `target`), so that any controller can go
-on where another one stopped. The controller decides how many partitions move at once.
+**Reassignments** move a partition to other brokers as Kafka does: add the new replicas, wait until they are in sync,
+transfer leadership, and drop the old replicas. All progress is stored in the partition (`replicas`, `adding`, `removing`,
+`target`), so any controller can resume a reassignment. The controller decides how many partitions move at once.
 
     at rest ──request_reassignment: brokers to add──▶ waiting (`target`) ──begin_reassignment──▶ moving
     at rest ──request_reassignment: none to add──▶ moving
@@ -63,10 +63,10 @@ Live = Mapping[int, BrokerIdentity]
 
 
 class FollowerProgress(NamedTuple):
-    """What a leader knows of a follower.
+    """A leader's record of a follower's last fetch.
 
-    `fetched_epoch`: the leader epoch in which it fetched last, -1 for never. `log_end`: the end of its log at
-    that fetch; its synced end where the cluster has `flush: Fsync`.
+    `fetched_epoch` is the leader epoch of that fetch, or -1 if there was none. `log_end` is the follower's log end offset
+    at that time, or its synced offset if the cluster has `flush: Fsync`.
     """
 
     broker_id: int
@@ -76,57 +76,56 @@ class FollowerProgress(NamedTuple):
 
 
 def effective_min_isr(min_isr: int, state: PartitionState) -> int:
-    """Return the minimum of in-sync replicas that applies to a partition (as Kafka's `effectiveMinIsr`).
+    """Return the minimum ISR size that applies to a partition, like Kafka's `effectiveMinIsr`.
 
-    Replicas that are only being added do not raise it. Leader and controller must agree on it: where the
-    leader lets the high watermark advance, the controller must not keep an ELR.
+    Replicas that are being added do not raise it. The leader and the controller must agree on this value, because the
+    controller must not keep an ELR while the leader advances the high watermark.
     """
     return max(1, min(min_isr, len(state.replicas) - len(state.adding)))
 
 
 def generation_matches(ref: ReplicaRef, live: Live) -> bool:
-    """Whether the broker lives with the very log that `ref` speaks of.
+    """Whether the broker is alive and has the log generation in `ref`.
 
-    Another generation means that the log may have lost acknowledged bytes: to lead with it loses them for
-    everybody, and to count it as in sync lets the high watermark stand on bytes that are gone.
+    A log of another generation may have lost acknowledged records. Electing that replica would lose them everywhere, and
+    treating it as in sync would let the high watermark rely on records that it no longer has.
     """
     broker = live.get(ref.broker_id)
     return broker is not None and broker.generation == ref.generation
 
 
 def needs_new_epoch(state: PartitionState, leader: int, incarnation: str) -> bool:
-    """Whether the present epoch was given to another broker, or to another start of the same one.
+    """Whether the current epoch was given to another broker, or to another incarnation of the same broker.
 
-    A leader that crashed and came back with the same epoch could have lost what it had handed to followers
-    unsynced; in a new epoch they compare and truncate, in the same one they would not notice.
+    A leader that crashed may have lost unsynced records that followers already fetched. In a new epoch the followers
+    compare logs and truncate. In the same epoch they would not notice the divergence.
     """
     return leader != state.leader or incarnation != state.leader_incarnation
 
 
 def may_shrink_to(members: Collection[ReplicaRef]) -> bool:
-    """Whether the ISR may consist of `members`: never of nobody.
+    """Whether the ISR may shrink to `members`. It must never become empty.
 
-    The last member is the only one known to have every acknowledged record. Without its name, nobody could
-    tell later whom to wait for.
+    The last member is the only replica known to have every acknowledged record, so a later election must know which one it
+    is.
     """
     return len(members) > 0
 
 
 def keeps_former_members(isr_size: int, min_isr: int) -> bool:
-    """Whether members that leave the ISR stay eligible (KIP-966): while it is below the effective minimum.
+    """Whether members that leave the ISR stay eligible (KIP-966), which they do while it is below the effective minimum.
 
-    Only then does the high watermark stand still, so that who was in sync stays in sync with everything
-    acknowledged. Once the ISR is back at the minimum, the high watermark moves on without them: they must be
-    forgotten.
+    Only then is the high watermark frozen, so that former members still have every acknowledged record. Once the ISR
+    reaches the minimum again, the high watermark advances without them and they must leave the ELR.
     """
     return isr_size < min_isr
 
 
 def may_lead_after_data_loss(state: PartitionState, min_isr: int, *, flush_replicated: bool) -> bool:
-    """Whether a sole member whose log may have lost bytes may lead all the same.
+    """Whether a sole ISR member may lead although its log may have lost records.
 
-    With a minimum of one and acknowledgement from memory, one broker's crash was accepted as a risk; waiting
-    for bytes that nobody has would only add an outage to it. The election says that records may be lost.
+    With a minimum ISR of one and acknowledgement from memory, the user has accepted that one crash can lose records.
+    Waiting for records that no broker has would only add an outage. The election reports the possible loss.
     """
     return flush_replicated and min_isr == 1 and len(state.isr) == 1
 
@@ -134,8 +133,7 @@ def may_lead_after_data_loss(state: PartitionState, min_isr: int, *, flush_repli
 def fetched_in_epoch(follower: FollowerProgress, leader_epoch: int) -> bool:
     """Whether the follower fetched from this leader in this epoch.
 
-    Only such a fetch has compared the logs; progress made under another leader may be on a branch to be
-    truncated.
+    Only such a fetch has compared the two logs. Progress under another leader may include records that must be truncated.
     """
     return follower.fetched_epoch == leader_epoch
 
@@ -143,17 +141,16 @@ def fetched_in_epoch(follower: FollowerProgress, leader_epoch: int) -> bool:
 def generation_is_current(follower: FollowerProgress, live: Live) -> bool:
     """Whether the follower fetched with the generation in its Lease.
 
-    Otherwise a late fetch from before a crash would vouch for a log that has lost bytes since.
+    Without this check, a delayed fetch from before a crash would vouch for a log that has since lost records.
     """
     return generation_matches(ReplicaRef(follower.broker_id, follower.generation), live)
 
 
 def has_caught_up(follower: FollowerProgress, high_watermark: int, epoch_start: int) -> bool:
-    """Whether the follower has everything that may be acknowledged already.
+    """Whether the follower has every record that may have been acknowledged.
 
-    That is everything up to the high watermark, and up to the start of the leader's epoch: a new leader does
-    not know how far its predecessor's high watermark had come, only that all of it lies before its own first
-    offset.
+    It must reach both the high watermark and the start of the leader's epoch. A new leader does not know its predecessor's
+    high watermark, only that it was not past the start of the new epoch.
     """
     return follower.log_end >= max(high_watermark, epoch_start)
 
@@ -161,26 +158,24 @@ def has_caught_up(follower: FollowerProgress, high_watermark: int, epoch_start: 
 def high_watermark_replicas(
     confirmed: Iterable[ReplicaRef], attempted: Iterable[Iterable[ReplicaRef]]
 ) -> frozenset[ReplicaRef]:
-    """Return who must have a record before the high watermark may pass it: the union of all possible ISRs.
+    """Return the replicas that must have a record before the high watermark passes it: the union of all possible ISRs.
 
-    An ISR change whose outcome is unknown may hold already, or may never; only who is in neither can be left
-    out.
+    An ISR change with an unknown outcome may or may not be stored, so only replicas outside both ISRs can be ignored.
     """
     return frozenset(confirmed).union(*attempted)
 
 
 def may_advance_high_watermark(confirmed: Collection[ReplicaRef], min_isr: int) -> bool:
-    """Whether the high watermark may move: the *confirmed* ISR has the effective minimum.
+    """Whether the high watermark may advance, which requires the *confirmed* ISR to have the effective minimum size.
 
-    It is the other half of `keeps_former_members`. An attempted ISR does not count, it may never come to
-    hold.
+    This is the counterpart of `keeps_former_members`. An attempted ISR is ignored, because it may never be stored.
     """
     return len(confirmed) >= min_isr
 
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """The predicates that the transitions ask."""
+    """The safety predicates that the transitions use."""
 
     generation_matches: Callable[[ReplicaRef, Live], bool] = generation_matches
     needs_new_epoch: Callable[[PartitionState, int, str], bool] = needs_new_epoch
@@ -202,10 +197,10 @@ def with_isr(
     lost: Collection[ReplicaRef] = (),
     rules: Rules = RULES,
 ) -> PartitionState:
-    """Return `state` with another ISR and the ELR that follows from it (KIP-966).
+    """Return `state` with a new ISR and the ELR that follows from it (KIP-966).
 
-    `min_isr` is the topic's setting. `lost` are references whose logs have lost bytes: they are eligible for
-    nothing. The order is that of the replicas, so that equal sets are equal states.
+    `min_isr` is the topic's setting. The replicas in `lost` have lost records and are excluded from the ELR. Both lists are
+    kept in replica order, so that equal sets give equal states.
     """
     by_broker = {ref.broker_id: ref for ref in members}
     isr = tuple(by_broker[broker_id] for broker_id in state.replicas if broker_id in by_broker)
@@ -223,7 +218,7 @@ def with_isr(
 
 
 def replaced_logs(state: PartitionState, live: Live, rules: Rules = RULES) -> list[ReplicaRef]:
-    """Return the members of ISR and ELR whose brokers live with another log generation."""
+    """Return the ISR and ELR members whose brokers are alive with another log generation."""
     return [
         ref
         for ref in (*state.isr, *state.elr)
@@ -243,11 +238,11 @@ def depose(state: PartitionState) -> PartitionState:
 
 
 def step_down(state: PartitionState, *, live: Live, min_isr: int, rules: Rules = RULES) -> PartitionState:
-    """Return the partition without a leader, in a new epoch: the leader's decision, whose log cannot be used now.
+    """Return the partition without a leader, in a new epoch. A leader does this when its log is unusable.
 
-    It leaves the ISR, too, while another member lives: it could be elected again at once otherwise. That loses nothing, as
-    no shrink does: whoever stays in the ISR has everything that was acknowledged. While no other member lives it stays,
-    for its log may be the only one that comes back.
+    If another ISR member is alive, the leader also leaves the ISR, so that it is not re-elected immediately. That is safe,
+    because the remaining members have every acknowledged record. Otherwise it stays in the ISR, because its log may be the
+    only one that returns.
     """
     others = [ref for ref in state.isr if ref.broker_id != state.leader]
     if not any(rules.generation_matches(ref, live) for ref in others):
@@ -257,19 +252,20 @@ def step_down(state: PartitionState, *, live: Live, min_isr: int, rules: Rules =
 
 
 def fence(state: PartitionState, *, live: Live, min_isr: int, rules: Rules = RULES) -> PartitionState:
-    """Take out of the ISR who is dead, and out of ISR and ELR whose log has another generation now.
+    """Remove dead brokers from the ISR, and replicas with a new log generation from both the ISR and the ELR.
 
-    While a member lives, the dead leave and the partition goes on with the living. While none does, nobody leaves for being
-    dead: a shrink would help nobody, and whoever comes back first with its log intact has every acknowledged record. A
-    member whose log was replaced leaves in either case, unless it is the last one.
+    Dead members are removed only while an intact member is alive. Otherwise they all stay, because the first to return with
+    an intact log has every acknowledged record. A member whose log was replaced is always removed, unless it is the last
+    one.
 
-    The leader is named as before, even if it left. Such a state must not be stored: `react` elects in the same change.
+    The `leader` field is unchanged even if the leader was removed. Such a state must not be stored, so `react` holds an
+    election in the same change.
     """
     intact = [ref for ref in state.isr if rules.generation_matches(ref, live)]
     absent = [ref for ref in state.isr if ref.broker_id not in live]
     members = intact or absent
     if not rules.may_shrink_to(members):
-        # It stays named although its log was replaced; `generation_matches` keeps it from leading.
+        # The last member stays although its log was replaced. `generation_matches` keeps it from leading.
         members = [_last_member(state)] if state.isr else []
     lost = replaced_logs(state, live, rules)
     return with_isr(state, members, min_isr=min_isr, lost=lost, rules=rules)
@@ -285,10 +281,9 @@ def _last_member(state: PartitionState) -> ReplicaRef:
 def shrink_isr(
     state: PartitionState, *, out_of_sync: Collection[int], min_isr: int, rules: Rules = RULES
 ) -> PartitionState:
-    """Take the brokers `out_of_sync` out of the ISR: the leader's decision on its own followers.
+    """Remove the followers in `out_of_sync` from the ISR. The leader makes this decision and never removes itself.
 
-    The leader itself never leaves, whoever is named. It goes on counting them for the high watermark until
-    the change is confirmed (`high_watermark_replicas`).
+    The high watermark still waits for these followers until the change is confirmed (`high_watermark_replicas`).
     """
     members = [ref for ref in state.isr if ref.broker_id == state.leader or ref.broker_id not in out_of_sync]
     if not rules.may_shrink_to(members):
@@ -297,10 +292,11 @@ def shrink_isr(
 
 
 def spared(state: PartitionState, *, live: Live, min_isr: int) -> tuple[int, ...]:
-    """Return the ISR members that are about to stop and that it can do without: the minimum stays.
+    """Return the draining followers that can leave the ISR without taking it below the minimum.
 
-    The leader takes them out while they still copy (`shrink_isr`), so that nothing waits for them when they stop. A leader
-    that is about to stop itself spares nobody: its successor is one of them, and a whole cluster that stops keeps its ISRs.
+    The leader removes them while they still replicate (`shrink_isr`), so that no write waits for them when they stop. A
+    draining leader removes none, because one of them will succeed it, and because a cluster that stops entirely should keep
+    its ISRs.
     """
     leader = live.get(state.leader)
     if leader is None or leader.draining:
@@ -316,7 +312,7 @@ def spared(state: PartitionState, *, live: Live, min_isr: int) -> tuple[int, ...
 
 
 def is_available_without(state: PartitionState, broker_id: int, *, live: Live, min_isr: int) -> bool:
-    """Whether a partition is led by a living broker, with the minimum in sync, all without this one."""
+    """Whether a partition has a live leader and the minimum ISR without this broker."""
     others = sum(ref.broker_id != broker_id for ref in state.isr)
     return state.leader != broker_id and state.leader in live and others >= effective_min_isr(min_isr, state)
 
@@ -330,10 +326,9 @@ def may_join_isr(
     epoch_start: int,
     rules: Rules = RULES,
 ) -> bool:
-    """Whether the leader of `state` may take the follower into the ISR.
+    """Whether the leader may add the follower to the ISR.
 
-    `epoch_start` is the first offset of the leader's own epoch. A broker that is draining is about to leave
-    and is not taken in again.
+    `epoch_start` is the first offset of the leader's epoch. A draining broker is about to stop and may not rejoin.
     """
     broker = live.get(follower.broker_id)
     return (
@@ -356,7 +351,7 @@ def grow_isr(
     min_isr: int,
     rules: Rules = RULES,
 ) -> PartitionState:
-    """Take a follower into the ISR if it may join (`may_join_isr`): the leader's decision."""
+    """Add a follower to the ISR if `may_join_isr` allows it. The leader makes this decision."""
     if not may_join_isr(
         state, follower, live=live, high_watermark=high_watermark, epoch_start=epoch_start, rules=rules
     ):
@@ -367,7 +362,7 @@ def grow_isr(
 
 
 class ElectionResult(StrEnum):
-    """How an election ended; everything from ELIGIBLE on deserves an Event."""
+    """The outcome of an election. ELIGIBLE and all later values warrant an Event."""
 
     UNCHANGED = "Unchanged"
     IN_SYNC = "InSync"
@@ -380,14 +375,14 @@ class ElectionResult(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Election:
-    """The state after an election, and how it came about."""
+    """The state after an election, and the election's outcome."""
 
     state: PartitionState
     outcome: ElectionResult
 
 
 def has_valid_leader(state: PartitionState, live: Live, rules: Rules = RULES) -> bool:
-    """Whether the leader lives, in the start its epoch was given to, with the log it was elected for."""
+    """Whether the leader is alive with the incarnation and the log generation for which it was elected."""
     broker = live.get(state.leader)
     return (
         broker is not None
@@ -408,17 +403,20 @@ def elect(
     tierable: bool = False,
     rules: Rules = RULES,
 ) -> Election:
-    """Give the partition a leader if it needs one.
+    """Elect a leader from `live` if the partition needs one.
 
-    `live` holds who may lead now. Candidates, each group in replica order: ISR members; then former members
-    that are still eligible (ELR); then a sole member that may have lost bytes, where that risk was accepted;
-    then anyone, where the topic allows `unclean.leader.election.enable`, or where all that counts is in the bucket: a
-    partition that is recovering and never had anybody in sync. Only brokers with the generation
-    that ISR or ELR names count in the first two. A leader that is draining hands over to a member that is
-    not, and leads on if there is none. `prefer_first` moves leadership to the first replica if that is in
-    sync (Kafka's preferred election). `replaced` are brokers whose logs are known to have been replaced, beyond what
-    ISR and ELR show: an unclean election takes them last. `tierable`: whether the bucket may have records of the topic
-    (`PartitionSet.tierable`): where an election may lose some that are there, the partition is `recovering` from then on.
+    Candidates are tried in this order, and in replica order within each group:
+
+    - ISR members with the recorded log generation.
+    - ELR members with the recorded log generation.
+    - A sole ISR member that may have lost records, if that risk was accepted (`may_lead_after_data_loss`).
+    - Any replica, if the topic sets `unclean.leader.election.enable` or the partition is being restored from the bucket (it
+      is recovering and has neither ISR nor ELR).
+
+    A draining leader hands over to an ISR member that is not draining, and keeps leading if there is none. `prefer_first`
+    moves leadership to the first replica if it is in sync (Kafka's preferred election). `replaced` lists further brokers
+    whose logs are known to be replaced, which an unclean election tries last. `tierable` means that the bucket may have
+    records of the topic, so an election that may lose records marks the partition as `recovering`.
     """
     election = _elect_in_sync(state, live, rules, prefer_first=prefer_first)
     if election is not None:
@@ -426,7 +424,7 @@ def elect(
     eligible = _candidates(state, state.elr, live, rules)
     if eligible:
         leader = next((broker for broker in eligible if not broker.draining), eligible[0])
-        # The last in-sync replicas stay eligible beside the new leader: the high watermark has not moved.
+        # The last ISR members stay eligible, because the high watermark has not advanced without them.
         lost = replaced_logs(state, live, rules)
         alone = with_isr(state, [_ref(leader)], min_isr=min_isr, lost=lost, rules=rules)
         return Election(_led_by(alone, leader, rules, like=state), ElectionResult.ELIGIBLE)
@@ -448,7 +446,7 @@ def elect(
 
 
 def _elect_in_sync(state: PartitionState, live: Live, rules: Rules, *, prefer_first: bool) -> Election | None:
-    """Keep the leader, or elect another ISR member; None where none of them can lead."""
+    """Keep the leader or elect another ISR member. Return None if no member can lead."""
     valid = has_valid_leader(state, live, rules)
     if valid and not live[state.leader].draining and not prefer_first:
         return Election(state, ElectionResult.UNCHANGED)
@@ -474,11 +472,10 @@ def react(
     tierable: bool = False,
     rules: Rules = RULES,
 ) -> Election:
-    """Do what a change of the living brokers asks for: `fence`, then `elect`, as one change.
+    """Respond to a change of the live brokers by applying `fence` and then `elect` as one change.
 
-    A leader that is elected while its ISR members are about to stop starts without those that it can do without
-    (`spared`, ADR 0007): it would take them out at once itself, and until that is stored nothing that it is sent can be
-    committed without them.
+    A new leader starts without the draining ISR members that it does not need (`spared`, ADR 0007). It would remove them
+    immediately anyway, and its commits would depend on them until that write was stored.
     """
     fenced = fence(state, live=live, min_isr=min_isr, rules=rules)
     election = elect(
@@ -502,10 +499,10 @@ def react(
 
 
 def recovered(state: PartitionState, *, broker_id: int, leader_epoch: int) -> PartitionState:
-    """Return the partition as one that agrees with the bucket: the decision of the leader of that very epoch.
+    """Clear `recovering`. Only the leader of the current epoch can do so, and other callers get the same state back.
 
-    It has to be behind a confirmed manifest of its own in it, or to know that the bucket holds nothing of the partition
-    (design section 7.3). The very same state for anybody else, and where nothing was to be recovered.
+    That leader must have confirmed a manifest of its own in this epoch, or know that the bucket has no data of the
+    partition (design section 7.3).
     """
     if not state.recovering or (state.leader, state.leader_epoch) != (broker_id, leader_epoch):
         return state
@@ -515,10 +512,10 @@ def recovered(state: PartitionState, *, broker_id: int, leader_epoch: int) -> Pa
 def renew_epoch(
     state: PartitionState, *, broker_id: int, leader_epoch: int, above: int, recovering: bool
 ) -> PartitionState:
-    """Return the partition led by the same start of the same broker in a higher epoch, also above `above`.
+    """Give the same leader incarnation a new epoch that is also higher than `above`, an epoch used in the bucket.
 
-    It is the decision of the leader of `leader_epoch`; the very same state for anybody else. `above`: an epoch that was
-    used in the bucket. `recovering`: the bucket may have records of it that this leader lacks.
+    Only the leader of `leader_epoch` can do so, and other callers get the same state back. `recovering` means that the
+    bucket may have records that this leader lacks.
     """
     if (state.leader, state.leader_epoch) != (broker_id, leader_epoch):
         return state
@@ -544,11 +541,11 @@ def _candidates(
 def _unclean_candidates(
     state: PartitionState, live: Live, replaced: Collection[int], rules: Rules
 ) -> list[BrokerIdentity]:
-    """Return living replicas, the most promising first.
+    """Return the live replicas, best candidate first.
 
-    A log known to have been replaced may be empty: any other replica's log, however old, is worth more. A replica that is
-    only being added has part of a log, or none. It is no candidate while an older one may come back: without the
-    reassignment, the partition would have waited for that one and lost nothing.
+    A replaced log may be empty, so any other log is preferable, however old. A replica that is being added has a partial
+    log at best. It is not a candidate while an original replica may return, because without the reassignment the partition
+    would have waited for that replica and lost nothing.
     """
     suspect = {ref.broker_id for ref in replaced_logs(state, live, rules)}.union(replaced)
     awaited = any(
@@ -564,7 +561,7 @@ def _unclean_candidates(
 def _with_sole_leader(
     state: PartitionState, broker: BrokerIdentity, rules: Rules, *, tierable: bool
 ) -> PartitionState:
-    # Nobody else stays eligible: their logs need not agree with the one that counts from now on.
+    # Clear the ELR, because the other logs may diverge from the one that is now authoritative.
     recovering = state.recovering or tierable
     return _led_by(replace(state, isr=(_ref(broker),), elr=(), recovering=recovering), broker, rules)
 
@@ -585,7 +582,7 @@ def _led_by(
 
 
 def target_of(state: PartitionState) -> tuple[int, ...]:
-    """Return the replicas that the partition is to have in the end."""
+    """Return the replicas that the partition will have once all requested reassignments are complete."""
     return state.target or _moving_to(state)
 
 
@@ -601,15 +598,15 @@ def is_moving(state: PartitionState) -> bool:
 
 
 def is_reassigning(state: PartitionState) -> bool:
-    """Whether a reassignment is in progress, or waits for its turn."""
+    """Whether a reassignment is in progress or queued."""
     return bool(state.adding or state.removing or state.target)
 
 
 def request_reassignment(state: PartitionState, target: Sequence[int]) -> PartitionState:
-    """Ask for another target; the controller begins when it is this partition's turn.
+    """Queue a reassignment to `target`, which the controller starts later.
 
-    What needs no copying, and what is moving already, takes the new target at once (`start_reassignment`). Raises
-    ValueError for a target that is empty or names a broker twice.
+    The target applies immediately (`start_reassignment`) if no data must be copied or the partition is already moving.
+    Raises ValueError if the target is empty or lists a broker twice.
     """
     if is_moving(state) or set(target).issubset(state.replicas) or len(set(target)) != len(target):
         return start_reassignment(state, target)
@@ -619,16 +616,16 @@ def request_reassignment(state: PartitionState, target: Sequence[int]) -> Partit
 
 
 def begin_reassignment(state: PartitionState) -> PartitionState:
-    """Begin what was requested. The very same state where nothing was."""
+    """Start the queued reassignment. Return the same state if there is none."""
     return start_reassignment(state, state.target) if state.target else state
 
 
 def start_reassignment(state: PartitionState, target: Sequence[int]) -> PartitionState:
-    """Set another target, also in the middle of a reassignment.
+    """Start moving to `target`, replacing any reassignment in progress.
 
-    Old replicas stay until the new ones are in sync. A replica that an earlier reassignment was adding, and
-    that the new target does not want, goes at once unless it has come into ISR or ELR already. Raises
-    ValueError for a target that is empty or names a broker twice.
+    Old replicas stay until the new ones are in sync. A replica that an earlier reassignment was adding is dropped
+    immediately if the new target omits it, unless it is already in the ISR or ELR. Raises ValueError if the target is empty
+    or lists a broker twice.
     """
     if not target or len(set(target)) != len(target):
         raise ValueError(f"a partition needs replicas on different brokers, not {list(target)}")
@@ -646,7 +643,7 @@ def start_reassignment(state: PartitionState, target: Sequence[int]) -> Partitio
     return replace(
         state,
         replicas=replicas,
-        # In the order of the replicas, as everywhere: equal sets are equal states.
+        # Keep replica order, so that equal sets give equal states.
         isr=tuple(sorted(state.isr, key=lambda ref: replicas.index(ref.broker_id))),
         elr=tuple(sorted(state.elr, key=lambda ref: replicas.index(ref.broker_id))),
         adding=adding,
@@ -660,7 +657,7 @@ def start_reassignment(state: PartitionState, target: Sequence[int]) -> Partitio
 def cancel_reassignment(state: PartitionState) -> PartitionState:
     """Return to the original replicas, with the original preferred leader.
 
-    What was added and is in sync already leaves through the same steps.
+    Added replicas that are already in sync are removed through the usual reassignment steps.
     """
     if state.target:
         return replace(state, target=(), partition_epoch=state.partition_epoch + 1)
@@ -686,11 +683,11 @@ def required_factor(state: PartitionState, factor: int | None) -> int | None:
 
 
 def may_drop_old_replicas(state: PartitionState, *, live: Live, min_isr: int, rules: Rules = RULES) -> bool:
-    """Whether the target can stand alone: all that was added is in sync, and so is all else of it that runs.
+    """Whether all added replicas, and all other running replicas of the target, are in sync.
 
-    Otherwise the old replicas may be the only copies there are, beside one that was just made. Who is down or about to
-    stop is not waited for, as long as the minimum is reached, as far as the target can reach it: dropping the old replicas
-    never makes a partition unwritable that was writable.
+    Until then the old replicas may be the only copies besides a new one. Target brokers that are down or draining are not
+    awaited, as long as the target meets the minimum ISR, capped at its size. Dropping the old replicas therefore never
+    makes a writable partition unwritable.
     """
     target = _moving_to(state)
     in_sync = {ref.broker_id for ref in state.isr if rules.generation_matches(ref, live)}
@@ -702,9 +699,9 @@ def may_drop_old_replicas(state: PartitionState, *, live: Live, min_isr: int, ru
 def advance_reassignment(
     state: PartitionState, *, live: Live, min_isr: int, rules: Rules = RULES
 ) -> PartitionState:
-    """Take the next step of a reassignment, if it can be taken now; call again after every change.
+    """Take the next step of a reassignment if possible. Call this again after every change.
 
-    Steps: wait until `may_drop_old_replicas`; move leadership into the target; drop the old replicas.
+    The steps are to wait for `may_drop_old_replicas`, move leadership into the target, and drop the old replicas.
     """
     if not is_moving(state) or state.leader == NO_LEADER:
         return state
@@ -718,7 +715,7 @@ def advance_reassignment(
         dropped = replace(state, replicas=target, adding=(), removing=(), previous=())
         settled = with_isr(dropped, remaining, min_isr=min_isr, rules=rules)
         return replace(settled, partition_epoch=state.partition_epoch + 1)
-    # As if the old replicas were on their way out, which they are: their leader hands over to the target.
+    # Treat the old replicas as draining, so that the election moves leadership into the target.
     leaving = {
         broker_id: broker._replace(draining=True) if broker_id in state.removing else broker
         for broker_id, broker in live.items()
@@ -727,10 +724,10 @@ def advance_reassignment(
 
 
 def drop_leaving_replicas(state: PartitionState, leaving: Collection[int], *, min_isr: int) -> PartitionState:
-    """Return a partition of a deleted topic without its replicas on brokers that leave; the very same if one is needed.
+    """Remove a deleted topic's replicas from `leaving` brokers. Return the same state if too few would remain in sync.
 
-    Brokers before format version 3 cannot copy a deleted topic. It does without a replica while enough others are in
-    sync, and gets another one if it is undeleted. `leaving` brokers that are its last copies stay.
+    Brokers before format version 3 cannot replicate a deleted topic, so its replicas are dropped instead of moved. They are
+    replaced if the topic is undeleted.
     """
     staying = tuple(broker_id for broker_id in state.replicas if broker_id not in leaving)
     in_sync = [ref for ref in state.isr if ref.broker_id in staying]
@@ -750,17 +747,17 @@ def drop_leaving_replicas(state: PartitionState, leaving: Collection[int], *, mi
 
 
 def change_config(ps: PartitionSet, config: dict[str, str], *, rules: Rules = RULES) -> PartitionSet:
-    """Return the slice with another effective configuration.
+    """Return the slice with a new effective config.
 
-    Where the ISR reaches a lowered `min.insync.replicas`, the ELR goes in the same write: the leader reads
-    setting, ISR and ELR from one object version, and may move the high watermark past former members as soon
-    as it sees the lower minimum. Raises ValueError when the setting is no number.
+    If the ISR meets a lowered `min.insync.replicas`, the same write clears the ELR. That is necessary because the leader
+    may advance the high watermark past former members as soon as it sees the lower minimum. Raises ValueError if the
+    setting is not a number.
     """
     if config == ps.config:
         return ps
     changed = replace(ps, config=dict(config), topic_epoch=ps.topic_epoch + 1)
     partitions = tuple(
-        # A raised minimum makes nobody eligible: whoever left before may have missed acknowledged records.
+        # Raising the minimum adds no ELR members, because replicas that left earlier may lack acknowledged records.
         with_isr(state, state.isr, min_isr=changed.min_insync_replicas, rules=rules)
         for state in ps.partitions
     )
@@ -775,14 +772,14 @@ def mark_deleting(ps: PartitionSet, since: str) -> PartitionSet:
 
 
 def unmark_deleting(ps: PartitionSet) -> PartitionSet:
-    """Bring a topic back within its grace period."""
+    """Undelete a topic within its grace period."""
     if not ps.deleting:
         return ps
     return replace(ps, deleting=False, deleting_since=None, topic_epoch=ps.topic_epoch + 1)
 
 
 def add_partitions(ps: PartitionSet, states: Sequence[PartitionState]) -> PartitionSet:
-    """Append new partitions. Raises ValueError above `SLICE_SIZE`: the rest belongs into the next slice."""
+    """Append new partitions. Raises ValueError if the slice would exceed `SLICE_SIZE`."""
     if len(ps.partitions) + len(states) > SLICE_SIZE:
         raise ValueError(f"{ps.name} has {len(ps.partitions)} partitions; a slice takes {SLICE_SIZE}")
     if not states:

@@ -1,18 +1,18 @@
-"""The SCRAM credentials of a Cluster's users: one Secret, which its brokers and the operator share.
+"""The SCRAM credentials of a Cluster's users, in one Secret that its brokers and the operator share.
 
-With what is kept here nobody can log in, but passwords can be guessed without asking a broker, and clients can be deceived
-by who pretends to be one. So it is a Secret and no part of any other object: on Kubernetes only the Cluster's brokers and
-the operator may read it, by its name. It has no ownerReference: users that Kafka clients made stand nowhere else and
-outlive a Cluster object that was deleted by accident, as topics do.
+The stored keys are not enough to authenticate, but they allow offline password guessing and impersonation of a broker. They
+are therefore kept in a Secret that only the Cluster's brokers and the operator may read, by name. The Secret has no
+ownerReference, because users created by Kafka clients are stored nowhere else. Like topics, they must survive the
+accidental deletion of the Cluster object.
 
-Each user is an entry of its own, in JSON, with the mappings of `security.users.ScramCredential`:
+Each user is one JSON entry, with the mappings of `security.users.ScramCredential`:
 
-    user.alice:   {"name": "alice", "source": "<of which password>", "SCRAM-SHA-512": {...}}     by the operator, of a User
-    client.<id>:  {"name": "bob", "SCRAM-SHA-256": {...}, "SCRAM-SHA-512": {...}}                by a Kafka client
-    salt-secret:  what made-up salts for unknown names depend on, the same for all brokers
+    user.alice:   {"name": "alice", "source": "<password identity>", "SCRAM-SHA-512": {...}}     from a User object
+    client.<id>:  {"name": "bob", "SCRAM-SHA-256": {...}, "SCRAM-SHA-512": {...}}                from a Kafka client
+    salt-secret:  the seed of the fake salts for unknown users, shared by all brokers
 
-*Who writes it tells* the brokers by an annotation of the ClusterState, which they watch anyway. So nobody needs the right
-to list or watch Secrets. A broker that misses it reads the Secret again after a while.
+A writer notifies the brokers through an annotation on the ClusterState, which they already watch, so no component needs
+permission to list or watch Secrets. Brokers also reread the Secret periodically, in case they miss a notification.
 """
 
 from __future__ import annotations
@@ -52,12 +52,12 @@ from strandline_broker.cluster.store import (
 logger = logging.getLogger(__name__)
 
 USER_KEY_PREFIX: Final = "user."
-"""Entries of User resources begin with it; the name of the User follows, or `<namespace>_<name>` of another namespace."""
+"""Key prefix for User resources. The User's name follows, or `<namespace>_<name>` if it is in another namespace."""
 CLIENT_KEY_PREFIX: Final = "client."
-"""Entries that Kafka clients made begin with it."""
+"""Key prefix for users that Kafka clients created."""
 SALT_SECRET: Final = "salt-secret"  # noqa: S105 - the name of an entry
 MAX_BYTES: Final = 900_000
-"""All entries together: some 2,000 users. The store takes no larger object."""
+"""Total size of all entries, about 2,000 users. It keeps the Secret below the store's object size limit."""
 # Room above MAX_BYTES for existing users, so that a full Secret does not prevent a password change.
 _RESERVE_BYTES: Final = 100_000
 _SECRET_BYTES: Final = 32
@@ -73,7 +73,7 @@ class TooManyUsersError(ValueError):
 class UserEntry:
     """One user's credentials, by mechanism.
 
-    `source` says for a User resource which password they were made from; a Kafka client's have none.
+    For a User resource, `source` identifies the password that they were derived from. It is empty for other users.
     """
 
     name: str
@@ -81,13 +81,13 @@ class UserEntry:
     source: str = ""
 
     def encode(self) -> str:
-        """Return the value as a Secret's `data` has it."""
+        """Encode the entry as a value of a Secret's `data`."""
         parts = {_NAME: self.name, **({_SOURCE: self.source} if self.source else {}), **self.credentials}
         return base64.b64encode(json.dumps(parts, separators=(",", ":")).encode()).decode()
 
     @classmethod
     def decode(cls, text: str) -> UserEntry:
-        """Read a value of `data`. Raises ValueError, which quotes nothing of it."""
+        """Decode a value of `data`. Raises ValueError, whose message never quotes the value."""
         try:
             parts = json.loads(base64.b64decode(text, validate=True))
             name, source = parts.pop(_NAME), parts.pop(_SOURCE, "")
@@ -104,12 +104,12 @@ def credentials_secret_name(cluster: str) -> str:
 
 
 def client_key(user: str) -> str:
-    """Return the key of a user whom a Kafka client made: users may be named as no key may be."""
+    """Return the key for a user that a Kafka client created. It is a hash, because not every user name is a valid key."""
     return CLIENT_KEY_PREFIX + hashlib.sha256(user.encode()).hexdigest()[:32]
 
 
 def new_credentials_secret(cluster: str) -> Object:
-    """Return the Secret without users."""
+    """Return a new Secret with a random salt secret and no users."""
     salt_secret = base64.b64encode(secrets.token_bytes(_SECRET_BYTES)).decode()
     return new_secret(
         credentials_secret_name(cluster), {SALT_SECRET: salt_secret}, labels={LABEL_CLUSTER: cluster}
@@ -117,7 +117,7 @@ def new_credentials_secret(cluster: str) -> Object:
 
 
 def entries_of(data: Mapping[str, str]) -> dict[str, UserEntry]:
-    """Return the users in a Secret's `data` by key. An entry that cannot be read is logged and left out."""
+    """Return the users in a Secret's `data` by key. Malformed entries are logged and skipped."""
     found = {}
     for key, text in data.items():
         if not key.startswith((USER_KEY_PREFIX, CLIENT_KEY_PREFIX)):
@@ -130,7 +130,7 @@ def entries_of(data: Mapping[str, str]) -> dict[str, UserEntry]:
 
 
 async def read_credentials(store: ClusterStore, cluster: str) -> dict[str, str]:
-    """Return the `data` of the Secret, empty where there is none. Raises Unavailable."""
+    """Return the Secret's `data`, or an empty dict if the Secret does not exist. Raises Unavailable."""
     try:
         obj = await store.get(SECRET, credentials_secret_name(cluster))
     except NotFound:
@@ -143,10 +143,10 @@ async def change_credentials(
     cluster: str,
     decide: Callable[[Mapping[str, UserEntry]], Mapping[str, UserEntry | None]],
 ) -> bool:
-    """Write the entries that `decide` returns for those that there are (None removes one), and tell the brokers.
+    """Pass the current entries to `decide`, write the changes that it returns, and notify the brokers.
 
-    Returns whether anything was written. `decide` is called again when somebody else was quicker. Raises what it raises,
-    TooManyUsersError, Conflict when others are always quicker, Unavailable, Invalid.
+    A value of None removes an entry. `decide` is called again after a conflict. Returns whether anything was written.
+    Raises the errors of `decide`, TooManyUsersError, Conflict if every attempt conflicts, Unavailable, Invalid.
     """
 
     async def attempt() -> str:
@@ -160,7 +160,7 @@ async def change_credentials(
         if not operations:
             return ""
         metadata = obj["metadata"]
-        # Nothing else is tested: a failed test would be told with what it found.
+        # Test only the version, because a failed test quotes the actual value, which could leak a credential.
         tests = [("/metadata/resourceVersion", metadata["resourceVersion"])]
         stored = await store.patch_if(SECRET, name, uid=metadata["uid"], tests=tests, operations=operations)
         return str(stored["metadata"]["resourceVersion"])
@@ -192,7 +192,7 @@ def _operations(data: Mapping[str, str], changes: Mapping[str, UserEntry | None]
     if grows and size > MAX_BYTES + (0 if adds_user else _RESERVE_BYTES):
         raise TooManyUsersError("the cluster has as many users as fit: remove some that are not needed")
     if operations and not data:
-        # Somebody emptied the Secret, and the API server leaves out what is empty.
+        # The Secret was emptied, and the API server omits an empty `data`.
         operations.insert(0, {"op": "add", "path": "/data", "value": {}})
     return operations
 
@@ -210,7 +210,7 @@ async def announce_credentials(store: ClusterStore, cluster: str) -> None:
 
 
 async def _notify_brokers(store: ClusterStore, cluster: str, version: str) -> None:
-    """Let the brokers read the Secret now. What is written counts in any case, only later."""
+    """Notify the brokers to reread the Secret. If this fails, the change still takes effect, only later."""
     try:
         await annotate_state(store, cluster, ANNOTATION_USERS_VERSION, version)
     except StoreError as error:

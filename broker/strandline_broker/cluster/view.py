@@ -1,11 +1,10 @@
-"""The informer: a view of one cluster's objects that follows the store by itself.
+"""An informer: a local view of one cluster's objects that tracks the store.
 
-`ClusterCache` is the pure half: what the store said last, parsed and indexed, with the copy on disk. It does no I/O
-and knows no clock, so that tests can feed it by hand.
+`ClusterCache` is the pure part. It holds the last known objects, parsed and indexed, and serializes them for the on-disk
+copy. It uses no I/O and no clock, so tests can feed it directly.
 
-`ClusterView` keeps the cache fed: it lists, watches from there, and lists again when the history is gone, after every
-failure, and now and then for good measure. A store that is away changes nothing in the view: what was known last
-stays (invariant 3).
+`ClusterView` keeps the cache current with list and watch. It relists when the history has expired, after every failure, and
+periodically. While the store is unavailable, the view keeps the last known state (invariant 3).
 """
 
 from __future__ import annotations
@@ -81,16 +80,16 @@ _PARSERS: Final[dict[str, Any]] = {
     ACCESS_RULES: _read_access_rules,
     USER: User.from_object,
 }
-# Kinds of the on-disk copy: what a broker needs to go on serving. Topics are read only to answer admin requests.
+# The kinds that a broker needs to keep serving, which are saved on disk. Topics are needed only for admin requests.
 _SAVED_KINDS: Final = (CLUSTER, CLUSTER_STATE, PARTITION_SET, LEASE, ACCESS_RULES)
-# The on-disk copy begins with it.
+# Header of the on-disk copy.
 _MAGIC: Final = b"strandline-view 1"
 _DELETED_CLUSTER: Final = "deletedCluster"
 
-# Changes that are remembered: brokers look after each of them, or after a few that came together.
+# Length of the change history. Brokers normally consume changes after every few events.
 _CHANGES_MAX: Final = 4_096
 
-# What a Lease says beside that it was renewed.
+# All Lease fields except those that change with every renewal.
 _details: Final = operator.attrgetter(
     *(
         field.name
@@ -101,19 +100,19 @@ _details: Final = operator.attrgetter(
 
 BROKER_KINDS: Final = (LEASE, CLUSTER, CLUSTER_STATE, PARTITION_SET, ACCESS_RULES)
 CONTROLLER_KINDS: Final = (LEASE, CLUSTER, CLUSTER_STATE, PARTITION_SET, TOPIC, REBALANCE)
-# What elections do without. An API server that lacks the definition of such a kind must not stop them.
+# Elections do not need these kinds, so a missing CRD for one of them must not make the view stale.
 _OPTIONAL_KINDS: Final = frozenset({REBALANCE, ACCESS_RULES})
 
-# A watch that lasted so long, in seconds, did not fail to begin.
+# A watch that lasted at least this long is considered to have started successfully.
 _SHORT_WATCH_S: Final = 10.0
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class Change:
-    """One object appeared (`old` is None), changed, or went away (`new` is None).
+    """An object was created (`old` is None), changed, or deleted (`new` is None).
 
-    `substantial` is False when only a Lease's renewal time or a status differs. A PartitionSet that went away
-    is no order to delete data: see `ClusterState.purged_topic_ids`.
+    `substantial` is False if only a status or a Lease's renewal time differs. A deleted PartitionSet does not authorize
+    deleting data. See `ClusterState.purged_topic_ids`.
     """
 
     kind: str
@@ -124,7 +123,7 @@ class Change:
 
 
 class Changed(NamedTuple):
-    """An object that became another one in `version`, and the names of the topics that are concerned."""
+    """An object that last changed in the view's `version`, and the names of the affected topics."""
 
     version: int
     kind: str
@@ -176,21 +175,21 @@ class TopicView:
 class ClusterCache:
     """The newest known objects of one cluster.
 
-    `version` rises with every substantial change that brokers act on (all kinds but Topic): who caches
-    something made from the cluster state compares it, and asks `changed_since` what to make anew. Lookups see a topic
-    only while it is not being deleted and its slice 0 is there.
+    `version` increases with every substantial change of a kind that brokers act on. A caller that caches derived data
+    compares versions and calls `changed_since` to find out what to rebuild. Lookups return a topic only if its slice 0
+    exists and it is not being deleted.
     """
 
     def __init__(self, cluster: str) -> None:
         self.cluster_name = cluster
         self.version = 0
-        # By kind and name, in the order of their versions; and the version up to which some are missing.
+        # Recent changes by kind and name, in version order, and the newest version that was evicted from them.
         self._changed: OrderedDict[tuple[str, str], Changed] = OrderedDict()
         self._evicted_version = 0
         self._objects: dict[str, dict[str, Typed]] = {kind: {} for kind in _PARSERS}
-        # Kinds of which there was a whole list, from the store or the copy on disk.
+        # Kinds for which a complete list was loaded, from the store or from the on-disk copy.
         self._listed: set[str] = set()
-        # As stored, for the on-disk copy: JSON takes less memory than objects, and is written as it is.
+        # Encoded objects for the on-disk copy. JSON needs less memory than parsed objects and can be written directly.
         self._encoded: dict[str, dict[str, orjson.Fragment]] = {kind: {} for kind in _SAVED_KINDS}
         # The last Cluster that was seen, parsed and encoded. It outlives the object's deletion.
         self._last_cluster: tuple[Cluster, orjson.Fragment] | None = None
@@ -204,7 +203,7 @@ class ClusterCache:
         self._hidden: dict[UUID, TopicView] = {}
         self.purged_ids: frozenset[UUID] = frozenset()
         """The topic ids that `ClusterState` lists as purged."""
-        # Of all visible topics.
+        # Totals over all visible topics.
         self.partition_count = self.replica_count = 0
 
     # -- lookups --
@@ -271,7 +270,7 @@ class ClusterCache:
         return [self._hidden[one] for one in ids if one in self._hidden and one not in self.purged_ids]
 
     def is_deleted(self, topic_id: UUID) -> bool:
-        """Whether a topic is known to have been deleted: it waits for the end of its grace period, or is purged."""
+        """Whether a topic is known to be deleted, that is, in its grace period or purged."""
         return topic_id not in self._by_id and (topic_id in self._slices or topic_id in self.purged_ids)
 
     def partition(self, name: str, index: int) -> PartitionState | None:
@@ -280,35 +279,35 @@ class ClusterCache:
         return topic.partition(index) if topic is not None else None
 
     def partition_sets(self) -> Iterator[PartitionSet]:
-        """Yield every PartitionSet, those of topics that are being deleted too."""
+        """Yield every PartitionSet, including those of deleted topics."""
         for found in self._objects[PARTITION_SET].values():
             assert isinstance(found, PartitionSet)
             yield found
 
     def topic_objects(self) -> Iterator[Topic]:
-        """Yield every Topic object; none where the kind is not followed."""
+        """Yield every Topic object, or none if the kind is not watched."""
         for found in self._objects[TOPIC].values():
             assert isinstance(found, Topic)
             yield found
 
     def rebalances(self) -> Iterator[Rebalance]:
-        """Yield every Rebalance; none where the kind is not followed."""
+        """Yield every Rebalance, or none if the kind is not watched."""
         for found in self._objects[REBALANCE].values():
             assert isinstance(found, Rebalance)
             yield found
 
     def knows(self, kind: str) -> bool:
-        """Whether there was a whole list of a kind: what is missing does not exist."""
+        """Whether a complete list of the kind was loaded, so that a missing object is known not to exist."""
         return kind in self._listed
 
     def users(self) -> Iterator[User]:
-        """Yield every User; none where the kind is not followed."""
+        """Yield every User, or none if the kind is not watched."""
         for found in self._objects[USER].values():
             assert isinstance(found, User)
             yield found
 
     def access_rules(self) -> tuple[AccessRules, ...] | None:
-        """Return every AccessRules object; None while nobody has told what there is, which is not the same as none."""
+        """Return every AccessRules object, or None if they have not been listed yet. None does not mean "no rules"."""
         if not self.knows(ACCESS_RULES):
             return None
         return tuple(
@@ -318,7 +317,7 @@ class ClusterCache:
     # -- input --
 
     def replace(self, kind: str, objects: Iterable[Object]) -> list[Change]:
-        """Take over a complete list of a kind and return what differs from before."""
+        """Replace all objects of a kind with a complete list, and return the changes."""
         changes = []
         seen = set()
         self._listed.add(kind)
@@ -337,7 +336,7 @@ class ClusterCache:
         return changes
 
     def apply(self, kind: str, event: Event) -> Change | None:
-        """Take over one event of a watch and return the change, if it made one."""
+        """Apply one watch event and return the resulting change, if any."""
         if event.type is EventType.DELETED:
             return self._remove(kind, event.object["metadata"]["name"])
         return self._put(kind, event.object)
@@ -347,13 +346,13 @@ class ClusterCache:
         try:
             new: Typed = _PARSERS[kind](obj)
         except MALFORMED as error:
-            # Keep what was known: a mistake in one object must not take a topic or a broker away.
+            # Keep the last valid version, so that one malformed object does not remove a topic or a broker.
             logger.error("%s %s cannot be read and is ignored: %r", kind, name, error)
             self._malformed[kind][name] = obj["metadata"].get("uid", "")
             return None
         self._malformed[kind].pop(name, None)
         if _cluster_of(new) != self.cluster_name:
-            # Another cluster's; or one that was this cluster's, so that it must not stay.
+            # The object belongs to another cluster. Remove it in case it used to belong to this one.
             return self._remove(kind, name)
         old = self._objects[kind].get(name)
         if old is not None and old == new:
@@ -411,7 +410,7 @@ class ClusterCache:
             self._evicted_version = self._changed.popitem(last=False)[1].version
 
     def changed_since(self, version: int) -> list[Changed] | None:
-        """Return what changed after a version, the latest first; None: too much to be remembered."""
+        """Return the changes after `version`, newest first, or None if the history does not reach back that far."""
         if version < self._evicted_version:
             return None
         return list(itertools.takewhile(lambda one: one.version > version, reversed(self._changed.values())))
@@ -427,7 +426,7 @@ class ClusterCache:
     def _index_topic(self, topic_id: UUID, name: str) -> None:
         by_index = self._slices.get(topic_id, {})
         slices: list[PartitionSet] = []
-        # A slice counts only behind full ones: its partitions would otherwise have no place in the numbering.
+        # A slice is used only if all earlier slices are full, because partition numbers would otherwise have gaps.
         while len(slices) in by_index and (not slices or len(slices[-1].partitions) == SLICE_SIZE):
             slices.append(by_index[len(slices)])
         same_name = self._ids_by_name.setdefault(name, {})
@@ -458,7 +457,7 @@ class ClusterCache:
     # -- copy on disk --
 
     def to_bytes(self) -> bytes:
-        """Return everything a broker needs to go on serving without the store, checksummed (invariant 3)."""
+        """Serialize, with a checksum, everything that a broker needs to keep serving without the store (invariant 3)."""
         objects = {
             kind: list(encoded.values())
             for kind, encoded in self._encoded.items()
@@ -468,7 +467,7 @@ class ClusterCache:
         return b"%s %08x\n%s" % (_MAGIC, zlib.crc32(body), body)
 
     def changes_to_bytes(self, changes: Iterable[Changed]) -> bytes:
-        """Return what to append to an earlier `to_bytes`, so that it says what became of these objects."""
+        """Serialize the current state of the changed objects, to be appended to an earlier result of `to_bytes`."""
         objects: dict[str, list[orjson.Fragment]] = {ACCESS_RULES: []} if ACCESS_RULES in self._listed else {}
         gone: dict[str, list[str]] = {}
         for _, kind, name, _topics in changes:
@@ -492,9 +491,9 @@ class ClusterCache:
             self._last_cluster = (Cluster.from_object(obj), _encode(obj)) if obj else None
 
     def from_bytes(self, data: bytes) -> list[Change]:
-        """Fill the cache from `to_bytes`, with what was appended to it.
+        """Load the output of `to_bytes` and any appended changes.
 
-        Raises ValueError on damage, another format or another cluster's copy.
+        Raises ValueError if the data is corrupt, has another format or belongs to another cluster.
         """
         header, newline, rest = data.partition(b"\n")
         body, *lines = rest.split(b"\n")
@@ -503,14 +502,14 @@ class ClusterCache:
         saved = orjson.loads(body)
         if saved["cluster"] != self.cluster_name:
             raise ValueError(f"the saved cluster state is of {saved['cluster']}, not of {self.cluster_name}")
-        # What an older version saved has no AccessRules, and says nothing about them.
+        # A copy saved by an older version omits AccessRules, so they remain unknown.
         found = {kind: saved["objects"][kind] for kind in _SAVED_KINDS if kind in saved["objects"]}
         changes = [change for kind, objects in found.items() for change in self.replace(kind, objects)]
         self._load_deleted_cluster(saved)
         for number, line in enumerate(lines, 1):
             if line[:9] != b"%08x " % zlib.crc32(line[9:]):
                 if number == len(lines):
-                    break  # it was being written when the broker ended, so it was not used
+                    break  # a torn final write, which the broker never acted on
                 raise ValueError("what was appended to the saved cluster state is damaged")
             changes += self._apply_appended(orjson.loads(line[9:]))
         return changes
@@ -525,9 +524,9 @@ class ClusterCache:
 
 
 def _encode(obj: Object) -> orjson.Fragment:
-    """Return an object as JSON, without what Kubernetes notes of its writers."""
+    """Encode an object as JSON without its `managedFields`."""
     metadata = {key: value for key, value in obj["metadata"].items() if key != "managedFields"}
-    # Copied: what orjson returns keeps all the room that it had for writing.
+    # Copy the bytes, because orjson's result retains its whole oversized buffer.
     return orjson.Fragment(bytes(memoryview(orjson.dumps({**obj, "metadata": metadata}))))
 
 
@@ -552,9 +551,8 @@ ChangeCallback = Callable[[Change], None]
 class ClusterView(ClusterCache):
     """A `ClusterCache` that `run` keeps current.
 
-    `relist_interval_s`: how long a watch is trusted before a list confirms it. Callbacks run on the event
-    loop, one after the other, when the whole list or event is in the view; they must be quick (set a flag,
-    wake a task).
+    `relist_interval_s` is how long a watch is trusted before a list confirms it. Callbacks run in order on the event loop,
+    after the whole list or event has been applied. They must be quick, such as setting a flag or waking a task.
     """
 
     def __init__(
@@ -575,12 +573,12 @@ class ClusterView(ClusterCache):
         self._callbacks: list[ChangeCallback] = []
         self._waiters: dict[asyncio.Future[None], None] = {}
         self._fresh: set[str] = set()
-        # Event-loop time since when every kind has been listed without a failure; None while the store is
-        # away. The controller judges no broker dead before this plus one lease duration.
+        # Event-loop time since which all required kinds have been current, or None while the store is unavailable. The
+        # controller declares no broker dead until one Lease duration after this time.
         self.fresh_since: float | None = None
-        # Lists that failed since the store answered last.
+        # Consecutive failures since the last successful list.
         self.failures = 0
-        # Lists begun and done so far, by kind, and the number of lists that `refresh` wants to see done.
+        # Per kind: the number of lists started, the last one completed, and the one that `refresh` waits for.
         self._begun = dict.fromkeys(self._kinds, 0)
         self._done = dict.fromkeys(self._kinds, 0)
         self._wanted = dict.fromkeys(self._kinds, 0)
@@ -589,7 +587,7 @@ class ClusterView(ClusterCache):
         self._lease_changed_at: dict[int, float] = {}
 
     async def run(self) -> None:
-        """Follow the store until cancelled. Never raises because of the store."""
+        """Track the store until cancelled. Store failures are retried, not raised."""
         try:
             async with asyncio.TaskGroup() as group:
                 for kind in self._kinds:
@@ -599,14 +597,14 @@ class ClusterView(ClusterCache):
             self.fresh_since = None
 
     def on_change(self, callback: ChangeCallback) -> Callable[[], None]:
-        """Call `callback` with every change from now on; returns what ends that."""
+        """Register `callback` for all future changes, and return a function that unregisters it."""
         self._callbacks.append(callback)
         return lambda: self._callbacks.remove(callback)
 
     async def wait_until(
         self, predicate: Callable[[ClusterView], bool], timeout_s: float | None = None
     ) -> None:
-        """Return as soon as `predicate(view)` holds. Raises TimeoutError after `timeout_s` seconds."""
+        """Return as soon as `predicate(view)` is true. Raises TimeoutError after `timeout_s` seconds."""
         async with asyncio.timeout(timeout_s):
             while not predicate(self):
                 waiter = asyncio.get_running_loop().create_future()
@@ -621,9 +619,9 @@ class ClusterView(ClusterCache):
         await self.wait_until(lambda view: view.fresh_since is not None, timeout_s)
 
     async def refresh(self, kind: str) -> bool:
-        """List a kind anew, and go on watching from that list: a late watch must not be taken for silence.
+        """Relist a kind and restart its watch, so that a lagging watch is not mistaken for an absence of changes.
 
-        Returns True when a list that began after this call is in the view, False when the store is away.
+        Returns True once a list that started after this call has been applied, or False if the store is unavailable.
         """
         wanted = self._wanted[kind] = self._begun[kind] + 1
         watch = self._watches.get(kind)
@@ -634,10 +632,10 @@ class ClusterView(ClusterCache):
         return self._done[kind] >= wanted
 
     def stale_brokers(self) -> frozenset[int]:
-        """Return the brokers whose Leases have stood still for longer than they last, by this process's clock.
+        """Return the brokers whose Leases have not changed for a Lease duration, by this process's clock.
 
-        To show, not to decide by: whether a broker lives is for the controller to say. Nobody is silent while the store is
-        away, or before it has been watched for so long.
+        This is only informational, because the controller decides whether a broker is alive. The result is empty while the
+        store is unavailable, and for one Lease duration after it returns.
         """
         if self.fresh_since is None:
             return frozenset()
@@ -668,7 +666,7 @@ class ClusterView(ClusterCache):
                         continue
                 began = asyncio.get_running_loop().time()
                 resume = await self._watch(kind, version)
-                # A server ends a watch after some minutes even if nothing happened: no reason to look away for a while.
+                # Servers end quiet watches after a few minutes. That is normal and needs no backoff.
                 idle = resume == version and asyncio.get_running_loop().time() - began < _SHORT_WATCH_S
                 version = resume
             except Gone:
@@ -679,15 +677,14 @@ class ClusterView(ClusterCache):
                 await asyncio.sleep(max(backoff.next_s(), error.retry_after_s or 0.0))
                 continue
             if idle:
-                # A stream that ends at once, or is gone at once, again and again, must not become a busy
-                # loop.
+                # Back off, so that a watch that keeps ending immediately does not cause a busy loop.
                 with contextlib.suppress(TimeoutError):
                     await self.wait_until(lambda view: view._outdated(kind), backoff.next_s())
             else:
                 backoff.reset()
 
     async def _watch(self, kind: str, version: str) -> str | None:
-        """Apply events after `version`; return where to resume, or None when it is time to list again."""
+        """Apply the events after `version`. Return the version to resume from, or None if it is time to relist."""
         # Jitter, so that a fleet that started together does not list together.
         interval_s = self._relist_interval_s * self._rng.uniform(0.8, 1.2)
         try:
@@ -717,7 +714,7 @@ class ClusterView(ClusterCache):
         self._wake()
 
     def follows(self, kind: str) -> bool:
-        """Whether the objects of a kind are known, as of the last list and since."""
+        """Whether the kind has been listed and its watch has not failed since."""
         return kind in self._fresh
 
     def _mark_stale(self, kind: str, error: Unavailable) -> None:
@@ -745,7 +742,7 @@ class ClusterView(ClusterCache):
                 try:
                     callback(change)
                 except Exception:
-                    # One listener's bug must not blind the others.
+                    # A bug in one listener must not keep the others from being notified.
                     logger.exception("a listener failed on a change of %s %s", change.kind, change.name)
         self._wake()
 

@@ -1,1 +1,1 @@
-"""Coordinators: pure state machines of `group` and `txn`, each bound to one led partition of an internal topic."""
+"""Runs the state machines of `group` and `txn`, one for each internal topic partition that this broker leads."""

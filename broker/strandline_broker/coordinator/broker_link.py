@@ -1,4 +1,4 @@
-"""Requests of a coordinator to another broker, one after the other over a connection of its own."""
+"""Sends a coordinator's requests to another broker, one at a time over a dedicated connection."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class BrokerLink:
-    """A connection to one broker that is made when it is needed, and anew after a failure."""
+    """A connection to one broker, which is opened on demand and reopened after a failure."""
 
     def __init__(self, broker_id: int, connect: Callable[[int], Awaitable[PeerConnection]]) -> None:
         self._broker_id = broker_id
@@ -26,9 +26,9 @@ class BrokerLink:
         self._turn = asyncio.Lock()
 
     async def ask(self, key: ApiKey, version: int, body: Mapping[str, Any]) -> Any:
-        """Send a request and return the kio entity of its answer. Raises PeerError: it may have been carried out.
+        """Send a request and return the response as a kio entity. Raises PeerError, after which the outcome is unknown.
 
-        A connection that broke while it was idle is replaced, so a request may arrive twice.
+        If a reused connection fails, the request is resent on a new one, so it may arrive twice.
         """
         data = cold.encode_request_body(key, version, body)
         async with self._turn:
@@ -53,7 +53,7 @@ class BrokerLink:
         return answer
 
     def close(self) -> None:
-        """End the connection."""
+        """Close the connection."""
         if self._connection is not None:
             self._connection.close()
             self._connection = None

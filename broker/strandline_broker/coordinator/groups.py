@@ -1,6 +1,6 @@
-"""The group coordinator of one broker: finds the shard of a group, and tells all shards what concerns them all.
+"""A broker's group coordinator, which routes requests to shards and passes cluster changes to all of them.
 
-What a group is and does stands in package `group`. `GroupRoom` bounds what all groups together take of the broker's memory.
+The group logic is in the `group` package. `GroupRoom` limits the memory that all groups use together.
 
 Source: Apache Kafka 4.2, `GroupCoordinatorService`.
 """
@@ -45,7 +45,7 @@ class SnapshotSource(Protocol):
     """Snapshots of committed offsets in a bucket."""
 
     async def newest_offsets(self, partition: Partition) -> OffsetsSnapshot | None:
-        """Return the newest one of a partition of `__consumer_offsets`, None if there is none. Raises RemoteError."""
+        """Return the newest snapshot of a `__consumer_offsets` partition, or None. Raises RemoteError."""
         ...
 
 
@@ -65,7 +65,7 @@ class GroupCoordinator:
         commit_timeout_ms: int,
         snapshots: SnapshotSource | None = None,
     ) -> None:
-        """`snapshots`: those of committed offsets in the bucket, where this broker has one."""
+        """`snapshots` reads offset snapshots from the bucket, and is None if this broker has no bucket."""
         self._view = view
         self._partition_count = 0
         self._room = GroupRoom()
@@ -100,10 +100,10 @@ class GroupCoordinator:
         take_room: Callable[[GroupRoom, GroupShard], None] | None = None,
         verification: Verification | None = None,
     ) -> None:
-        """Give the group's shard an input that `ticket` wants an answer to; it may be refused instead.
+        """Run an operation on the group's shard, or fail `ticket` if the shard is unavailable or a limit is reached.
 
-        `take_room` asks for the memory that the input takes, and raises KafkaError where there is none. `verification`: for
-        what is written in a transaction, see `verify`.
+        `take_room` reserves the memory that the operation needs, or raises KafkaError. Transactional writes need the
+        `verification` from `verify`.
         """
         try:
             slot = self._slot(group_id)
@@ -115,14 +115,14 @@ class GroupCoordinator:
         self._runtime.run(slot, operation, verification)
 
     def verify(self, group_id: str, producer: ProducerEpoch, *, bumps_epoch: bool) -> Verification:
-        """Begin to ask whether a producer's transaction has the group's partition: `replica.partition.Partition.verify`.
+        """Start verifying that a producer's transaction includes the group's partition (`Partition.verify`).
 
         Raises KafkaError NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS.
         """
         return self._slot(group_id).partition.verify(*producer, bumps_epoch=bumps_epoch)
 
     def write_marker(self, index: int, marker: Marker, ticket: Ticket) -> None:
-        """End a transaction in a partition of `__consumer_offsets`; the offsets in it count from then on, or are gone."""
+        """Write a marker to a partition of `__consumer_offsets`, which commits or discards the transaction's offsets."""
         self._runtime.write_marker(index, marker, ticket)
 
     def shard(self, group_id: str) -> GroupShard:
@@ -130,19 +130,19 @@ class GroupCoordinator:
         return self._slot(group_id).machine
 
     def shards(self) -> Iterator[GroupShard]:
-        """Yield all shards, for reading. Raises KafkaError COORDINATOR_LOAD_IN_PROGRESS on the way."""
+        """Yield all shards, for reading. Raises KafkaError COORDINATOR_LOAD_IN_PROGRESS on reaching one that is loading."""
         for slot in self._runtime.led_slots():
             yield slot.machine
 
     def active_slots(self) -> list[Slot[GroupShard]]:
-        """Return the shards that serve, each with its partition and epoch."""
+        """Return the active shards, each with its partition and epoch."""
         return self._runtime.active_slots()
 
     def partition_of(self, group_id: str) -> int:
         """Return the partition of `__consumer_offsets` that a group belongs to.
 
-        The number of partitions is fixed when the topic is made. One that seems to shrink has lost slices in the cluster
-        store: no group moves because of that. Raises KafkaError(COORDINATOR_NOT_AVAILABLE) as long as there is no topic.
+        The partition count is fixed when the topic is created. A lower count means that the cluster store lost slices, and
+        is ignored so that no group moves. Raises KafkaError(COORDINATOR_NOT_AVAILABLE) until the topic exists.
         """
         topic = self._view.topic_by_name(CONSUMER_OFFSETS)
         if topic is not None and topic.partition_count > self._partition_count:
@@ -155,28 +155,28 @@ class GroupCoordinator:
         try:
             index = self.partition_of(group_id)
         except KafkaError as error:
-            # All clients look for the coordinator again then, which not all do for COORDINATOR_NOT_AVAILABLE.
+            # All clients rediscover the coordinator after NOT_COORDINATOR, but not all do after COORDINATOR_NOT_AVAILABLE.
             raise KafkaError(ErrorCode.NOT_COORDINATOR) from error
         return self._runtime.slot(index)
 
-    # -- what concerns all shards --------------------------------------------------------------------------------------
+    # -- all shards ----------------------------------------------------------------------------------------------------
 
     def reconcile(self) -> None:
-        """Load and unload shards as the roles of their partitions say; call it after every change of roles."""
+        """Load and unload shards to match partition leadership. Call this after every role change."""
         self._runtime.reconcile()
 
     def expire(self) -> None:
-        """Answer those who wait too long for a commit, and count what there is; call it a few times per second."""
+        """Time out requests that wait for a commit, and recount memory use. Call this a few times per second."""
         self._runtime.expire()
         self._room.count([slot.machine for slot in self._runtime.active_slots()])
 
     async def close(self) -> None:
-        """Stop; everybody who waits is sent to look for another coordinator."""
+        """Stop, and fail all waiting requests with NOT_COORDINATOR."""
         self._stop_listening()
         await self._runtime.close()
 
     def _on_change(self, change: Change) -> None:
-        """Forget the offsets of topics that were seen to be deleted; a PartitionSet that is merely gone says nothing."""
+        """Remove the offsets of topics that are marked as deleted. A missing PartitionSet does not prove a deletion."""
         if change.kind == CLUSTER_STATE:
             self._deleted = None
         if change.kind != PARTITION_SET:
@@ -185,13 +185,13 @@ class GroupCoordinator:
         is_deleting = isinstance(change.new, PartitionSet) and change.new.deleting
         if was_deleting != is_deleting or change.old is None or change.new is None:
             self._deleted = None
-        # Also of one that was brought back: its groups may commit again.
+        # This includes an undeleted topic, for which groups may commit again.
         if was_deleting != is_deleting and isinstance(change.new, PartitionSet):
             for slot in self._runtime.active_slots():
                 self._forget_offsets(slot, {change.new.topic_name})
 
     def _forget_offsets(self, slot: Slot[GroupShard], names: Collection[str] | None = None) -> None:
-        """Let a shard forget the offsets of deleted topics; without `names`, also what was missed while nobody led it."""
+        """Remove a shard's offsets of deleted topics. Without `names`, include deletions from before it was loaded."""
         deleted = self._deleted_topics()
         if names is not None or deleted.ids or deleted.names:
             self._runtime.run(slot, lambda shard, now_ms: shard.topics_deleted(deleted, now_ms, names))
@@ -218,21 +218,21 @@ async def _lacking(slot: Slot[GroupShard], snapshots: SnapshotSource) -> Iterabl
 
 
 def warm_up() -> None:
-    """Load what the first shard needs: 50 ms that would else stop a broker when it begins to lead. For a thread."""
+    """Import the shard's modules from a worker thread, so that the first load does not block the event loop for 50 ms."""
     importlib.import_module("strandline_broker.group.shard")
 
 
 def _new_shard(config: GroupConfig, rng: random.Random) -> GroupShard:
-    # Here, because a broker should take its first record before it pays for this import; see `warm_up`.
+    # Imported lazily to keep it off the startup path. See `warm_up`.
     from strandline_broker.group.shard import GroupShard
 
     return GroupShard(config, rng)
 
 
 MAX_MEMBER_BYTES = 1 << 20
-"""Metadata of one member; a group's record in the log, which has that of all, cannot be larger."""
+"""Limit on one member's metadata. The group record, which holds the metadata of all members, cannot be larger either."""
 MAX_METADATA_BYTES = 256 << 20
-"""Metadata of all members, and names of groups."""
+"""Limit on the metadata of all members plus the group ids."""
 MAX_MEMBERS = 100_000
 MAX_GROUPS = 100_000
 MAX_OFFSETS = 2_000_000
@@ -241,21 +241,21 @@ MAX_OFFSET_TEXT = 256 << 20
 
 
 class GroupRoom:
-    """What all shards hold of this broker's memory, and whether there is room for more.
+    """Limits the memory that all group shards of this broker use together.
 
-    Members and their metadata live in memory for as long as they are in a group, committed offsets for days. Both are
-    counted a few times per second, and what was let in since is added; so a limit may be passed by what a fraction of a
-    second brings. A member or offset that is there may always be renewed: at the limit, groups at work go on.
+    Members stay in memory while they are in a group, and committed offsets stay for days. Usage is recounted periodically,
+    and admissions are added in between, so the limits are approximate. Existing members and offsets can always be renewed,
+    so running groups keep working at the limit.
     """
 
     def __init__(self) -> None:
-        # Members and bytes of each shard, as they were counted last, with those let in since.
+        # (members, bytes) of each shard at its last count, plus later admissions.
         self._members: dict[GroupShard, tuple[int, int]] = {}
         self._to_count: deque[GroupShard] = deque()
         self._groups = self._offsets = self._text = 0
 
     def count(self, shards: Collection[GroupShard]) -> None:
-        """Count groups and offsets of all shards that serve, and the members of one; call it a few times per second."""
+        """Recount the groups and offsets of all shards, and the members of one. Call this a few times per second."""
         self._groups = sum(shard.group_count for shard in shards)
         self._offsets = sum(shard.offset_count for shard in shards)
         self._text = sum(shard.offset_text for shard in shards)
@@ -267,7 +267,7 @@ class GroupRoom:
             self._members[shard] = shard.count_members()
 
     def take_member(self, shard: GroupShard, join: JoinRequest) -> None:
-        """Let a member join with its metadata. Raises KafkaError MESSAGE_TOO_LARGE, GROUP_MAX_SIZE_REACHED."""
+        """Reserve memory for a joining member. Raises KafkaError MESSAGE_TOO_LARGE, GROUP_MAX_SIZE_REACHED."""
         size = _size(join.protocols)
         if size > MAX_MEMBER_BYTES:
             raise LimitReached(
@@ -294,12 +294,12 @@ class GroupRoom:
         self._members[shard] = members + (held is None), total + size + len(join.group_id)
 
     def take_offsets(self, shard: GroupShard, commit: CommitRequest) -> None:
-        """Let offsets be committed. Raises KafkaError(INVALID_COMMIT_OFFSET_SIZE), at which clients give up."""
+        """Reserve memory for a commit. Raises KafkaError(INVALID_COMMIT_OFFSET_SIZE), which clients do not retry."""
         count = sum(len(topic.partitions) for topic in commit.topics)
         text = sum(len(part.metadata or "") for topic in commit.topics for part in topic.partitions)
         is_new = not shard.has_group(commit.group_id)
         if self._offsets + count > MAX_OFFSETS or self._text + text > MAX_OFFSET_TEXT:
-            count, text = shard.growth_by(commit)  # most commits only renew what there is
+            count, text = shard.growth_by(commit)  # most commits only overwrite existing offsets
         if (
             (count > 0 and self._offsets + count > MAX_OFFSETS)
             or (text > 0 and self._text + text > MAX_OFFSET_TEXT)

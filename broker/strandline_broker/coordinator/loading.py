@@ -1,14 +1,13 @@
-"""From the log of an internal topic's partition to the state machine over it, without stopping the event loop.
+"""Loads a coordinator's state machine from its partition's log without blocking the event loop.
 
-*Replaying.* Reads happen in a thread; decoding and replaying happen in the loop's thread, in slices of two milliseconds:
-in a thread they would hold the interpreter for five milliseconds at a time. The garbage collector rests meanwhile: each
-of its full rounds would look at everything loaded so far, and take longer than ten slices; afterwards it leaves what
-stays alone.
+*Replay.* A worker thread reads the log. Decoding and replay run on the event loop in slices of 2 ms, because a thread would
+hold the GIL for 5 ms at a time. The garbage collector is paused meanwhile, because each full collection would scan
+everything loaded so far and take longer than ten slices. After a large load, the loaded objects are frozen.
 
-*Recovering.* The offsets topic is compacted and in no bucket; what is there of it are snapshots of committed offsets
-(design section 7.1). A restored partition begins with an empty log, so before its shard serves, the newest snapshot is
-appended to the log as what it was once, commits of offsets. What the log has already is newer: it was committed after an
-earlier recovery of which the cluster store has not heard.
+*Recovery.* The offsets topic is compacted and not tiered, so the bucket holds only snapshots of committed offsets (design
+section 7.1). A restored partition starts with an empty log, and the newest snapshot is appended as offset commits before
+the shard serves requests. Offsets already in the log are newer, because they were committed after an earlier recovery that
+the cluster store did not record.
 
 Source: Apache Kafka 4.2, `CoordinatorLoaderImpl`.
 """
@@ -55,9 +54,9 @@ KeyValue: TypeAlias = tuple[bytes, bytes]
 
 SLICE_S = 0.002
 CHUNK_BYTES = 1 << 20
-# Records between two looks at the clock.
+# Records between two clock checks.
 _STRIDE = 16
-# From here on a full round of the collector would be felt.
+# From this many records on, a full garbage collection would cause a noticeable pause.
 _MANY_RECORDS = 10_000
 
 
@@ -68,9 +67,9 @@ async def replay_log(
     run_blocking: Callable[[Callable[[], object]], Awaitable[object]],
     wanted: Callable[[], bool],
 ) -> int:
-    """Replay everything up to the log end as it is now; return the number of records.
+    """Replay the log up to its current end, and return the number of records.
 
-    Ends early when `wanted()` is false after a pause. Raises KafkaError, OSError, ValueError (bytes that make no sense).
+    Stops early if `wanted()` is false after a pause. Raises KafkaError, OSError, and ValueError for a malformed record.
     """
     pause = _Pause()
     offset, end = log.start_offset, log.end_offset
@@ -124,7 +123,7 @@ async def _replay_batch(
 
 
 class _Pause:
-    """Gives the loop to others whenever a slice is used up."""
+    """Yields to the event loop whenever a time slice is used up."""
 
     __slots__ = ("_end", "_loop", "records")
 
@@ -140,16 +139,16 @@ class _Pause:
         return self.records % _STRIDE == 0 and self._loop.time() >= self._end
 
     async def take(self) -> None:
-        """Let everybody else have a turn."""
+        """Yield to the event loop and start a new slice."""
         await asyncio.sleep(0)
         self._end = self._loop.time() + SLICE_S
 
 
 class Recoveries(Generic[M]):
-    """The recoveries of one runtime's slots; each is a task, and gives the loop to others after every batch.
+    """Recovers the slots of one runtime from the bucket. Each recovery is a task that yields after every batch.
 
-    `lacking` reads what the bucket has for a slot and returns what of it the shard lacks, which is looked for while others
-    are appended; it raises RemoteError.
+    `lacking` reads a slot's snapshot and returns the records that the shard lacks, which may be computed lazily. It raises
+    RemoteError.
     """
 
     def __init__(
@@ -168,14 +167,14 @@ class Recoveries(Generic[M]):
         self._tasks: dict[Slot[M], asyncio.Task[None]] = {}
 
     def begin(self, slot: Slot[M], done: Callable[[], None], failed: Callable[[Exception], None]) -> None:
-        """Append what a slot's log lacks, and call one of the two, unless cancelled.
+        """Append the records that a slot's log lacks, then call `done` or `failed`, unless the recovery is cancelled.
 
-        As long as the bucket is away, or the log takes nothing, that is tried again, for as long as the slot is loading.
+        Bucket and append errors are retried for as long as the slot is loading.
         """
         self._tasks[slot] = self._loop.create_task(self._recover(slot, done, failed))
 
     def cancel(self, slot: Slot[M]) -> None:
-        """Do no more for a slot."""
+        """Cancel a slot's recovery."""
         task = self._tasks.pop(slot, None)
         if task is not None:
             task.cancel()
@@ -210,7 +209,7 @@ class Recoveries(Generic[M]):
             done()
 
     async def _append_lacking(self, slot: Slot[M]) -> None:
-        """Append all that is lacking. Raises RemoteError, KafkaError: then some of it may be, and lacks no more."""
+        """Append the missing records. Raises RemoteError or KafkaError, and a retry then skips those already appended."""
         partition = slot.partition
         count = 0
         for group in batches(await self._lacking(slot)):
@@ -224,7 +223,7 @@ class Recoveries(Generic[M]):
 
 
 class _Waiter:
-    """The `AppendWaiter` of one batch. Only whether it could be written matters; that it is committed shows otherwise."""
+    """The `AppendWaiter` of one batch. It records only write errors, because the runtime awaits the high watermark."""
 
     acks = -1
     patient = True
@@ -240,7 +239,7 @@ class _Waiter:
 
 
 def batches(records: Iterable[KeyValue]) -> Iterator[Sequence[KeyValue]]:
-    """Yield the records in groups that make a batch each: of BATCH_RECORDS, and about BATCH_BYTES, at most."""
+    """Split records into batches of at most BATCH_RECORDS records and about BATCH_BYTES bytes."""
     group: list[KeyValue] = []
     size = 0
     for key, value in records:
@@ -255,9 +254,9 @@ def batches(records: Iterable[KeyValue]) -> Iterator[Sequence[KeyValue]]:
 
 
 def append_and_replay(slot: Slot[M], records: Sequence[KeyValue], now_ms: int) -> bool:
-    """Append one batch in the slot's epoch and let the shard have it; return whether the log wants a sync.
+    """Append one batch in the slot's epoch and replay it into the shard. Return whether the log needs a sync.
 
-    Raises KafkaError: nothing was appended then.
+    Raises KafkaError if the batch was not appended.
     """
     batch = bytearray(build_batch([Record(timestamp=now_ms, key=key, value=value) for key, value in records]))
     waiter = _Waiter()

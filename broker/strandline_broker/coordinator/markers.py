@@ -1,12 +1,12 @@
-"""Markers of decided transactions on their way to the leaders of all partitions, until each of them has confirmed.
+"""Delivers the markers of decided transactions to the partition leaders, retrying until each is confirmed.
 
-    decided ──▶ waits for its leader's turn ──asked──▶ confirmed, or the topic was purged: reported to the shard
-                     ▲                          └──▶ refused, no answer, no leader: again after `RETRY_S`
+    decided ──▶ queued for the leader ───────sent────▶ confirmed, or the topic was purged: reported to the shard
+                     ▲                          └──▶ rejected, timed out, or no leader: retried after `RETRY_S`
                      └──────────────────────────────────────────┘
 
-One task for each broker that leads such partitions sends what has gathered for it in one request, `MAX_PARTITIONS` at a
-time. Nothing is given up: an outcome that some partitions show and others never get would be half a transaction. It ends
-only with the shard that decided, whose successor goes on from the log.
+One task per destination broker sends the queued markers, up to `MAX_PARTITIONS` per request. There is no retry limit,
+because an outcome that reaches only some partitions would break atomicity. Delivery stops only when the shard is unloaded,
+and the next coordinator then resumes it from the log.
 
 Markers are addressed by topic id and also go to hidden partitions. A partition that was recorded without a topic id gets
 one marker for each topic that has its name. A partition is skipped only if it was purged (`coordinator.purged`).
@@ -48,19 +48,19 @@ logger = logging.getLogger(__name__)
 
 RETRY_S: Final = 0.1
 ANSWER_S: Final = 5.0
-"""So long a broker has to confirm; then its markers go to whoever leads by that time."""
+"""Timeout of one request. Its markers are then resent to the current leaders."""
 MAX_PARTITIONS: Final = 2_000
 """Markers in one request."""
 _VERSION = 2
-#: The partition knows of a later transaction of this producer, so the one that the marker ends is over there.
+#: With these errors the partition has seen a newer producer or coordinator epoch, so the marker is not retried.
 _OVER = (ErrorCode.INVALID_PRODUCER_EPOCH, ErrorCode.TRANSACTION_COORDINATOR_FENCED)
 
 WriteMarker: TypeAlias = "Callable[[TxnPartition, Marker, Ticket], None]"
-"""Writes a marker into a partition that this broker leads; the ticket hears how that ended."""
+"""Writes a marker to a partition that this broker leads, and completes the ticket with the outcome."""
 
 
 class Job(NamedTuple):
-    """A decision of `owner`, which is told of its partitions, and the marker that each of them gets."""
+    """A decision, the marker for its partitions, and the `owner` to which confirmations are reported."""
 
     owner: Hashable
     decision: Decision
@@ -91,11 +91,11 @@ class _Local:
         self._done: Callable[[ErrorCode], None] | None = done
 
     def answer(self, _body: Body) -> None:
-        """Take note that the marker is committed."""
+        """Report that the marker is committed."""
         self.refuse(ErrorCode.NONE)
 
     def refuse(self, code: ErrorCode) -> None:
-        """Take note of the outcome; does nothing the second time."""
+        """Report the outcome. Later calls have no effect."""
         done, self._done = self._done, None
         if done is not None:
             done(code)
@@ -130,7 +130,7 @@ class MarkerWriter:
         self._clock = clock
 
     def write(self, target: TxnPartition, marker: Marker, ticket: Ticket) -> None:
-        """End a transaction in one partition; `ticket` hears when that is committed, or why not."""
+        """Write a marker to one partition. `ticket` is completed when the marker is committed or has failed."""
         key, index = target.topic_id.bytes if target.has_id else target.topic, target.partition
         if target.topic == CONSUMER_OFFSETS:
             self._groups.write_marker(index, marker, ticket)
@@ -149,7 +149,7 @@ class MarkerWriter:
 
 
 class MarkerSender:
-    """The markers that coordinators of one broker have decided and that are not confirmed yet."""
+    """Sends the markers of this broker's transaction coordinator and tracks them until they are confirmed."""
 
     def __init__(
         self,
@@ -162,7 +162,7 @@ class MarkerSender:
         confirmed: Callable[[Job, Iterable[TxnPartition]], None],
         loop: asyncio.AbstractEventLoop,
     ) -> None:
-        """Send nothing yet. `confirmed` hears which partitions of a job need no marker any more."""
+        """Create an idle sender. It calls `confirmed` with the partitions of a job that no longer need a marker."""
         self._own_id = own_id
         self._view = view
         self._purged = purged
@@ -182,11 +182,11 @@ class MarkerSender:
 
     @property
     def waiting(self) -> int:
-        """Number of markers that no request has taken yet."""
+        """Number of markers that are queued or waiting for a retry."""
         return len(self._again) + sum(map(len, self._queues.values()))
 
     def send(self, owner: Hashable, coordinator_epoch: int, decision: Decision) -> None:
-        """Bring a decision to all its partitions, until `forget(owner)`."""
+        """Deliver a decision to all its partitions, retrying until `forget(owner)` is called."""
         producer_id, epoch = decision.producer
         marker = Marker(
             producer_id, epoch, coordinator_epoch, decision.committed, decision.transaction_version
@@ -196,11 +196,11 @@ class MarkerSender:
         self._dispatch([_Delivery(job, partition) for partition in sorted(decision.partitions)])
 
     def forget(self, owner: Hashable) -> None:
-        """Send nothing more for an owner."""
+        """Stop delivering an owner's markers."""
         self._owners.pop(owner, None)
 
     async def close(self) -> None:
-        """End everything."""
+        """Cancel all deliveries and close the connections."""
         self._owners.clear()
         if self._retry is not None:
             self._retry.cancel()
@@ -212,7 +212,7 @@ class MarkerSender:
         for link in self._links.values():
             link.close()
 
-    # -- where to ------------------------------------------------------------------------------------------------------
+    # -- routing -------------------------------------------------------------------------------------------------------
 
     def _dispatch(self, deliveries: Iterable[_Delivery]) -> None:
         """Queue each marker for its leader, or retry later if there is none. Report those that are finished."""
@@ -273,7 +273,7 @@ class MarkerSender:
 
     def _write_here(self, attempt: _Attempt) -> None:
         def done(code: ErrorCode) -> None:
-            # In a turn of its own: the partition, or a shard, is in the middle of a change.
+            # Deferred, because the partition or a shard is in the middle of a change.
             self._loop.call_soon(self._settle, [(attempt, code)])
 
         self._write(attempt.target, attempt.delivery.job.marker, _Local(done))
@@ -291,7 +291,7 @@ class MarkerSender:
     # -- sending -------------------------------------------------------------------------------------------------------
 
     async def _send_to(self, leader: int) -> None:
-        """Send what is queued for a broker; ends when that was all."""
+        """Send a broker's queued markers until the queue is empty."""
         queue = self._queues[leader]
         link = self._links.setdefault(leader, BrokerLink(leader, self._connect))
         try:
@@ -314,7 +314,7 @@ class MarkerSender:
                     self._later(attempt.delivery for attempt in attempts)
                     continue
                 except Exception:
-                    # A bug of ours must not leave half a transaction behind.
+                    # Retry even after a bug, so that no transaction is left partly complete.
                     logger.exception("sending markers to broker %d failed", leader)
                     self._later(attempt.delivery for attempt in attempts)
                     continue

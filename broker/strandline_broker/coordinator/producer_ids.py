@@ -1,9 +1,9 @@
-"""Producer ids, which no two producers of a cluster ever share.
+"""Allocates producer ids that are unique within a cluster.
 
-Brokers take them from ClusterState in blocks of 1,000, by compare-and-swap. A broker has one block in use, and one in
-reserve for when the cluster store is away. The block in use lives in memory only: what is left of it at a restart is
-never given out, so no id is given out twice. The reserve lives on disk; taking it into use is recorded there first. A
-block whose allocation was interrupted is simply never used.
+Brokers claim blocks of 1,000 ids from the ClusterState by compare-and-swap. Each broker has one active block, and one in
+reserve in case the cluster store is unavailable. The active block is kept only in memory, so a restart discards its
+remainder and never reuses an id. The reserve is stored on disk, and is cleared there before it becomes active. A block
+whose allocation was interrupted is never used.
 
 Source: KIP-730.
 """
@@ -36,7 +36,7 @@ RESERVE_FILE = "producer-id-reserve.json"
 
 
 def next_block(state: ClusterState) -> range:
-    """Return the ids of the block that comes next. Raises OverflowError when int64 has no more."""
+    """Return the ids of the next block. Raises OverflowError if they would exceed int64."""
     first = state.next_producer_id_block * BLOCK_SIZE
     if first + BLOCK_SIZE - 1 > _MAX_ID:
         raise OverflowError("all producer ids have been given out")
@@ -44,10 +44,10 @@ def next_block(state: ClusterState) -> range:
 
 
 async def allocate_block(store: ClusterStore, cluster: str, *, rng: random.Random | None = None) -> range:
-    """Take the next block of producer ids of `cluster` and return it: nobody else gets these ids.
+    """Claim the cluster's next block of producer ids and return it.
 
-    Never creates a missing ClusterState: a fresh one would give out the same ids again. Raises NotFound then,
-    and Unavailable when the store is away or too many brokers allocate at once.
+    Raises NotFound if the ClusterState is missing, because creating a new one would reuse ids. Raises Unavailable if the
+    store is unreachable or too many brokers allocate at once.
     """
     name = cluster_state_name(cluster)
 
@@ -90,7 +90,7 @@ class ProducerIds:
         self._refilling: asyncio.Task[None] | None = None
 
     async def allocate(self) -> int:
-        """Return an id that nobody got before. Raises KafkaError(COORDINATOR_LOAD_IN_PROGRESS) while none can be had."""
+        """Return an unused producer id. Raises KafkaError(COORDINATOR_LOAD_IN_PROGRESS) if none is available."""
         async with self._lock:
             if not self._block:
                 await self._next_block()
@@ -101,7 +101,7 @@ class ProducerIds:
         return producer_id
 
     async def refill(self) -> None:
-        """Take a block into reserve if there is none; tries once, the next allocation tries again."""
+        """Try once to claim a reserve block if there is none. After a failure, the next allocation tries again."""
         if self._reserve:
             return
         try:
@@ -113,7 +113,7 @@ class ProducerIds:
         self._reserve = block
 
     async def close(self) -> None:
-        """End a refill that is under way."""
+        """Cancel a running refill."""
         if self._refilling is not None:
             self._refilling.cancel()
             await asyncio.gather(self._refilling, return_exceptions=True)

@@ -1,20 +1,20 @@
-"""Runs the shards of one internal topic: loads, unloads, appends, keeps time, and sends answers.
+"""Runs the shards of one internal topic: loads and unloads them, appends their records, fires timers and responds.
 
     leader of a partition, epoch e ──▶ LOADING ──log end replayed, high watermark there──▶ ACTIVE
               │                │         └──cannot be read──▶ FAILED ──after a while──▶ LOADING
-              │                └ what only the bucket has is appended first, where the partition is recovering
-              └── epoch over, or its log failed: unloaded; everybody who waits is told NOT_COORDINATOR
+              │                └ a recovering partition first appends the offsets from the bucket
+              └── epoch over, or its log failed: unloaded; waiting requests get NOT_COORDINATOR
 
-A shard decides, the runtime does: records become one batch, appended in the shard's epoch; answers that depend on them
-leave when the high watermark has passed them. All methods run on the event loop's thread. Level-triggered: `reconcile`
-compares the roles of the partitions with the slots; in between, a slot whose epoch is over refuses to act.
+A shard makes the decisions and the runtime executes them. The records of one input become one batch, appended in the
+shard's epoch, and dependent responses are sent once the high watermark passes it. All methods run on the event loop.
+`reconcile` is level-triggered and compares partition roles with the slots. Between calls, a slot whose epoch has ended
+rejects all input.
 
-A topic whose shards write for transactions gets the markers of those through `write_marker`, so that a shard hears of the
-end of a transaction in the order of its log.
+Transaction markers for the topic go through `write_marker`, so that a shard sees the end of a transaction in log order.
 
-Many timers stand behind one `loop.call_at`. Every heartbeat extends a session, so setting a timer again must be cheap: a
-later deadline only overwrites a number, and the entry in the heap is moved when it comes up. Timers belong to a shard and
-go with it. Not more than a few milliseconds of them fire in one turn of the loop.
+All timers share one `loop.call_at`. Every heartbeat extends a session, so postponing a timer must be cheap: it only
+overwrites the deadline, and the heap entry is moved when it reaches the top. Timers are cancelled with their shard, and run
+for at most a few milliseconds per loop iteration.
 
 Source: Apache Kafka 4.2, `CoordinatorRuntime`.
 """
@@ -71,11 +71,10 @@ class CoordinatorRuntime(Generic[M]):
         on_unloaded: Callable[[Slot[M]], None] = lambda _: None,
         recoveries: Recoveries[M] | None = None,
     ) -> None:
-        """`make` returns an empty shard. `on_active` is told of each shard that begins to serve, `on_unloaded` of its end.
+        """`make` returns an empty shard. `on_active` and `on_unloaded` are called when a shard starts and stops serving.
 
-        `on_decided` takes the transactions whose markers are to be written.
-
-        `recoveries`: where this broker has a bucket, what partitions that are recovering take from it.
+        `on_decided` receives the transactions whose markers must be written. `recoveries` restores recovering partitions
+        from the bucket, and is None if this broker has no bucket.
         """
         self._recoveries = recoveries
         self._topic = topic
@@ -88,7 +87,7 @@ class CoordinatorRuntime(Generic[M]):
         self._on_active = on_active
         self._on_decided = on_decided
         self._on_unloaded = on_unloaded
-        # Whoever joins and leaves again and again writes the log.
+        # Rate-limited, because a client that keeps joining and leaving could flood the log.
         self._notes = RateLimitedLog(logger, loop.time, burst=1_000, lines_per_s=10)
         self._slots: dict[int, Slot[M]] = {}
         self._timers = Timers(loop, self._on_timer)
@@ -101,7 +100,7 @@ class CoordinatorRuntime(Generic[M]):
     # -- lookups -------------------------------------------------------------------------------------------------------
 
     def slot(self, index: int) -> Slot[M]:
-        """Return the slot of a partition that serves. Raises KafkaError NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS."""
+        """Return a partition's active slot. Raises KafkaError NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS."""
         slot = self._slots.get(index)
         if slot is None or not slot.leading or slot.phase is Phase.FAILED or slot.broken:
             raise KafkaError(ErrorCode.NOT_COORDINATOR)
@@ -110,7 +109,7 @@ class CoordinatorRuntime(Generic[M]):
         return slot
 
     def led_slots(self) -> Iterator[Slot[M]]:
-        """Yield all slots in which this broker leads. Raises KafkaError COORDINATOR_LOAD_IN_PROGRESS on the way."""
+        """Yield the slots that this broker leads. Raises KafkaError COORDINATOR_LOAD_IN_PROGRESS at one that is loading."""
         for index in sorted(self._slots):
             try:
                 yield self.slot(index)
@@ -119,7 +118,7 @@ class CoordinatorRuntime(Generic[M]):
                     raise
 
     def active_slots(self) -> list[Slot[M]]:
-        """Return the slots that serve; the others miss nothing, `on_active` tells of each when it begins."""
+        """Return the active slots. The others are passed to `on_active` when they become active."""
         return [slot for slot in self._slots.values() if slot.phase is Phase.ACTIVE and slot.leading]
 
     # -- inputs --------------------------------------------------------------------------------------------------------
@@ -130,10 +129,10 @@ class CoordinatorRuntime(Generic[M]):
         operation: Callable[[M, int], Effects],
         verification: Verification | None = None,
     ) -> None:
-        """Give a shard one input and carry out what it wants.
+        """Pass one input to a shard and execute its effects.
 
-        What it writes for a transaction needs the `verification` that the partition gave before the coordinator of the
-        transaction was asked.
+        A transactional write needs the `verification` that the partition issued before the request to the transaction
+        coordinator.
         """
         self._carry_out(slot, operation(slot.machine, self._clock.now_ms()), verification)
 
@@ -170,7 +169,7 @@ class CoordinatorRuntime(Generic[M]):
     # -- appends -------------------------------------------------------------------------------------------------------
 
     def _append(self, slot: Slot[M], effects: Effects, verification: Verification | None) -> Effects | None:
-        """Write the records; return what the shard says if they are refused at once."""
+        """Append the records. If they are rejected immediately, return the shard's effects for that failure."""
         partition = slot.partition
         append = PendingBatch(
             slot,
@@ -202,9 +201,9 @@ class CoordinatorRuntime(Generic[M]):
         return None
 
     def write_marker(self, index: int, marker: Marker, ticket: Ticket) -> None:
-        """End a transaction in a partition of this topic; `ticket` hears when that is committed.
+        """Write a marker to a partition of this topic, and complete `ticket` when it is committed.
 
-        It is refused with NOT_LEADER_OR_FOLLOWER, too, while the shard is not there to take note.
+        The ticket also fails with NOT_LEADER_OR_FOLLOWER while the shard is not active.
         """
         row: list[object] = [index, 0, -1, -1, -1]
         try:
@@ -227,7 +226,7 @@ class CoordinatorRuntime(Generic[M]):
     def _commit(self, append: PendingBatch[M]) -> None:
         append.slot.appends.append(append)
         partition = append.slot.partition
-        # At once: staged batches must never outlive this turn, in which the partition's role cannot change.
+        # Commit now, because the partition's role may change after this loop iteration.
         if partition.commit():
             partition.log.sync_soon()
 
@@ -238,14 +237,14 @@ class CoordinatorRuntime(Generic[M]):
             self._loop.call_soon(self._settle)
 
     def _settle(self) -> None:
-        """Tell the shards what became of their appends, in order."""
+        """Report the outcomes of appends to their shards, in order."""
         self._settling = False
         slots, self._settle_again = self._settle_again, {}
         for slot in slots:
             if slot.phase is not Phase.ACTIVE:
                 continue
             if not slot.leading or slot.broken:
-                self._unload(slot)  # in another epoch nothing that it believes needs to be true
+                self._unload(slot)  # its state may no longer match the log
                 continue
             try:
                 self._settle_slot(slot)
@@ -279,9 +278,9 @@ class CoordinatorRuntime(Generic[M]):
                 ticket.refuse(append.error)
 
     def expire(self) -> None:
-        """Answer those whose records take too long to be committed; the outcome is unknown to them.
+        """Fail the requests whose records were not committed in time. Call this a few times per second.
 
-        Call it a few times per second. Retriable for all clients: they look for the coordinator again.
+        The outcome is unknown to the client, which rediscovers the coordinator and retries.
         """
         now = self._loop.time()
         for slot in self._slots.values():
@@ -294,7 +293,7 @@ class CoordinatorRuntime(Generic[M]):
     # -- loading and unloading -----------------------------------------------------------------------------------------
 
     def reconcile(self) -> None:
-        """Load what this broker leads now, unload what it does not; call it after every change of roles."""
+        """Load and unload shards to match partition leadership. Call this after every role change."""
         if self._closed:
             return
         served = self._replicas.by_key.get(self._topic)
@@ -320,7 +319,7 @@ class CoordinatorRuntime(Generic[M]):
             self._loader = self._loop.create_task(self._load_all())
 
     async def _load_all(self) -> None:
-        """Load one after the other, small logs first: most groups are back at once."""
+        """Load the shards one at a time, smallest log first, so that most become available quickly."""
         while self._to_load:
             slot = min(self._to_load, key=lambda s: s.partition.log.size_bytes)
             self._to_load.remove(slot)
@@ -354,7 +353,7 @@ class CoordinatorRuntime(Generic[M]):
             self._read(slot, end)
 
     def _read(self, slot: Slot[M], end: int) -> None:
-        """Go on with what only the bucket has, if that is missing."""
+        """Continue after the replay, first recovering offsets from the bucket if the partition needs that."""
         partition = slot.partition
         if partition.recovery is not Recovery.OFFSETS or self._recoveries is None:
             self._replayed(slot, end)
@@ -407,7 +406,7 @@ class CoordinatorRuntime(Generic[M]):
         slot.appends.clear()
 
     async def close(self) -> None:
-        """Stop: everybody who waits is sent to look for another coordinator."""
+        """Stop, and fail all waiting requests so that clients rediscover the coordinator."""
         self._closed = True
         loader = self._loader
         if loader is not None:
@@ -437,7 +436,7 @@ class _HighWatermark:
 
 
 class _Timer:
-    """One timer: when it fires, and where its entry in the heap stands."""
+    """A timer's deadline and payload, and the number of its current heap entry."""
 
     __slots__ = ("at", "entry", "payload")
 
@@ -486,7 +485,7 @@ class Timers:
             timers[key] = self._push(owner, key, at, payload)
 
     def cancel(self, owner: Hashable, key: Hashable) -> None:
-        """Let a timer not fire; not an error if it is not set."""
+        """Cancel a timer if it is set."""
         timers = self._owners.get(owner)
         if timers is not None and timers.pop(key, None) is not None:
             self._count -= 1
@@ -516,7 +515,7 @@ class Timers:
         return timer
 
     def _compact(self) -> None:
-        """Forget the entries of timers that were cancelled or moved forward."""
+        """Drop the heap entries of timers that were cancelled or moved to an earlier time."""
         self._heap = [entry for entry in self._heap if self._current(entry) is not None]
         heapq.heapify(self._heap)
 
@@ -549,7 +548,7 @@ class Timers:
             try:
                 self._fire(entry.owner, entry.key, timer.payload)
             except Exception:
-                # A bug behind one timer must not stop all others.
+                # A bug in one timer's callback must not stop the others.
                 logger.exception("timer %r failed", entry.key)
             heap = self._heap
         if heap and self._handle is None:

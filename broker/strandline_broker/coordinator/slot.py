@@ -1,4 +1,4 @@
-"""One led partition of an internal topic with its shard, and the appends of that shard that are under way."""
+"""Binds a shard to an internal topic partition that this broker leads, and tracks the shard's pending appends."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ M = TypeVar("M", bound=StateMachine)
 
 
 class Phase(Enum):
-    """Where a slot stands: LOADING -> ACTIVE, or LOADING -> FAILED -> (later) a new slot; any -> CLOSED."""
+    """A slot's phase: LOADING -> ACTIVE, or LOADING -> FAILED -> (later) a new slot; any -> CLOSED."""
 
     LOADING = "loading"
     ACTIVE = "active"
@@ -40,7 +40,7 @@ class Slot(Generic[M]):
         self.phase = Phase.LOADING
         self.appends: deque[PendingBatch[M]] = deque()
         self.broken = False
-        """The log failed under it: what the shard holds may be more than what the log will have."""
+        """True if the log failed, so the shard may hold state that the log lacks."""
         self.retry_at = 0.0
 
     @property
@@ -51,13 +51,13 @@ class Slot(Generic[M]):
 
     @property
     def settled_through(self) -> int:
-        """The offset below which the machine of an active slot has taken note of everything that is committed."""
+        """The offset below which an active slot's state machine has applied every committed record."""
         stable = self.partition.last_stable_offset
         return min(self.appends[0].base_offset, stable) if self.appends else stable
 
 
 class PendingBatch(Generic[M]):
-    """One batch of a shard on its way to being committed; the `replica.partition.AppendWaiter` of that batch."""
+    """An uncommitted batch of a shard, and the `replica.partition.AppendWaiter` of that batch."""
 
     __slots__ = (
         "_settled",
@@ -93,7 +93,10 @@ class PendingBatch(Generic[M]):
         self._settled = on_settled
 
     def partition_done(self, row: list[object]) -> None:
-        """Note the outcome; it is acted on in a turn of its own, because the partition is in the middle of a change."""
+        """Record the outcome.
+
+        It is handled in a later loop iteration, because the partition is in the middle of a change.
+        """
         error = row[ROW_ERROR]
         assert isinstance(error, int)
         self.error = ErrorCode(error)

@@ -1,7 +1,8 @@
-"""Asks the coordinator of a transactional id whether partitions belong to its open transaction (KIP-890).
+"""Checks with the transaction coordinator that partitions belong to a producer's open transaction (KIP-890).
 
-Every first batch of a transaction in a partition waits for this. So what gathers for one coordinator while it is being
-asked goes out together, in one request; a coordinator on this broker is asked without one. At most `MAX_WAITING` wait.
+A transaction's first batch in each partition waits for this check. Checks that queue up while a request to the same
+coordinator is in flight are batched into the next request. A local coordinator is called directly. At most `MAX_WAITING`
+checks may wait.
 
 Source: Apache Kafka 4.2, `AddPartitionsToTxnManager`, `ReplicaManager.handleProduceAppend`.
 """
@@ -36,7 +37,7 @@ _VERSION = 5
 
 
 class _Question:
-    """What one Produce or TxnOffsetCommit wants to know."""
+    """The pending check of one Produce or TxnOffsetCommit request."""
 
     __slots__ = ("add", "answer", "partitions", "producer", "transactional_id")
 
@@ -56,7 +57,7 @@ class _Question:
         self.answer = answer
 
     def settle(self, codes: Codes | ErrorCode) -> None:
-        """Answer, unless nobody waits any more."""
+        """Complete the check, unless its caller has stopped waiting."""
         if isinstance(codes, ErrorCode):
             codes = dict.fromkeys(self.partitions, codes)
         if not self.answer.done():
@@ -103,7 +104,7 @@ class CoordinatorGate:
             self._waiting -= 1
 
     async def close(self) -> None:
-        """End all questions."""
+        """Cancel all pending checks and close the connections."""
         tasks = list(self._tasks.values())
         for task in tasks:
             task.cancel()
@@ -141,7 +142,7 @@ class CoordinatorGate:
         return {partition: codes[key] for partition, key in zip(partitions, sent, strict=True)}
 
     async def _ask_broker(self, coordinator: int) -> None:
-        """Ask what is queued for a broker; ends when that was all."""
+        """Send a broker's queued checks until the queue is empty."""
         queue = self._queues[coordinator]
         link = self._links.setdefault(coordinator, BrokerLink(coordinator, self._connect))
         asked: list[_Question] = []
@@ -163,13 +164,13 @@ class CoordinatorGate:
 
 
 def _take(queue: deque[_Question]) -> list[_Question]:
-    """Take what fits into one request, whose answer names each transactional id once."""
+    """Dequeue the checks for one request, at most one per transactional id because the response is keyed by that id."""
     taken: dict[str, _Question] = {}
     left: list[_Question] = []
     while queue and len(taken) < MAX_ASKED:
         question = queue.popleft()
         if question.answer.done():
-            continue  # it took too long
+            continue  # timed out
         if question.transactional_id in taken:
             left.append(question)
         else:

@@ -1,7 +1,7 @@
-"""The transaction coordinator of one broker: finds the shard of a transactional id, and lets its decisions be carried out.
+"""A broker's transaction coordinator, which routes requests to shards and sends the markers for their decisions.
 
-What a transaction is and does stands in package `txn`. `__transaction_state` is made when somebody needs it for the first
-time: this asks for it, and clients come again meanwhile.
+The transaction logic is in the `txn` package. `__transaction_state` is created on first use: this module requests it from
+the controller, and clients retry until it exists.
 
 Source: Apache Kafka 4.2, `TransactionCoordinator`.
 """
@@ -103,7 +103,7 @@ class TransactionCoordinator:
     def run(
         self, transactional_id: str, ticket: Ticket, operation: Callable[[TransactionShard, int], Effects]
     ) -> None:
-        """Give the shard of an id an input that `ticket` wants an answer to; it may be refused instead."""
+        """Run an operation on the id's shard, or fail `ticket` if the shard is unavailable."""
         try:
             slot = self._runtime.slot(self.partition_of(transactional_id))
         except KafkaError as error:
@@ -156,10 +156,10 @@ class TransactionCoordinator:
         return codes
 
     async def new_producer_id(self, transactional_id: str, *, may_begin: bool = False) -> int:
-        """Return a new producer id, if the next step of a transactional id may need one, else -1.
+        """Return a new producer id if the transactional id's next transition may need one, and -1 otherwise.
 
-        `may_begin`: an id that nobody has used yet, or not for long, may begin now. Raises KafkaError as `shard` does,
-        COORDINATOR_LOAD_IN_PROGRESS while no producer id can be had, and POLICY_VIOLATION for one name too many.
+        `may_begin` allows an unknown or expired transactional id. Raises KafkaError as `shard` does,
+        COORDINATOR_LOAD_IN_PROGRESS if no producer id is available, and POLICY_VIOLATION at the limit on transactional ids.
         """
         shard = self.shard(transactional_id)
         if not shard.wants_producer_id(transactional_id):
@@ -182,11 +182,14 @@ class TransactionCoordinator:
             )
 
     def shard(self, transactional_id: str) -> TransactionShard:
-        """Return the shard of an id, for reading. Raises KafkaError as `partition_of`, NOT_COORDINATOR, ..."""
+        """Return the shard of an id, for reading.
+
+        Raises KafkaError COORDINATOR_NOT_AVAILABLE, NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS.
+        """
         return self._runtime.slot(self.partition_of(transactional_id)).machine
 
     def shards(self) -> Iterator[TransactionShard]:
-        """Yield the shards that serve, for reading."""
+        """Yield the active shards, for reading."""
         for slot in self._runtime.active_slots():
             yield slot.machine
 
@@ -200,7 +203,7 @@ class TransactionCoordinator:
     def partition_of(self, transactional_id: str) -> int:
         """Return the partition of `__transaction_state` that an id belongs to, as `GroupCoordinator.partition_of` does.
 
-        Raises KafkaError(COORDINATOR_NOT_AVAILABLE) as long as there is no topic, and has one made.
+        If the topic does not exist, this requests its creation and raises KafkaError(COORDINATOR_NOT_AVAILABLE).
         """
         topic = self._view.topic_by_name(TRANSACTION_STATE)
         if topic is not None and topic.partition_count > self._partition_count:
@@ -223,7 +226,7 @@ class TransactionCoordinator:
 
     async def _want_topic(self) -> None:
         if self._view.state is not None and self._view.state.uses_transactions:
-            return  # the controller knows
+            return  # already requested
         try:
             await annotate_state(self._store, self._view.cluster_name, ANNOTATION_USES_TRANSACTIONS, "true")
         except StoreError as error:
@@ -271,15 +274,15 @@ class TransactionCoordinator:
         return name
 
     def reconcile(self) -> None:
-        """Load and unload shards as the roles of their partitions say; call it after every change of roles."""
+        """Load and unload shards to match partition leadership. Call this after every role change."""
         self._runtime.reconcile()
 
     def expire(self) -> None:
-        """Answer those who wait too long for a commit; call it a few times per second."""
+        """Time out requests that wait for a commit. Call this a few times per second."""
         self._runtime.expire()
 
     async def close(self) -> None:
-        """Stop; everybody who waits is sent to look for another coordinator."""
+        """Stop, and fail all waiting requests so that clients rediscover the coordinator."""
         if self._asking_for_topic is not None:
             self._asking_for_topic.cancel()
             await asyncio.gather(self._asking_for_topic, return_exceptions=True)

@@ -1,7 +1,7 @@
-"""A classic group: its members, generation and state, and what must hold between them.
+"""The members, generation and state of a classic group, and the operations that keep them consistent.
 
-This is the data and the operations that keep it consistent; `classic_protocol` decides when to do what. A request that is
-parked with a member is answered here and nowhere else, so that it is answered once.
+`classic_protocol` decides when to call these operations. Only this module responds to a member's parked requests, which
+ensures that each gets exactly one response.
 
 ```
                  all members gone, or removed from the group
@@ -9,7 +9,7 @@ parked with a member is answered here and nowhere else, so that it is answered o
           v                                                    |
        EMPTY ----------- first member joins ---------> PREPARING_REBALANCE <------------------+
           |                                                |        ^                         |
-          |                      everybody joined, or time is up    | a member joins, leaves, |
+          |                      all members joined, or timeout     | a member joins, leaves, |
           |                                                v        | fails, changes          | the same
           |                                       COMPLETING_REBALANCE                        |
           |                                                |                                  |
@@ -24,13 +24,13 @@ parked with a member is answered here and nowhere else, so that it is answered o
 |---|---|---|---|---|---|
 | EMPTY | new: parked | UNKNOWN_MEMBER_ID | UNKNOWN_MEMBER_ID | UNKNOWN_MEMBER_ID | UNKNOWN_MEMBER_ID |
 | PREPARING_REBALANCE | parked | REBALANCE_IN_PROGRESS | REBALANCE_IN_PROGRESS | removed | accepted |
-| COMPLETING_REBALANCE | same metadata: answered; else rebalance | parked | accepted | rebalance | REBALANCE_IN_PROGRESS |
-| STABLE | follower, same metadata: answered; else rebalance | current assignment | accepted | rebalance | accepted |
+| COMPLETING_REBALANCE | same metadata: response; else rebalance | parked | accepted | rebalance | REBALANCE_IN_PROGRESS |
+| STABLE | follower, same metadata: response; else rebalance | current assignment | accepted | rebalance | accepted |
 
-Commits without member and generation ("simple" consumers, administrators) are accepted in EMPTY only.
+Commits without a member id and generation, from simple consumers and admin clients, are accepted only in EMPTY.
 
-Members list the assignment protocols that they support in order of preference. A group needs one that all support; among
-those each member votes for its favourite.
+Each member lists its assignment protocols in order of preference. The group needs a protocol that all members support, and
+each member votes for its first choice among those.
 
 Source: Kafka 4.2, `ClassicGroup` (also `selectProtocol`, `computeSubscribedTopics`), `ClassicGroupMember`,
 `ClassicGroupState`. KIP-429 changes nothing in how protocols are chosen or topics are read.
@@ -53,7 +53,7 @@ from strandline_broker.wire import primitives as p
 
 #: (name, metadata) pairs in order of preference.
 Protocols = tuple[tuple[str, bytes], ...]
-#: Protocol type of consumers; other types (Kafka Connect's, for example) keep their metadata to themselves.
+#: The protocol type of consumers. The metadata of other types, such as Kafka Connect's, is opaque.
 CONSUMER_PROTOCOL_TYPE = "consumer"
 
 
@@ -77,9 +77,10 @@ class Waiter:
 
 @dataclass(slots=True, eq=False)
 class Member:
-    """Identity, capabilities, assignment and parked requests of a member.
+    """The identity, protocols, assignment and parked requests of a member.
 
-    `awaiting_join` is set through `ClassicGroup` only, which counts. `is_new`: joined, and has not been answered yet.
+    Only `ClassicGroup` may set `awaiting_join`, because it counts the waiting members. `is_new` is True until the member's
+    first join completes.
     """
 
     member_id: str
@@ -97,9 +98,9 @@ class Member:
 
     @property
     def has_satisfied_heartbeat(self) -> bool:
-        """Whether a passed session deadline is no sign of death: a parked member cannot send heartbeats.
+        """Whether the member survives its session deadline, because it cannot send heartbeats while its request is parked.
 
-        New members are no exception: a client that gave up and retries with no member id would leave them behind.
+        New members do expire. Otherwise a client that timed out and retried without a member id would leak them.
         """
         if self.is_new:
             return False
@@ -113,14 +114,14 @@ class Member:
         raise AssertionError(f"member {self.member_id} does not support the chosen protocol {protocol!r}")
 
     def vote(self, candidates: Collection[str]) -> str:
-        """Return the protocol this member likes best among `candidates`, of which it supports at least one."""
+        """Return the member's preferred protocol among `candidates`, of which it must support at least one."""
         for name, _ in self.protocols:
             if name in candidates:
                 return name
         raise AssertionError(f"member {self.member_id} supports none of {sorted(candidates)}")
 
     def to_record(self, protocol: str, assignment: bytes) -> MemberValue:
-        """Return what the log keeps of this member."""
+        """Return the member's entry in the group record."""
         return MemberValue(
             self.member_id,
             self.group_instance_id,
@@ -134,7 +135,7 @@ class Member:
 
     @staticmethod
     def from_record(value: MemberValue, protocol_type: str, protocol: str | None) -> Member:
-        """Return the member that the log describes; of its protocols only the chosen one is known."""
+        """Rebuild a member from the group record, which stores only the selected protocol."""
         timeout_ms = value.rebalance_timeout_ms
         return Member(
             value.member_id,
@@ -149,7 +150,7 @@ class Member:
         )
 
 
-#: From which states each state may be entered.
+#: The valid predecessors of each state.
 PREVIOUS_STATES: dict[GroupState, frozenset[GroupState]] = {
     GroupState.EMPTY: frozenset({GroupState.PREPARING_REBALANCE}),
     GroupState.PREPARING_REBALANCE: frozenset(
@@ -162,7 +163,7 @@ PREVIOUS_STATES: dict[GroupState, frozenset[GroupState]] = {
 
 
 class ProtocolCounts:
-    """How many members support each protocol, kept up to date so that a join need not look at every member."""
+    """The number of members that support each protocol, maintained so that a join need not scan all members."""
 
     __slots__ = ("_counts",)
 
@@ -170,12 +171,12 @@ class ProtocolCounts:
         self._counts: Counter[str] = Counter()
 
     def add(self, protocols: Protocols) -> None:
-        """Count a member in."""
+        """Count the protocols of a member that joins."""
         for name, _ in protocols:
             self._counts[name] += 1
 
     def remove(self, protocols: Protocols) -> None:
-        """Count a member out."""
+        """Subtract the protocols of a member that leaves."""
         for name, _ in protocols:
             self._counts[name] -= 1
             if not self._counts[name]:
@@ -192,11 +193,12 @@ class ProtocolCounts:
 
 @dataclass(slots=True, eq=False)
 class ClassicGroup:
-    """One group.
+    """One classic group.
 
-    `readable`: a record of it is committed, so lists and descriptions show it. `initial_wait`: while the first members
-    of an empty group gather, (length of the present wait, time that is left for further ones), in milliseconds.
-    `predecessor`: the group that this one replaced while the deletion of that one was on its way to the log.
+    `readable` is True once a record of the group is committed, so that ListGroups and DescribeGroups show it.
+    `initial_wait` is (current delay, remaining time) in milliseconds during the initial rebalance delay. `predecessor` is
+    the group with the same id that this one replaced, which is restored if neither its deletion nor this group's creation
+    is written.
     """
 
     group_id: str
@@ -219,7 +221,7 @@ class ClassicGroup:
     awaiting_join_count: int = 0
     _protocols: ProtocolCounts = field(default_factory=ProtocolCounts)
 
-    # -- what holds ----------------------------------------------------------------------------------------------
+    # -- queries -------------------------------------------------------------------------------------------------
 
     @property
     def uses_consumer_protocol(self) -> bool:
@@ -228,22 +230,22 @@ class ClassicGroup:
 
     @property
     def has_all_members_joined(self) -> bool:
-        """Whether nobody is missing for the next generation."""
+        """Whether every member, including pending ones, has joined the next generation."""
         return len(self.members) == self.awaiting_join_count and not self.pending_join
 
     @property
     def rebalance_timeout_ms(self) -> int:
-        """The longest time any member asked for."""
+        """The longest rebalance timeout of any member."""
         return max((member.rebalance_timeout_ms for member in self.members.values()), default=0)
 
     def is_subscribed_to(self, topic: str) -> bool:
-        """Whether a member may be reading `topic`; yes for consumers whose subscription cannot be read."""
+        """Whether a member may be consuming `topic`. True for consumers whose subscription cannot be parsed."""
         if self.subscribed_topics is not None:
             return topic in self.subscribed_topics
         return self.uses_consumer_protocol
 
     def supports(self, protocol_type: str, protocols: Protocols) -> bool:
-        """Whether a member with these protocols can be in this group with the others."""
+        """Whether a member with these protocols is compatible with the group."""
         if self.state is GroupState.EMPTY:
             return bool(protocol_type) and bool(protocols)
         return self.protocol_type == protocol_type and self._protocols.any_supported_by_all(
@@ -267,7 +269,7 @@ class ClassicGroup:
     # -- members -------------------------------------------------------------------------------------------------
 
     def add(self, member: Member, waiter: Waiter | None = None) -> None:
-        """Take in a member whose protocols this group supports; the first becomes leader."""
+        """Add a member with compatible protocols. The first member becomes the leader."""
         assert member.member_id not in self.members, "member ids are unique"
         if member.group_instance_id is not None:
             assert member.group_instance_id not in self.static_members, "one member per group instance id"
@@ -289,7 +291,7 @@ class ClassicGroup:
         member.rebalance_timeout_ms, member.session_timeout_ms = timeouts_ms
 
     def remove(self, member_id: str, out: Outbox) -> None:
-        """Let a member (or one that only asked for an id) go; its parked requests get UNKNOWN_MEMBER_ID."""
+        """Remove a member or pending member. Its parked requests get UNKNOWN_MEMBER_ID."""
         member = self.members.get(member_id)
         if member is not None:
             self.answer_join(member, out, requests.join_error("", ErrorCode.UNKNOWN_MEMBER_ID))
@@ -304,7 +306,7 @@ class ClassicGroup:
         self.pending_sync.discard(member_id)
 
     def rename_static(self, group_instance_id: str, new_member_id: str, out: Outbox) -> Member:
-        """Give a static member a new member id (KIP-345); whoever waits under the old one is fenced."""
+        """Give a static member a new member id (KIP-345), and fence the requests parked under the old one."""
         old_member_id = self.static_members[group_instance_id]
         member = self.members.pop(old_member_id)
         self.answer_join(member, out, requests.join_error(old_member_id, ErrorCode.FENCED_INSTANCE_ID))
@@ -321,7 +323,10 @@ class ClassicGroup:
         return member
 
     def elect_joined_leader(self) -> bool:
-        """Make sure that the leader is one who joined this time; False if nobody did."""
+        """Ensure that the leader has joined in this rebalance, electing another if needed.
+
+        Return False if no member has.
+        """
         if self.leader_id is None:
             return False
         if self.members[self.leader_id].awaiting_join is not None:
@@ -335,17 +340,17 @@ class ClassicGroup:
     # -- parked requests -----------------------------------------------------------------------------------------
 
     def park_join(self, member: Member, waiter: Waiter, out: Outbox) -> None:
-        """Keep a JoinGroup until the next generation; an earlier one of the same member is sent back to retry."""
+        """Park a JoinGroup until the next generation. The member's earlier one gets REBALANCE_IN_PROGRESS."""
         self.answer_join(member, out, requests.join_error(member.member_id, ErrorCode.REBALANCE_IN_PROGRESS))
         self._set_join_waiter(member, waiter)
 
     def park_sync(self, member: Member, waiter: Waiter, out: Outbox) -> None:
-        """Keep a SyncGroup until the assignment is known; an earlier one of the same member is sent back to retry."""
+        """Park a SyncGroup until the assignment is known. The member's earlier one gets REBALANCE_IN_PROGRESS."""
         self.answer_sync(member, out, requests.sync_error(ErrorCode.REBALANCE_IN_PROGRESS))
         member.awaiting_sync = waiter
 
     def answer_join(self, member: Member, out: Outbox, body: requests.MutableBody) -> bool:
-        """Answer the member's parked JoinGroup, if there is one."""
+        """Respond to the member's parked JoinGroup, and return whether there was one."""
         waiter = member.awaiting_join
         if waiter is None:
             return False
@@ -354,7 +359,7 @@ class ClassicGroup:
         return True
 
     def answer_sync(self, member: Member, out: Outbox, body: requests.MutableBody) -> bool:
-        """Answer the member's parked SyncGroup, if there is one."""
+        """Respond to the member's parked SyncGroup, and return whether there was one."""
         waiter = member.awaiting_sync
         if waiter is None:
             return False
@@ -376,7 +381,7 @@ class ClassicGroup:
         self.state_timestamp_ms = now_ms
 
     def init_next_generation(self, now_ms: int) -> None:
-        """Begin a generation of whoever is a member now."""
+        """Start the next generation with the current members."""
         self.generation += 1
         self.protocol_name = self.select_protocol() if self.members else None
         self.subscribed_topics = self.compute_subscribed_topics()
@@ -384,7 +389,7 @@ class ClassicGroup:
         self.transition_to(GroupState.COMPLETING_REBALANCE if self.members else GroupState.EMPTY, now_ms)
 
     def compute_subscribed_topics(self) -> frozenset[str] | None:
-        """Return the topics that members of this generation read; None when that cannot be known."""
+        """Return the topics to which this generation's members subscribe, or None if they are unknown."""
         if not self.uses_consumer_protocol:
             return None
         if not self.members:
@@ -399,7 +404,7 @@ class ClassicGroup:
         return {member_id: member.assignment for member_id, member in self.members.items()}
 
     def write(self, assignments: Mapping[str, bytes], out: Outbox) -> None:
-        """Append the group as it is, with the given assignments; it is readable when they are committed."""
+        """Append a group record with the given assignments. The group becomes readable when it is committed."""
         protocol = self.protocol_name
         members = tuple(
             member.to_record(protocol, assignments.get(member.member_id, b""))
@@ -423,7 +428,7 @@ class ClassicGroup:
 
 
 def select_protocol(members: Collection[Member], candidates: Collection[str]) -> str:
-    """Return the candidate with the most votes; of equals the one that the longest-standing voter chose."""
+    """Return the candidate with the most votes. In a tie, the vote of the oldest member wins."""
     votes = Counter(member.vote(candidates) for member in members)
     return max(votes, key=votes.__getitem__)
 
@@ -451,7 +456,7 @@ def subscribed_topics(subscriptions: Iterable[bytes]) -> frozenset[str] | None:
 
 
 def join_success(group: ClassicGroup, member_id: str, *, skip_assignment: bool = False) -> MutableBody:
-    """JoinGroup answered with the present generation; the leader learns of all members."""
+    """Return the JoinGroup response for the current generation. Only the leader receives the member list."""
     return {
         "error_code": ErrorCode.NONE,
         "generation_id": group.generation,
@@ -478,7 +483,7 @@ def _joined_members(group: ClassicGroup) -> list[MutableBody]:
 
 
 def sync_success(group: ClassicGroup, member: Member) -> MutableBody:
-    """SyncGroup answered with the member's assignment."""
+    """Return the SyncGroup response with the member's assignment."""
     return {
         "error_code": ErrorCode.NONE,
         "protocol_type": group.protocol_type,
@@ -488,7 +493,7 @@ def sync_success(group: ClassicGroup, member: Member) -> MutableBody:
 
 
 def describe(group: ClassicGroup) -> MutableBody:
-    """DescribeGroups' entry of a group; members' metadata is shown when the group is stable."""
+    """Return a group's entry in DescribeGroups. Member metadata is included only if the group is stable."""
     stable = group.state.value == "Stable"
     protocol = group.protocol_name if stable else None
     return {

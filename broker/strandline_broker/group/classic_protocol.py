@@ -1,15 +1,15 @@
-"""How a classic group gets from one generation to the next: members join, sync, send heartbeats, leave, or fail.
+"""The classic rebalance protocol: how members join, sync, send heartbeats, leave and expire.
 
-*Join.* A client without a member id gets one first (KIP-394). Whoever joins, leaves or changes its metadata sets off a
-rebalance, which gathers all members; their requests are parked until everybody is here or the time is up.
+*Join.* A client without a member id is given one first (KIP-394). A member that joins, leaves or changes its metadata
+triggers a rebalance. JoinGroup requests are then parked until all members have rejoined or the rebalance timeout expires.
 
-*Sync.* Then all are told the new generation, and the leader hands in the assignment. Everybody gets their part once it is
-committed.
+*Sync.* All members learn the new generation, and the leader submits the assignment. Each member receives its part once the
+assignment is committed.
 
-*Static members* (KIP-345) have a group instance id: a restarted client takes its place back by it, without a rebalance. A
-leader that comes back is told the members, and to leave the assignment as it is (KIP-814).
+*Static members* (KIP-345) have a group instance id, with which a restarted client resumes its membership without a
+rebalance. A returning leader receives the member list and is told to skip the assignment (KIP-814).
 
-These are functions over a `ClassicGroup`, which has the picture of its states, and the `Outbox` of the present input.
+The functions operate on a `ClassicGroup`, whose module has the state diagram, and on the `Outbox` of the current input.
 
 Source: Kafka 4.2, `GroupMetadataManager`: `classicGroupJoinToClassicGroup` and below, `prepareRebalance`,
 `completeClassicGroupJoin`, `classicGroupSyncToClassicGroup`, `expirePendingSync`,
@@ -55,16 +55,16 @@ SYNC = "sync"
 #: JoinGroup has SkipAssignment from this version on (KIP-814).
 _SKIP_ASSIGNMENT = 9
 
-#: From this version on a dynamic member must ask for a member id before it joins (KIP-394).
+#: From this version on, a dynamic member must obtain a member id before it joins (KIP-394).
 _KNOWN_MEMBER_ID_REQUIRED = 4
-#: Members that hold an id but have not joined with it yet; a bound for clients that ask and never come back.
+#: Limit on members that received an id but have not joined with it, because some clients never return.
 MAX_PENDING_MEMBERS = 10_000
 _UUID_LENGTH = 36
 _MAX_NAME_BYTES = MAX_STRING_BYTES - _UUID_LENGTH - 1
 
 
 def check_join(request: JoinRequest, min_session_timeout_ms: int, max_session_timeout_ms: int) -> ErrorCode:
-    """Return what is wrong with a request whatever the group's state, or NONE."""
+    """Validate the parts of a JoinGroup that do not depend on the group's state. Return the error, or NONE."""
     if not request.group_id or len(request.group_id.encode()) > MAX_STRING_BYTES:
         return ErrorCode.INVALID_GROUP_ID
     if not min_session_timeout_ms <= request.session_timeout_ms <= max_session_timeout_ms:
@@ -78,7 +78,7 @@ def check_join(request: JoinRequest, min_session_timeout_ms: int, max_session_ti
 
 
 def unique_protocols(protocols: Protocols) -> Protocols:
-    """Drop repeated names; the first one counts."""
+    """Drop duplicate protocol names, keeping the first."""
     first: dict[str, bytes] = {}
     for name, metadata in protocols:
         first.setdefault(name, metadata)
@@ -86,7 +86,7 @@ def unique_protocols(protocols: Protocols) -> Protocols:
 
 
 def join(group: ClassicGroup, ticket: Ticket, request: JoinRequest, rng: random.Random, out: Outbox) -> None:
-    """Answer or park one JoinGroup."""
+    """Respond to a JoinGroup, or park it."""
     if not _has_room(group, request.member_id, out.config.max_size):
         if request.member_id:
             remove_member(group, request.member_id, out)
@@ -106,7 +106,7 @@ def _has_room(group: ClassicGroup, member_id: str, max_size: int) -> bool:
         return True
     member = group.members.get(member_id)
     if group.state is GroupState.PREPARING_REBALANCE:
-        # Who waits already counts, not who is a member: the last to rejoin are left out of a group that is too large.
+        # Count only the members that have rejoined, so that an oversized group sheds the last ones to rejoin.
         waiting = member is not None and member.awaiting_join is not None
         return waiting or group.awaiting_join_count < max_size
     return member is not None or len(group.members) < max_size
@@ -151,7 +151,7 @@ def _join_known(group: ClassicGroup, ticket: Ticket, request: JoinRequest, out: 
     member = group.members[member_id]
     reason = _why_rebalance(group, member, request)
     if reason is None:
-        # The answer to an earlier JoinGroup may have been lost: repeat it.
+        # Repeat the earlier JoinGroup response, which may have been lost.
         body = join_success(group, member_id)
         if group.state is GroupState.STABLE:
             body["members"] = []
@@ -163,12 +163,12 @@ def _join_known(group: ClassicGroup, ticket: Ticket, request: JoinRequest, out: 
 
 
 def _why_rebalance(group: ClassicGroup, member: Member, request: JoinRequest) -> str | None:
-    """Return why a member's JoinGroup asks for a new generation, or None if it does not."""
+    """Return why a member's JoinGroup requires a rebalance, or None if it does not."""
     client_reason = quoted(request.reason or "none")
     if group.state is GroupState.PREPARING_REBALANCE:
         return f"member {quoted(member.member_id)} rejoins; client reason: {client_reason}"
     if group.state is GroupState.STABLE and group.leader_id == member.member_id:
-        # Leaders ask for rebalances that show in no member's metadata, such as new partitions.
+        # A leader also rejoins for changes that no member's metadata shows, such as new partitions.
         return f"leader {quoted(member.member_id)} rejoins; client reason: {client_reason}"
     if member.protocols != request.protocols:
         return f"member {quoted(member.member_id)} has new metadata; client reason: {client_reason}"
@@ -192,8 +192,8 @@ def _add_member(
     if group.state is GroupState.PREPARING_REBALANCE and group.previous_state is GroupState.EMPTY:
         group.new_member_added = True
     group.add(member, Waiter(ticket, request.api_version))
-    # A new member knows no id and so sends no heartbeats, and a lost connection goes unnoticed while its request is
-    # parked. Clients that give up and try again must not fill the group with such members for ever.
+    # A new member sends no heartbeats yet, and a lost connection goes unnoticed while its request is parked. This timeout
+    # keeps clients that give up and retry from filling the group with abandoned members.
     out.arm(session_key(group, member_id), out.config.new_member_join_timeout_ms)
     reason = quoted(request.reason or "none")
     rebalance_or_complete(group, f"new member {quoted(member_id)}; client reason: {reason}", out)
@@ -206,7 +206,7 @@ def _shorten(prefix: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class _BeforeRejoin:
-    """What a rejoin changed, for the case that it cannot be written down."""
+    """The state before a static member rejoined, for rolling back if the write fails."""
 
     member_id: str
     leader_id: str | None
@@ -217,7 +217,7 @@ class _BeforeRejoin:
 def rejoin_static(
     group: ClassicGroup, ticket: Ticket, request: JoinRequest, new_member_id: str, out: Outbox
 ) -> None:
-    """Let a client with the instance id of a member, joining without a member id, be that member from now on."""
+    """Let a client that joins without a member id replace the static member with the same instance id."""
     instance_id = request.group_instance_id
     assert instance_id is not None
     old_member_id = group.static_members[instance_id]
@@ -241,7 +241,7 @@ def rejoin_static(
     elif group.state is GroupState.PREPARING_REBALANCE:
         complete_if_all_joined(group, out)
     else:
-        # Stable: its metadata changes the choice of protocol. Completing: the leader assigns to the old id as we speak.
+        # If stable, the new metadata changes the selected protocol. If completing, the leader is assigning to the old id.
         prepare_rebalance(group, reason, out)
 
 
@@ -249,7 +249,7 @@ def _write_new_id(
     group: ClassicGroup, member: Member, waiter: Waiter, before: _BeforeRejoin, out: Outbox
 ) -> None:
     def still_waits() -> bool:
-        # Otherwise a rebalance has begun meanwhile, and answers (or has answered) this request.
+        # Otherwise a rebalance has started since, and is responsible for this request.
         return group.state is GroupState.STABLE and member.awaiting_join is waiter
 
     def written(out: Outbox) -> None:
@@ -258,7 +258,7 @@ def _write_new_id(
         is_leader = group.leader_id == member.member_id
         body = join_success(group, member.member_id, skip_assignment=is_leader)
         if waiter.api_version < _SKIP_ASSIGNMENT:
-            # Naming the leader by its old id keeps an old client from assigning anew.
+            # Report the leader's old id, so that an old client does not compute a new assignment.
             body |= {"leader": before.leader_id or "", "members": [], "skip_assignment": False}
         group.answer_join(member, out, body)
 
@@ -285,7 +285,7 @@ def _write_new_id(
 
 
 def rebalance_or_complete(group: ClassicGroup, reason: str, out: Outbox) -> None:
-    """Membership or metadata changed: begin a rebalance, or see whether the running one can end."""
+    """After a change of membership or metadata, start a rebalance or try to complete the current join phase."""
     if group.state in PREVIOUS_STATES[GroupState.PREPARING_REBALANCE]:
         prepare_rebalance(group, reason, out)
     else:
@@ -293,7 +293,7 @@ def rebalance_or_complete(group: ClassicGroup, reason: str, out: Outbox) -> None
 
 
 def prepare_rebalance(group: ClassicGroup, reason: str, out: Outbox) -> None:
-    """Begin to gather members for the next generation."""
+    """Start the join phase for the next generation."""
     if group.state is GroupState.COMPLETING_REBALANCE:
         reset_assignments(group, ErrorCode.REBALANCE_IN_PROGRESS, out)
     group.pending_sync.clear()
@@ -304,7 +304,7 @@ def prepare_rebalance(group: ClassicGroup, reason: str, out: Outbox) -> None:
         f"group {quoted(group.group_id)}: preparing to rebalance generation {group.generation} ({reason})"
     )
     if initial:
-        # The group is new: give more members time to come before anyone gets partitions.
+        # The group was empty, so wait for more members before the first assignment.
         delay_ms = out.config.initial_rebalance_delay_ms
         group.new_member_added = False
         group.initial_wait = delay_ms, max(group.rebalance_timeout_ms - delay_ms, 0)
@@ -316,7 +316,7 @@ def prepare_rebalance(group: ClassicGroup, reason: str, out: Outbox) -> None:
 
 
 def complete_if_all_joined(group: ClassicGroup, out: Outbox) -> None:
-    """End the gathering phase if nobody is missing; the first one of an empty group runs its full time."""
+    """Complete the join phase if all members have joined. The initial delay of an empty group is never cut short."""
     if (
         group.state is GroupState.PREPARING_REBALANCE
         and group.previous_state is not GroupState.EMPTY
@@ -326,7 +326,7 @@ def complete_if_all_joined(group: ClassicGroup, out: Outbox) -> None:
 
 
 def on_join_timer(group: ClassicGroup, out: Outbox) -> None:
-    """End the gathering phase, or extend it because new members came to an empty group."""
+    """Complete the join phase, or extend the initial delay if new members arrived during it."""
     if group.state is not GroupState.PREPARING_REBALANCE:
         return
     wait = group.initial_wait
@@ -341,7 +341,7 @@ def on_join_timer(group: ClassicGroup, out: Outbox) -> None:
 
 
 def complete_join(group: ClassicGroup, out: Outbox) -> None:
-    """End the gathering phase: who has not come is out (static members stay until their session ends)."""
+    """Complete the join phase, removing dynamic members that did not rejoin. Static ones stay until they expire."""
     out.cancel(join_key(group))
     missing = [member for member in group.members.values() if member.awaiting_join is None]
     for member in missing:
@@ -351,7 +351,7 @@ def complete_join(group: ClassicGroup, out: Outbox) -> None:
                 f"group {quoted(group.group_id)}: member {quoted(member.member_id)} did not rejoin in time"
             )
     if not group.elect_joined_leader() and group.members:
-        # Only static members, and none came back: wait until one does or their sessions end.
+        # Only static members remain, and none rejoined. Wait until one does or their sessions expire.
         group.initial_wait = None
         out.arm(join_key(group), group.rebalance_timeout_ms)
         return
@@ -359,7 +359,7 @@ def complete_join(group: ClassicGroup, out: Outbox) -> None:
     group.init_next_generation(out.now_ms)
     if group.state is GroupState.EMPTY:
         out.note(f"group {quoted(group.group_id)}: empty in generation {group.generation}")
-        # Should this record be lost, the former generation comes back after a failover and its members expire: harmless.
+        # Losing this record is harmless. The previous generation returns after a failover, and its members expire.
         group.write({}, out)
         return
     out.note(
@@ -375,14 +375,14 @@ def complete_join(group: ClassicGroup, out: Outbox) -> None:
 
 
 def note_synced(group: ClassicGroup, member_id: str, out: Outbox) -> None:
-    """Take note that a member has sent its SyncGroup."""
+    """Record that a member has sent its SyncGroup."""
     group.pending_sync.discard(member_id)
     if not group.pending_sync:
         out.cancel(sync_key(group))
 
 
 def on_sync_timer(group: ClassicGroup, out: Outbox) -> None:
-    """Members that joined but never synced are out."""
+    """Remove the members that joined but did not sync in time, and rebalance."""
     if group.state not in (GroupState.COMPLETING_REBALANCE, GroupState.STABLE) or not group.pending_sync:
         return
     missing = sorted(group.pending_sync)
@@ -392,7 +392,7 @@ def on_sync_timer(group: ClassicGroup, out: Outbox) -> None:
 
 
 def set_assignments(group: ClassicGroup, assignments: Mapping[str, bytes], out: Outbox) -> None:
-    """Hand the leader's assignment to everybody who waits for it."""
+    """Apply the leader's assignment and respond to all parked SyncGroup requests."""
     assert group.state is GroupState.COMPLETING_REBALANCE, group.state
     for member in group.members.values():
         member.assignment = assignments.get(member.member_id, b"")
@@ -401,7 +401,7 @@ def set_assignments(group: ClassicGroup, assignments: Mapping[str, bytes], out: 
 
 
 def reset_assignments(group: ClassicGroup, error: ErrorCode, out: Outbox) -> None:
-    """There is no assignment after all: tell everybody who waits for it."""
+    """Clear the assignments and fail all parked SyncGroup requests with `error`."""
     assert group.state is GroupState.COMPLETING_REBALANCE, group.state
     for member in group.members.values():
         member.assignment = b""
@@ -410,7 +410,7 @@ def reset_assignments(group: ClassicGroup, error: ErrorCode, out: Outbox) -> Non
 
 
 def sync(group: ClassicGroup, ticket: Ticket, request: SyncRequest, out: Outbox) -> None:
-    """Answer or park one SyncGroup."""
+    """Respond to a SyncGroup, or park it."""
     error = _sync_error(group, request)
     if error is not ErrorCode.NONE:
         out.reply(ticket, requests.sync_error(error))
@@ -484,7 +484,7 @@ def heartbeat(group: ClassicGroup, request: HeartbeatRequest, out: Outbox) -> Er
 
 
 def leave(group: ClassicGroup, ticket: Ticket, request: LeaveRequest, out: Outbox) -> None:
-    """Let members go; the answer waits for the record, if the group is empty now."""
+    """Remove members. If the group becomes empty, the response waits until its record is committed."""
     answers = [(leaver, _leave_one(group, leaver, out)) for leaver in request.members]
     left = [leaver for leaver, error in answers if error is ErrorCode.NONE]
     if left:
@@ -505,7 +505,7 @@ def leave(group: ClassicGroup, ticket: Ticket, request: LeaveRequest, out: Outbo
 def _leave_one(group: ClassicGroup, leaver: LeavingMember, out: Outbox) -> ErrorCode:
     member_id = leaver.member_id
     if not member_id:
-        # Administrators name static members by instance id alone.
+        # Admin clients identify static members by instance id alone.
         instance_id = leaver.group_instance_id
         if instance_id is None or instance_id not in group.static_members:
             return ErrorCode.UNKNOWN_MEMBER_ID
@@ -536,26 +536,26 @@ def on_session_timer(group: ClassicGroup, member_id: str, out: Outbox) -> None:
 
 
 def session_key(group: ClassicGroup, member_id: str) -> TimerKey:
-    """Timer of a member's (or pending member's) life."""
+    """Return the key of the session timer of a member or pending member."""
     return SESSION, group.group_id, member_id
 
 
 def join_key(group: ClassicGroup) -> TimerKey:
-    """Timer of the gathering phase."""
+    """Return the key of the join phase's timer."""
     return JOIN, group.group_id
 
 
 def sync_key(group: ClassicGroup) -> TimerKey:
-    """Timer of members that have joined but not synced."""
+    """Return the key of the sync phase's timer."""
     return SYNC, group.group_id
 
 
 def renew_session(group: ClassicGroup, member: Member, out: Outbox) -> None:
-    """Let a member live for another session timeout."""
+    """Restart a member's session timer."""
     out.arm(session_key(group, member.member_id), member.session_timeout_ms)
 
 
 def remove_member(group: ClassicGroup, member_id: str, out: Outbox) -> None:
-    """Let a member go, with its timer; what that means for the generation is the caller's next step."""
+    """Remove a member and cancel its timer. The caller decides whether to rebalance."""
     group.remove(member_id, out)
     out.cancel(session_key(group, member_id))

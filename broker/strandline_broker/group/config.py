@@ -18,7 +18,7 @@ class GroupConfig:
     max_session_timeout_ms: int = 1_800_000
     initial_rebalance_delay_ms: int = 3_000
     max_size: int = 2**31 - 1
-    #: How long a JoinGroup of a member without an id of its own is kept waiting (Kafka: group.new.member.join.timeout.ms).
+    #: How long a new member's JoinGroup may stay parked (Kafka: group.new.member.join.timeout.ms).
     new_member_join_timeout_ms: int = 300_000
     offset_metadata_max_bytes: int = 4_096
     offsets_retention_minutes: int = 10_080

@@ -1,19 +1,22 @@
-"""Committed offsets of every group of a shard: committing, fetching, deleting, and forgetting what nobody uses.
+"""The committed offsets of a shard's groups: commit, fetch, deletion and expiry.
 
-An `OffsetStore` knows what is committed, what is on its way to the log, and what waits for a transaction. Readers see
-committed offsets only; whoever decides what to write next (deletions, expiry) looks at the newest ones, committed or not.
+An `OffsetStore` tracks committed offsets, uncommitted writes, and offsets in open transactions. Readers see only committed
+offsets. Deletion and expiry use the newest offsets, whether or not they are committed.
 
-Offsets expire when nobody uses them any more:
+Offsets expire after `offsets.retention.minutes`:
 
-| group | an offset's retention (`offsets.retention.minutes`) runs from | |---|---| | without members, once had some |
-when the group became empty (records of old versions: the commit) | | stable, of consumers | the commit, for topics that
-no member subscribes to | | never had members (simple consumers) | the commit | | any other | never |
+| group | retention starts |
+|---|---|
+| empty, but once had members | when the group became empty, or at the commit if an old record lacks that time |
+| stable consumer group | at the commit, for topics to which no member subscribes |
+| never had members (simple consumers) | at the commit |
+| any other | never |
 
-An offset with an expiry of its own (OffsetCommit versions 2-4) goes by that alone. A group without members and without
-offsets is deleted.
+An offset with its own expiry time (OffsetCommit versions 2-4) uses that instead. A group with neither members nor offsets
+is deleted.
 
-Where the partition of `__consumer_offsets` is recovering, offsets out of a snapshot become the records that they were
-once (design section 7.1).
+When a partition of `__consumer_offsets` is recovering, the offsets in a snapshot are converted back into records (design
+section 7.1).
 
 Source: Kafka 4.2, `OffsetMetadataManager` (`commitOffset`, `fetchOffsets`, `fetchAllOffsets`, `deleteOffsets`; pending
 appends take the place of its timeline snapshots), `ClassicGroup` (`validateOffsetCommit`, `validateOffsetDelete`,
@@ -50,19 +53,19 @@ from strandline_broker.machine import Body, Ticket
 if TYPE_CHECKING:
     from strandline_tiered.offsets_snapshot import CommittedOffset, Groups
 
-#: topic -> partition -> (order of writing, offset)
+#: topic -> partition -> (write order, offset)
 _Topics: TypeAlias = "dict[str, dict[int, tuple[int, OffsetValue]]]"
 
-#: OffsetCommit says GROUP_ID_NOT_FOUND from this version on, ILLEGAL_GENERATION before.
+#: OffsetCommit returns GROUP_ID_NOT_FOUND from this version on, and ILLEGAL_GENERATION before it.
 _COMMIT_NOT_FOUND = 9
 _NO_OFFSET = -1
 _NO_EPOCH = -1
 
 
 class OffsetTable:
-    """Offsets by group, topic and partition, each with its place in the order of writing.
+    """Offsets by group, topic and partition, each with its write order.
 
-    `changes` counts what was put or removed, `text` the characters of metadata in all offsets.
+    `changes` counts all puts and removals. `text` is the total length of the offsets' metadata.
     """
 
     __slots__ = ("_cut", "_groups", "changes", "count", "text")
@@ -75,7 +78,7 @@ class OffsetTable:
         self.changes = 0
 
     def cut(self) -> Cut:
-        """Return the table as it is now. One at a time: an earlier cut that was not taken whole yet is of no use then."""
+        """Return a point-in-time view of the table. This invalidates any earlier cut that was not read completely."""
         self._cut = Cut(self._groups)
         return self._cut
 
@@ -103,7 +106,7 @@ class OffsetTable:
         partitions[key.partition] = order, value
 
     def remove(self, key: OffsetKey) -> None:
-        """Remove an offset if it is there, and what it leaves empty."""
+        """Remove an offset if it exists, and prune containers that become empty."""
         topics = self._groups.get(key.group_id, {})
         partitions = topics.get(key.topic)
         if partitions is None or key.partition not in partitions:
@@ -117,11 +120,11 @@ class OffsetTable:
                 del self._groups[key.group_id]
 
     def of_group(self, group_id: str) -> _Topics:
-        """Return {topic: {partition: (order, offset)}}; not to be changed."""
+        """Return {topic: {partition: (order, offset)}}. The caller must not modify it."""
         return self._groups.get(group_id, {})
 
     def keys_of_deleted(self, deleted: DeletedTopics, topics: Collection[str] | None) -> Iterator[OffsetKey]:
-        """Yield where an offset of a deleted topic is; look at these `topics`, None for all."""
+        """Yield the keys of offsets that belong to deleted topics. `topics` restricts the search unless it is None."""
         for group_id, found in self._groups.items():
             for topic in found if topics is None else found.keys() & topics:
                 for partition, (_, value) in found[topic].items():
@@ -141,9 +144,9 @@ class OffsetTable:
 
 
 class Cut:
-    """A table as it was at one moment, to be taken group by group while the table goes on changing.
+    """A copy-on-write view of a table at one moment, which is read group by group while the table keeps changing.
 
-    A group that is about to change is kept aside first, so a change costs at most a copy of its group, once.
+    A group is copied before its first change, so each group is copied at most once.
     """
 
     __slots__ = ("_kept", "_untouched")
@@ -153,13 +156,13 @@ class Cut:
         self._kept: dict[str, _Topics] = {}
 
     def about_to_change(self, group_id: str) -> None:
-        """Keep a group aside, as it is still."""
+        """Copy a group before the table modifies it."""
         topics = self._untouched.pop(group_id, None)
         if topics is not None:
             self._kept[group_id] = _copy(topics)
 
     def take(self) -> tuple[str, _Topics] | None:
-        """Return one more group with (order, offset) by topic and partition, in no order; None when that was all."""
+        """Return another group with its (order, offset) by topic and partition, or None when all have been returned."""
         if self._kept:
             return self._kept.popitem()
         if not self._untouched:
@@ -173,18 +176,18 @@ def _copy(topics: _Topics) -> _Topics:
 
 
 class DeletedTopics(NamedTuple):
-    """Topics that were seen to be deleted: by id, and by names that no topic has now.
+    """The ids of topics known to be deleted, and those of their names that no current topic uses.
 
-    An offset belongs to the topic whose id is stored with it. Records of earlier versions have none, nor have those with an
-    expiry of their own: they go with the name.
+    An offset belongs to the topic whose id is stored with it. Older records and offsets with their own expiry time have no
+    id, and are matched by name.
     """
 
     ids: frozenset[int] = frozenset()
     names: frozenset[str] = frozenset()
 
     def had(self, topic: str, value: OffsetValue) -> bool:
-        """Whether an offset was committed for one of them."""
-        # The number of an id: its hash costs no Python code, and a shard may have a million offsets.
+        """Whether an offset was committed for one of the deleted topics."""
+        # Use the id's integer, because hashing a UUID runs Python code and a shard may have a million offsets.
         return value.topic_id.int in self.ids if value.topic_id.int else topic in self.names
 
 
@@ -195,18 +198,18 @@ class OffsetStore:
 
     def __init__(self) -> None:
         self.committed = OffsetTable()
-        # group -> key -> changes on their way to the log, oldest first; None removes.
+        # group -> key -> uncommitted changes, oldest first. None is a removal.
         self._in_flight: dict[str, dict[OffsetKey, list[tuple[int, OffsetValue | None]]]] = {}
         # producer id -> offsets that its open transaction holds.
         self._transactions: dict[int, OffsetTable] = {}
-        # Of how many transactions: looked up for every partition that a consumer asks for.
+        # The number of open transactions with an offset for each key. OffsetFetch checks this for every partition.
         self._held: dict[OffsetKey, int] = {}
         self._order = 0
 
     # -- reading -------------------------------------------------------------------------------------------------
 
     def is_unstable(self, key: OffsetKey) -> bool:
-        """Whether another value than the committed one may come out of appends or transactions under way."""
+        """Whether a pending append or an open transaction may change the committed offset."""
         return key in self._in_flight.get(key.group_id, ()) or self.in_transaction(key)
 
     def in_transaction(self, key: OffsetKey) -> bool:
@@ -220,11 +223,11 @@ class OffsetStore:
 
     @property
     def text(self) -> int:
-        """Characters of metadata in all of them."""
+        """Total length of the metadata of all offsets."""
         return self.committed.text + sum(table.text for table in self._transactions.values())
 
     def newest(self, key: OffsetKey) -> OffsetValue | None:
-        """Return the offset as it will be when everything on its way has arrived."""
+        """Return the offset as it will be once all pending appends are committed."""
         changes = self._in_flight.get(key.group_id, {}).get(key)
         if changes:
             return changes[-1][1]
@@ -232,7 +235,7 @@ class OffsetStore:
         return None if found is None else found[1]
 
     def keys_of_group(self, group_id: str) -> list[OffsetKey]:
-        """Return where the group has an offset, newest state, open transactions included."""
+        """Return the keys of a group's offsets, taking pending appends and open transactions into account."""
         keys = dict.fromkeys(
             OffsetKey(group_id, topic, partition)
             for topic, partitions in self.committed.of_group(group_id).items()
@@ -247,7 +250,10 @@ class OffsetStore:
     def keys_of_deleted(
         self, deleted: DeletedTopics, topics: Collection[str] | None = None
     ) -> list[OffsetKey]:
-        """Return where the newest offset of any group is one of a deleted topic; look at these `topics`, None for all."""
+        """Return the keys whose newest offset belongs to a deleted topic.
+
+        `topics` restricts the search unless it is None.
+        """
         found: dict[OffsetKey, None] = {}
         for changes in self._in_flight.values():
             found |= dict.fromkeys(key for key in changes if topics is None or key.topic in topics)
@@ -256,7 +262,7 @@ class OffsetStore:
         return [key for key in found if self.is_of_deleted(key, deleted)]
 
     def is_of_deleted(self, key: OffsetKey, deleted: DeletedTopics) -> bool:
-        """Whether the newest offset here, or else one in an open transaction, is of a deleted topic."""
+        """Whether the key's newest offset, or else one in an open transaction, belongs to a deleted topic."""
         newest = self.newest(key)
         if newest is not None:
             return deleted.had(key.topic, newest)
@@ -276,7 +282,7 @@ class OffsetStore:
     def committed_changes(
         self, changes: Iterable[tuple[OffsetKey, tuple[int, OffsetValue | None]]], producer_id: int = -1
     ) -> None:
-        """Let the changes of a committed append take effect; those of a transaction wait for its end."""
+        """Apply the changes of a committed append. Transactional changes stay pending until the transaction ends."""
         for key, change in changes:
             self._arrived(key, change)
             order, value = change
@@ -307,7 +313,7 @@ class OffsetStore:
     # -- replaying -----------------------------------------------------------------------------------------------
 
     def replay(self, key: OffsetKey, value: OffsetValue | None, order: int, producer_id: int) -> None:
-        """Take a record of the log; `order` is its offset there."""
+        """Apply a record from the log. `order` is the record's log offset."""
         self._order = max(self._order, order)
         self._put(key, value, order, producer_id)
 
@@ -323,7 +329,7 @@ class OffsetStore:
             table.put(key, order, value)
 
     def end_transaction(self, producer_id: int, *, committed: bool) -> None:
-        """Close a transaction; of offsets written inside and outside of it, the last written wins."""
+        """Commit or abort a transaction's offsets. If an offset was also written outside it, the later write wins."""
         table = self._transactions.pop(producer_id, None)
         if table is None:
             return
@@ -337,7 +343,7 @@ class OffsetStore:
 
 
 def check_commit(group: ClassicGroup | None, request: CommitRequest) -> ErrorCode:
-    """Return why the request may not commit, or NONE. A group that is missing is made for simple consumers."""
+    """Return the error for an OffsetCommit, or NONE. Simple consumers may commit to a group that does not exist yet."""
     simple = request.generation_id < 0
     if group is None:
         if simple:
@@ -354,16 +360,16 @@ def check_commit(group: ClassicGroup | None, request: CommitRequest) -> ErrorCod
     if request.generation_id != group.generation:
         return ErrorCode.ILLEGAL_GENERATION
     if group.state is GroupState.COMPLETING_REBALANCE:
-        # The member knows the new generation and not yet its assignment: what would it commit?
+        # The member knows the new generation but not its assignment, so it has nothing valid to commit.
         return ErrorCode.REBALANCE_IN_PROGRESS
     return ErrorCode.NONE
 
 
 def check_transactional_commit(group: ClassicGroup | None, request: CommitRequest) -> ErrorCode:
-    """Return why the request may not commit in a transaction, or NONE (KIP-447).
+    """Return the error for a TxnOffsetCommit, or NONE (KIP-447).
 
-    Unlike `check_commit`, a rebalance is no reason: the member may finish what it had, and the next owner of its partitions
-    waits for the end of the transaction (UNSTABLE_OFFSET_COMMIT).
+    Unlike `check_commit`, this allows commits during a rebalance. The member may finish its work, because the next owner of
+    its partitions waits for the transaction to end (UNSTABLE_OFFSET_COMMIT).
     """
     simple = request.generation_id < 0
     if group is None:
@@ -380,7 +386,7 @@ def check_transactional_commit(group: ClassicGroup | None, request: CommitReques
 def commit(
     group: ClassicGroup | None, offsets: OffsetStore, ticket: Ticket, request: CommitRequest, out: Outbox
 ) -> None:
-    """Write the offsets of a request that passed its check; those outside of transactions keep a member's session alive."""
+    """Write the offsets of a validated request. A non-transactional commit also renews the member's session."""
     if group is not None and request.member_id in group.members and out.append.transaction < 0:
         classic_protocol.renew_session(group, group.members[request.member_id], out)
     topics = [
@@ -427,7 +433,7 @@ def _utf16_length(text: str) -> int:
 
 
 def fetch(offsets: OffsetStore, request: FetchOffsetsRequest, deleted: DeletedTopics) -> Body:
-    """Answer from committed offsets; -1 where there is none, or one of another topic that had the name (KAFKA-19154)."""
+    """Return committed offsets, with -1 if there is none or it is from an earlier topic of that name (KAFKA-19154)."""
     topics = request.topics
     if topics is None:
         shown = {
@@ -479,7 +485,7 @@ def _fetch_one(
 
 
 def _is_of(topic: TopicPartitions, value: OffsetValue, deleted: DeletedTopics) -> bool:
-    """Whether an offset was committed for the topic that is asked for, as far as their ids are known."""
+    """Whether an offset was committed for the requested topic, as far as the topic ids are known."""
     if value.topic_id.int in deleted.ids:
         return False
     return ZERO_UUID in (topic.topic_id, value.topic_id) or topic.topic_id == value.topic_id
@@ -497,7 +503,7 @@ def check_delete(group: ClassicGroup | None) -> ErrorCode:
 def delete(
     group: ClassicGroup, offsets: OffsetStore, ticket: Ticket, request: DeleteOffsetsRequest, out: Outbox
 ) -> None:
-    """Remove offsets of a group that passed `check_delete`, but of no topic that a member reads."""
+    """Delete offsets of a group that passed `check_delete`, except for topics to which a member subscribes."""
     topics = []
     for topic in request.topics:
         error = ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC if group.is_subscribed_to(topic.name) else ErrorCode.NONE
@@ -540,7 +546,7 @@ def _is_expired(group: ClassicGroup, value: OffsetValue, out: Outbox) -> bool:
 
 
 def expire_group(group: ClassicGroup, offsets: OffsetStore, limit: int, out: Outbox) -> bool:
-    """Remove the group's expired offsets, `limit` records at most; True if it has none left (also none on the way)."""
+    """Delete a group's expired offsets until `out` has `limit` records. Return True if no offsets remain."""
     emptied = True
     for key in offsets.keys_of_group(group.group_id):
         if len(out.effects.records) < limit and _expire_one(group, offsets, key, out):
@@ -558,9 +564,9 @@ def _expire_one(group: ClassicGroup, offsets: OffsetStore, key: OffsetKey, out: 
 
 
 def lacking(offsets: OffsetStore, groups: Groups) -> Iterator[tuple[bytes, bytes]]:
-    """Yield key and value of every offset of a snapshot that is not in `offsets`.
+    """Yield the record key and value of every offset in a snapshot that `offsets` lacks.
 
-    One that is there was committed after what the snapshot has. Raises EncodeError for names longer than records can have.
+    An existing offset is newer than the snapshot and is kept. Raises EncodeError if a name is too long for a record.
     """
     for group_id, committed in groups.items():
         for (topic, partition), offset in committed.items():

@@ -1,6 +1,6 @@
-"""The effects of one input while they are being put together, and the append they may wait for.
+"""Collects the effects of one input to a group shard, and tracks the append on which they depend.
 
-An `Outbox` lives for one input; an `Append` from the input that produced records until their outcome is known.
+An `Outbox` exists for one input. An `Append` exists until the outcome of that input's records is known.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ OnFailed: TypeAlias = "Callable[[ErrorCode, Outbox], None]"
 
 
 def response_error(error: ErrorCode) -> ErrorCode:
-    """Translate why an append failed into what a group's client understands.
+    """Map the error of a failed append to the error for the group's client.
 
     Source: Kafka 4.2, `GroupMetadataManager.appendGroupMetadataErrorToResponseError`.
     """
@@ -50,10 +50,10 @@ def response_error(error: ErrorCode) -> ErrorCode:
 
 @dataclass(slots=True, eq=False)
 class Append:
-    """Records on their way to the log: whose answers depend on them, and what to do when the outcome is known.
+    """Uncommitted records, with the responses and callbacks that wait for their outcome.
 
-    `on_failed` callbacks get the error already translated by `response_error`. `transaction` is the id of the producer in
-    whose transaction the offsets are written, -1 for none.
+    `on_failed` callbacks receive the error after `response_error` has mapped it. `transaction` is the producer id of the
+    transaction in which the offsets are written, or -1.
     """
 
     tickets: list[tuple[Ticket, FailureBody]] = field(default_factory=list)
@@ -64,7 +64,7 @@ class Append:
 
 
 class Outbox:
-    """Collects what one input at `now_ms` leads to."""
+    """Collects the effects of one input at `now_ms`."""
 
     __slots__ = ("_timers", "append", "config", "effects", "now_ms")
 
@@ -76,15 +76,15 @@ class Outbox:
         self._timers = timers
 
     def note(self, sentence: str) -> None:
-        """Say something to the log; what clients sent goes through `errors.quoted`."""
+        """Add a log message. Pass any text from clients through `errors.quoted` first."""
         self.effects.notes.append(sentence)
 
     def reply(self, ticket: Ticket, body: Body) -> None:
-        """Answer at once."""
+        """Respond immediately."""
         self.effects.replies.append((ticket, body))
 
     def reply_when_committed(self, ticket: Ticket, body: Body, failure: FailureBody) -> None:
-        """Answer with `body` once this input's records are committed, or with `failure(error)`."""
+        """Respond with `body` once this input's records are committed, or with `failure(error)` if the append fails."""
         self.effects.committed.append((ticket, body))
         self.append.tickets.append((ticket, failure))
 
@@ -106,15 +106,15 @@ class Outbox:
         self.append.on_failed.append(callback)
 
     def arm(self, key: TimerKey, delay_ms: int) -> None:
-        """Let `key` fire `delay_ms` from now."""
+        """Set the timer `key` to fire in `delay_ms`."""
         self._announce(self._timers.arm(key, self.now_ms + delay_ms))
 
     def cancel(self, key: TimerKey) -> None:
-        """Let `key` not fire."""
+        """Cancel the timer `key`."""
         self._announce(self._timers.cancel(key))
 
     def due(self, key: TimerKey) -> bool:
-        """Take the news that `key` fired; False when it is not, or no longer, due."""
+        """Record that the timer `key` fired, and return whether it is really due."""
         due, announcement = self._timers.fire(key, self.now_ms)
         self._announce(announcement)
         return due

@@ -1,15 +1,14 @@
-"""Records of `__consumer_offsets`, byte for byte as Kafka writes them, so that Kafka's own formatters read ours.
+"""Encodes and decodes `__consumer_offsets` records in Kafka's format, so that Kafka's formatters can read them.
 
-A key is an int16 record type and the fields that name the subject; a value is an int16 version and the fields of that
-version; a missing value (tombstone) deletes. Written by the state machines of this package, read back by
-`GroupShard.replay`.
+A key is an int16 record type followed by the identifying fields. A value is an int16 version followed by that version's
+fields. A tombstone deletes the key. This package's state machines write the records, and `GroupShard.replay` reads them.
 
 | key type | subject | value versions read | written, as by Kafka 4.2 |
 |---|---|---|---|
 | 0, 1 | group, topic, partition | 0-4 | 4; 1 when the client asked for a retention of its own |
 | 2 | group | 0-4 | 3 |
 
-Every other type (KIP-848 members, share and streams groups) is passed over.
+All other types (KIP-848 members, share groups and streams groups) are skipped.
 
 Source: Kafka 4.2, `GroupCoordinatorRecordHelpers`, `OffsetCommitKey/Value.json`, `GroupMetadataKey/Value.json`.
 """
@@ -40,7 +39,7 @@ _TWO_INT32 = struct.Struct(">ii")
 
 
 class OffsetKey(NamedTuple):
-    """Whose offset a record holds."""
+    """The key of an offset record."""
 
     group_id: str
     topic: str
@@ -48,7 +47,7 @@ class OffsetKey(NamedTuple):
 
 
 class GroupKey(NamedTuple):
-    """Which group a record describes."""
+    """The key of a group record."""
 
     group_id: str
 
@@ -142,7 +141,7 @@ def encode_group_value(value: GroupValue) -> bytes:
 
 
 def decode_key(key: bytes) -> OffsetKey | GroupKey | None:
-    """Decode a record key; None for record types that are not ours. Raises DecodeError (a ValueError)."""
+    """Decode a record key, or return None for other record types. Raises DecodeError (a ValueError)."""
     try:
         (kind,) = p.INT16.unpack_from(key)
         if kind in (_LEGACY_OFFSET_KEY, _OFFSET_KEY):

@@ -1,8 +1,8 @@
-"""What clients ask of a group coordinator, and what they are answered, as plain values.
+"""The group coordinator's requests and responses as plain values.
 
-The API handlers build requests from decoded ones; `GroupShard` takes them. Nothing here knows the wire format, but
-`api_version` travels along where Kafka's behaviour depends on it. All times are milliseconds; -1 and "" mean what they
-mean on the wire. Answers are response bodies with the field names of their newest versions (see `wire.cold`).
+API handlers build these requests from decoded messages and pass them to `GroupShard`. The types are independent of the wire
+format, but carry `api_version` if Kafka's behavior depends on it. Times are milliseconds, and -1 and "" mean the same as on
+the wire. Responses are bodies with the field names of the newest version (see `wire.cold`).
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ class HeartbeatRequest:
 
 @dataclass(frozen=True, slots=True)
 class LeavingMember:
-    """Who leaves: by member id, or (administrators) by group instance id with an empty member id."""
+    """A member that leaves, identified by member id. Admin clients may send only the group instance id."""
 
     member_id: str
     group_instance_id: str | None = None
@@ -143,16 +143,16 @@ class DeleteOffsetsRequest:
 
 
 MutableBody: TypeAlias = dict[str, Any]
-#: JoinGroup says which protocol was chosen as a nullable field from this version on.
+#: JoinGroup's protocol name is nullable from this version on.
 _JOIN_NULLABLE_PROTOCOL = 7
-#: SyncGroup and LeaveGroup answer per member from this version on.
+#: LeaveGroup reports an error per member from this version on.
 _LEAVE_MANY = 3
-#: DescribeGroups says GROUP_ID_NOT_FOUND from this version on (KIP-1043).
+#: DescribeGroups returns GROUP_ID_NOT_FOUND from this version on (KIP-1043).
 _DESCRIBE_NOT_FOUND = 6
 
 
 def join_error(member_id: str, error: ErrorCode) -> MutableBody:
-    """JoinGroup refused."""
+    """Return a JoinGroup error response."""
     return {
         "error_code": error,
         "generation_id": -1,
@@ -166,24 +166,24 @@ def join_error(member_id: str, error: ErrorCode) -> MutableBody:
 
 
 def for_join_version(body: MutableBody, api_version: int) -> MutableBody:
-    """Write the absence of a protocol as old versions want it."""
+    """Replace a null protocol name with "" for versions in which it is not nullable."""
     if api_version < _JOIN_NULLABLE_PROTOCOL and body["protocol_name"] is None:
         body["protocol_name"] = ""
     return body
 
 
 def sync_error(error: ErrorCode) -> MutableBody:
-    """SyncGroup refused."""
+    """Return a SyncGroup error response."""
     return {"error_code": error, "protocol_type": None, "protocol_name": None, "assignment": b""}
 
 
 def error_only(error: ErrorCode) -> MutableBody:
-    """Heartbeat, and whatever else has nothing to say but an error."""
+    """Return a response with only an error code, as for Heartbeat."""
     return {"error_code": error}
 
 
 def leave(members: Iterable[tuple[str, str | None, ErrorCode]], api_version: int) -> MutableBody:
-    """LeaveGroup answered per (member id, group instance id, error); old versions know one member only."""
+    """Return a LeaveGroup response from (member id, group instance id, error). Old versions have only one member."""
     entries = [
         {"member_id": member_id, "group_instance_id": instance_id, "error_code": error}
         for member_id, instance_id, error in members
@@ -194,12 +194,12 @@ def leave(members: Iterable[tuple[str, str | None, ErrorCode]], api_version: int
 
 
 def leave_error(error: ErrorCode) -> MutableBody:
-    """LeaveGroup refused as a whole."""
+    """Return a LeaveGroup response with a top-level error."""
     return {"error_code": error, "members": []}
 
 
 def commit_error(request: CommitRequest, error: ErrorCode) -> MutableBody:
-    """OffsetCommit refused as a whole: every partition gets the error."""
+    """Return an OffsetCommit response with the same error for every partition."""
     return {
         "topics": [
             {
@@ -216,12 +216,12 @@ def commit_error(request: CommitRequest, error: ErrorCode) -> MutableBody:
 
 
 def delete_offsets_error(error: ErrorCode) -> MutableBody:
-    """OffsetDelete refused as a whole."""
+    """Return an OffsetDelete response with a top-level error."""
     return {"error_code": error, "topics": []}
 
 
 def describe_missing(group_id: str, api_version: int) -> MutableBody:
-    """DescribeGroups' entry of a group that is not there."""
+    """Return the DescribeGroups entry for a group that does not exist."""
     found = api_version < _DESCRIBE_NOT_FOUND
     return {
         "error_code": ErrorCode.NONE if found else ErrorCode.GROUP_ID_NOT_FOUND,

@@ -1,11 +1,11 @@
-"""One partition of `__consumer_offsets` as a state machine: every group and offset that hashes to it.
+"""The state machine of one `__consumer_offsets` partition, with every group and offset that hashes to it.
 
-The only entrance to this package for the coordinator layer. Pure: no clock, no I/O; every input carries `now_ms`
-and the answer is an `Effects`.
+This is the coordinator layer's entry point to the package. It uses no clock and no I/O: every input carries `now_ms` and
+returns an `Effects`.
 
-`GroupRegistry` holds the groups by id, with those whose creation or deletion is still on its way to the log. Writers see a
-group from the moment it is made until the moment its deletion is decided; readers from its first committed record until its
-tombstone is committed.
+`GroupRegistry` holds the groups by id, including those whose creation or deletion is not committed yet. Writers see a group
+from its creation until its deletion is decided. Readers see it from its first committed record until its tombstone is
+committed.
 """
 
 from __future__ import annotations
@@ -44,10 +44,10 @@ from strandline_broker.group.requests import (
 from strandline_broker.machine import Body, Effects, ProducerEpoch, Ticket, TimerKey, TimerTable
 from strandline_tiered.offsets_snapshot import Groups
 
-#: Timer keys of the shard's own work; those of groups are in `rebalance`.
+#: Keys of the shard's own timers. Those of groups are in `classic_protocol`.
 EXPIRY: TimerKey = ("expiry",)
 DELETED_TOPICS: TimerKey = ("deleted-topics",)
-#: Housekeeping goes in slices, so that one batch stays small and no input keeps the event loop busy for long.
+#: Housekeeping runs in slices, so that batches stay small and no input blocks the event loop for long.
 _SLICE_RECORDS = 500
 _SLICE_GROUPS = 200
 
@@ -76,9 +76,9 @@ class GroupShard:
     def replay(
         self, key: bytes, value: bytes | None, *, offset: int, timestamp_ms: int, producer_id: int = -1
     ) -> None:
-        """Take one record of the log, in order; records of types that are not ours are passed over.
+        """Apply the next record from the log, skipping unknown record types.
 
-        Raises ValueError when the bytes of a known record type are broken; the shard is then as before.
+        Raises ValueError, leaving the shard unchanged, if a record of a known type is malformed.
         """
         subject = decode_key(key)
         if isinstance(subject, OffsetKey):
@@ -90,15 +90,18 @@ class GroupShard:
             self._groups.replay(subject.group_id, None if value is None else decode_group_value(value))
 
     def replay_end_transaction(self, producer_id: int, *, committed: bool) -> None:
-        """Take a control record: pending offsets of `producer_id` become committed, or vanish."""
+        """Apply a transaction marker, which commits or discards the pending offsets of `producer_id`."""
         self._offsets.end_transaction(producer_id, committed=committed)
 
     def lacking_offsets(self, groups: Groups) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the records of what a snapshot has and this log lacks, to be appended and replayed. Raises EncodeError."""
+        """Yield the records for a snapshot's offsets that this log lacks, to be appended and replayed.
+
+        Raises EncodeError.
+        """
         return offsets.lacking(self._offsets, groups)
 
     def loaded(self, now_ms: int) -> Effects:
-        """End loading: members get a fresh session, oversized groups a rebalance, the expiry sweep its timer."""
+        """Finish loading: restart member sessions, rebalance oversized groups and schedule the expiry sweep."""
         out = self._outbox(now_ms)
         for group in self._groups.all():
             for member in group.members.values():
@@ -111,9 +114,9 @@ class GroupShard:
         return self._finish(out)
 
     def unload(self) -> list[Ticket]:
-        """Leadership is lost: forget everything; return every ticket without an answer (NOT_COORDINATOR).
+        """Drop all state after leadership is lost, and return the pending tickets, which get NOT_COORDINATOR.
 
-        That includes the tickets in `committed` of appends without an outcome; their tokens mean nothing afterwards.
+        These include the tickets that wait for pending appends, whose tokens are ignored from now on.
         """
         tickets = [ticket for append in self._appends for ticket, _ in append.tickets]
         for group in self._groups.all():
@@ -131,7 +134,7 @@ class GroupShard:
     # -- requests of members -------------------------------------------------------------------------------------
 
     def join_group(self, ticket: Ticket, request: JoinRequest, now_ms: int) -> Effects:
-        """JoinGroup: answered at once, or parked until the next generation."""
+        """Handle JoinGroup. The request is parked if it must wait for the next generation."""
         out = self._outbox(now_ms)
         error = classic_protocol.check_join(
             request, self.config.min_session_timeout_ms, self.config.max_session_timeout_ms
@@ -155,7 +158,7 @@ class GroupShard:
         return self._finish(out)
 
     def sync_group(self, ticket: Ticket, request: SyncRequest, now_ms: int) -> Effects:
-        """SyncGroup: answered at once, or parked until the leader's assignment is committed."""
+        """Handle SyncGroup. The request is parked if the leader's assignment is not committed yet."""
         out = self._outbox(now_ms)
         group = self._groups.get(request.group_id)
         if not request.group_id:
@@ -167,7 +170,7 @@ class GroupShard:
         return self._finish(out)
 
     def heartbeat(self, ticket: Ticket, request: HeartbeatRequest, now_ms: int) -> Effects:
-        """Heartbeat: always answered at once."""
+        """Handle Heartbeat, which never waits."""
         out = self._outbox(now_ms)
         group = self._groups.get(request.group_id)
         if not request.group_id:
@@ -180,7 +183,7 @@ class GroupShard:
         return self._finish(out)
 
     def leave_group(self, ticket: Ticket, request: LeaveRequest, now_ms: int) -> Effects:
-        """LeaveGroup: answered when the group's new state is committed, if that is written at all."""
+        """Handle LeaveGroup. If a group record is written, the response waits for its commit."""
         out = self._outbox(now_ms)
         group = self._groups.get(request.group_id)
         if not request.group_id:
@@ -196,7 +199,7 @@ class GroupShard:
     # -- requests about offsets ----------------------------------------------------------------------------------
 
     def commit_offsets(self, ticket: Ticket, request: CommitRequest, now_ms: int) -> Effects:
-        """OffsetCommit: answered when the offsets are committed."""
+        """Handle OffsetCommit. The response waits until the offsets are committed."""
         out = self._outbox(now_ms)
         error = offsets.check_commit(self._groups.get(request.group_id), request)
         return self._commit(ticket, request, error, out)
@@ -204,7 +207,7 @@ class GroupShard:
     def commit_transactional_offsets(
         self, ticket: Ticket, request: CommitRequest, producer: ProducerEpoch, now_ms: int
     ) -> Effects:
-        """TxnOffsetCommit: answered when the offsets are in the log; they count when the transaction is committed."""
+        """Handle TxnOffsetCommit. The response waits for the append, and the offsets take effect with the transaction."""
         out = self._outbox(now_ms)
         out.in_transaction(producer)
         error = offsets.check_transactional_commit(self._groups.get(request.group_id), request)
@@ -223,14 +226,14 @@ class GroupShard:
         return self._finish(out)
 
     def fetch_offsets(self, request: FetchOffsetsRequest) -> Body:
-        """Return committed offsets: `{"group_id", "topics": [...], "error_code"}` (v8+ shape; topics carry name and id).
+        """Return committed offsets as `{"group_id", "topics", "error_code"}` (v8+ shape, with topic names and ids).
 
-        With `require_stable`, partitions with offsets on their way get UNSTABLE_OFFSET_COMMIT: ask again soon.
+        With `require_stable`, partitions with pending offsets get UNSTABLE_OFFSET_COMMIT, which clients retry.
         """
         return offsets.fetch(self._offsets, request, self._deleted)
 
     def delete_offsets(self, ticket: Ticket, request: DeleteOffsetsRequest, now_ms: int) -> Effects:
-        """OffsetDelete: answered when the tombstones are committed."""
+        """Handle OffsetDelete. The response waits until the tombstones are committed."""
         out = self._outbox(now_ms)
         group = self._groups.get(request.group_id)
         error = offsets.check_delete(group) if request.group_id else ErrorCode.INVALID_GROUP_ID
@@ -240,7 +243,7 @@ class GroupShard:
             offsets.delete(group, self._offsets, ticket, request, out)
         return self._finish(out)
 
-    # -- how much there is ---------------------------------------------------------------------------------------
+    # -- sizes ---------------------------------------------------------------------------------------------------
 
     @property
     def group_count(self) -> int:
@@ -258,7 +261,7 @@ class GroupShard:
         return self._offsets.text
 
     def count_members(self) -> tuple[int, int]:
-        """Return the number of members, with those that hold an id only, and the bytes of their metadata and names."""
+        """Return the number of members, including pending ones, and the size of their metadata and the group ids."""
         count = size = 0
         for group in self._groups.all():
             count += len(group.members) + len(group.pending_join)
@@ -278,7 +281,7 @@ class GroupShard:
         return None if member is None else member.protocols
 
     def growth_by(self, request: CommitRequest) -> tuple[int, int]:
-        """Return how many offsets a commit would add to what there is, and how many characters of metadata."""
+        """Return how many offsets and how many characters of metadata a commit would add."""
         count = text = 0
         for topic in request.topics:
             for part in topic.partitions:
@@ -295,7 +298,7 @@ class GroupShard:
         return self._offsets.committed.changes
 
     def cut_offsets(self) -> Cut:
-        """Return the committed offsets as they are now, to be taken group by group. An earlier cut is of no use then."""
+        """Return a point-in-time view of the committed offsets, which invalidates any earlier cut."""
         return self._offsets.committed.cut()
 
     def groups_with_offsets(self) -> list[str]:
@@ -340,7 +343,7 @@ class GroupShard:
         )
 
     def list_groups(self, states: Collection[str] = (), types: Collection[str] = ()) -> list[dict[str, Any]]:
-        """Entries of ListGroups; filters match in any case, empty ones match all."""
+        """Return the entries of ListGroups. Filters are case-insensitive, and an empty filter matches everything."""
         wanted_states = {state.strip().lower() for state in states}
         if types and "classic" not in {name.strip().lower() for name in types}:
             return []
@@ -358,7 +361,7 @@ class GroupShard:
     # -- outcomes of appends -------------------------------------------------------------------------------------
 
     def append_committed(self, token: object, now_ms: int) -> Effects:
-        """Take the news that the records of the `Effects` with this token are committed; in the order of the appends."""
+        """Apply the committed records of the `Effects` with this token. Call this in append order."""
         out = self._outbox(now_ms)
         if isinstance(token, Append) and token in self._appends:
             del self._appends[token]
@@ -371,7 +374,7 @@ class GroupShard:
         return self._finish(out)
 
     def append_failed(self, token: object, error: ErrorCode, now_ms: int) -> Effects:
-        """Take the news that the records of the `Effects` with this token were not written; undo what depended on them."""
+        """Roll back the `Effects` with this token, whose records could not be written."""
         out = self._outbox(now_ms)
         if isinstance(token, Append) and token in self._appends:
             del self._appends[token]
@@ -386,7 +389,7 @@ class GroupShard:
     # -- time and topics -----------------------------------------------------------------------------------------
 
     def on_timer(self, key: TimerKey, now_ms: int) -> Effects:
-        """Take the news that a timer fired; early and cancelled ones do no harm."""
+        """Handle a timer. Early and cancelled timers are ignored."""
         out = self._outbox(now_ms)
         if not out.due(key):
             return self._finish(out)
@@ -407,7 +410,7 @@ class GroupShard:
         return self._finish(out)
 
     def expire_offsets(self, now_ms: int) -> Effects:
-        """Begin a sweep over all groups now; what is too much for one step goes on by timer."""
+        """Start an expiry sweep over all groups now. A timer continues it if it needs more than one slice."""
         out = self._outbox(now_ms)
         self._to_sweep.clear()
         self._sweep(out)
@@ -416,9 +419,9 @@ class GroupShard:
     def topics_deleted(
         self, deleted: DeletedTopics, now_ms: int, topics: Collection[str] | None = None
     ) -> Effects:
-        """Show no offsets of deleted topics from now on, and remove them; what is too much for one step goes on by timer.
+        """Hide the offsets of deleted topics immediately, and remove them in slices.
 
-        `topics`: the names that are news; None where nothing was removed yet.
+        `topics` restricts the search to the names that changed. None searches all topics.
         """
         out = self._outbox(now_ms)
         self._deleted = deleted
@@ -445,7 +448,7 @@ class GroupShard:
     def _remove_offsets(self, out: Outbox) -> None:
         while self._to_remove and len(out.effects.records) < _SLICE_RECORDS:
             key = self._to_remove.popleft()
-            # Meanwhile somebody may have committed for a new topic of that name.
+            # A client may since have committed for a new topic with the same name.
             if self._offsets.is_of_deleted(key, self._deleted):
                 self._offsets.write(key, None, out)
         if self._to_remove:
@@ -503,10 +506,10 @@ class GroupRegistry:
                 yield group
 
     def has_offsets(self, group_id: str) -> None:
-        """Take note that an offset is committed: its group exists for readers, unless it is about to be deleted."""
+        """Record that an offset was committed, which makes its group visible to readers."""
         deleting = self._deleting.get(group_id)
         if deleting:
-            deleting[0].readable = True  # tombstones without an outcome are younger than this offset
+            deleting[0].readable = True  # any pending tombstone was written after this offset
         elif group_id in self._groups:
             self._groups[group_id].readable = True
         else:
@@ -515,20 +518,20 @@ class GroupRegistry:
     # -- creating ------------------------------------------------------------------------------------------------
 
     def create(self, group_id: str, now_ms: int) -> ClassicGroup:
-        """Make an empty group; the caller appends a record of it and tells `created` or `not_created`."""
+        """Create an empty group. The caller appends a record for it, and calls `not_created` if that fails."""
         group = ClassicGroup(group_id, state_timestamp_ms=now_ms)
         self._groups[group_id] = group
         return group
 
     def create_with_record(self, group_id: str, out: Outbox) -> ClassicGroup:
-        """Make an empty group and write it down."""
+        """Create an empty group and append its record."""
         group = self.create(group_id, out.now_ms)
         group.write({}, out)
         out.when_failed(lambda error, out: self.not_created(group, error, out))
         return group
 
     def create_simple(self, group_id: str, out: Outbox) -> ClassicGroup:
-        """Make a group that exists by its offsets alone, which this input appends."""
+        """Create a group without a group record, for the offsets that this input appends."""
         group = self.create(group_id, out.now_ms)
         out.when_failed(lambda error, out: self.not_created(group, error, out))
         return group
@@ -551,7 +554,7 @@ class GroupRegistry:
     # -- deleting ------------------------------------------------------------------------------------------------
 
     def delete(self, group: ClassicGroup, out: Outbox) -> None:
-        """Write a tombstone for an empty group; whoever asks for an id next finds it gone."""
+        """Append a tombstone for an empty group. Writers stop seeing the group immediately."""
         assert group.state is GroupState.EMPTY, group.state
         group_id = group.group_id
         for member_id in group.pending_join:
@@ -569,7 +572,7 @@ class GroupRegistry:
 
         def not_deleted(error: ErrorCode, out: Outbox) -> None:
             deleted(out)
-            # A group that is not readable by now was never written: what it replaced is what the log has.
+            # A group that is still not readable was never written, so the log has its predecessor.
             survivor = group if group.readable else group.predecessor
             successors = [*self._deleting.get(group_id, ()), *filter(None, [self._groups.get(group_id)])]
             if successors:
@@ -583,7 +586,7 @@ class GroupRegistry:
     # -- replaying -----------------------------------------------------------------------------------------------
 
     def replay(self, group_id: str, value: GroupValue | None) -> None:
-        """Take a group record of the log."""
+        """Apply a group record from the log."""
         if value is None:
             self._groups.pop(group_id, None)
             return

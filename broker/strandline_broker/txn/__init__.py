@@ -1,1 +1,1 @@
-"""Transactions of producers as pure state machines, rebuilt from `__transaction_state`."""
+"""The transaction coordinator's pure state machines, which are rebuilt from `__transaction_state`."""

@@ -16,4 +16,4 @@ class TransactionConfig:
     id_expiration_ms: int = 604_800_000
     expiry_check_interval_ms: int = 3_600_000
     retry_interval_ms: int = 1_000
-    """Time until a step that the coordinator took by itself, and that could not be written, is tried again."""
+    """Delay before a transition that the coordinator started itself is retried after a failed write."""

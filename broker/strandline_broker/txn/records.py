@@ -1,18 +1,18 @@
-"""Records of `__transaction_state`, byte for byte as Kafka writes them, so that Kafka's own formatters read ours.
+"""Encodes and decodes `__transaction_state` records in Kafka's format, so that Kafka's formatters can read them.
 
-A record says all about one transactional id: the key is its name, the value a `Transaction`; a missing value (tombstone)
-deletes it.
+A record holds the complete state of one transactional id. The key is the id and the value is a `Transaction`. A tombstone
+deletes the id.
 
 | | read | written, as by Kafka 4.2 |
 |---|---|---|
-| key | type 0; others are passed over | type 0 |
+| key | type 0; others are skipped | type 0 |
 | value | versions 0 and 1 | version 1 |
 
 Each topic of a value has one tagged field that Kafka lacks, number 10000, with the topic id. Kafka's formatters and older
 brokers ignore it.
 
-The last epoch of a producer (KIP-360) is not among the fields, nor is it in Kafka: after a change of the coordinator, a
-producer whose request is a retry may have to begin anew.
+As in Kafka, a producer's last epoch (KIP-360) is not stored. After a coordinator failover, a retried request may therefore
+not be recognized, and the producer may have to start again.
 
 Source: Kafka 4.2, `TransactionLog`, `TransactionLogKey.json`, `TransactionLogValue.json`.
 """
@@ -47,7 +47,7 @@ def encode_key(transactional_id: str) -> bytes:
 
 
 def decode_key(key: bytes) -> str | None:
-    """Return the transactional id of a record; None for record types that are not ours. Raises DecodeError."""
+    """Return a record's transactional id, or None for other record types. Raises DecodeError."""
     try:
         (kind,) = p.INT16.unpack_from(key)
         return p.read_string(key, 2)[0] if kind == _TRANSACTION_KEY else None
@@ -60,7 +60,7 @@ def encode_value(value: Transaction) -> bytes:
     head = _HEAD.pack(value.producer_id, value.epoch, value.timeout_ms, value.state)
     parts = [p.INT16.pack(_WRITTEN_VERSION), head]
     if value.state is TransactionState.EMPTY:
-        parts.append(b"\x00")  # null, as Kafka has it
+        parts.append(b"\x00")  # null, as Kafka writes it
     else:
         by_topic = _by_topic(value.partitions)
         parts.append(p.encode_uvarint(len(by_topic) + 1))

@@ -1,12 +1,12 @@
-"""One partition of `__transaction_state` as a state machine: every transactional id that hashes to it.
+"""The state machine of one `__transaction_state` partition, with every transactional id that hashes to it.
 
-The only entrance to this package for the coordinator layer. Pure: no clock, no I/O; every input carries `now_ms` and the
-answer is an `Effects`.
+This is the coordinator layer's entry point to the package. It uses no clock and no I/O: every input carries `now_ms` and
+returns an `Effects`.
 
-An id has one step on its way to the log at a time. Until that is committed, everybody else who wants a step of the same id
-gets CONCURRENT_TRANSACTIONS, which clients retry. Steps themselves are in `transaction`.
+Each id has at most one uncommitted transition. Until that is committed, other requests that would change the id get
+CONCURRENT_TRANSACTIONS, which clients retry. The transitions themselves are in `transaction`.
 
-Answers have Kafka's fields; where a client gets one of several in an answer, its entry.
+Responses use Kafka's fields. For APIs that batch several ids, the shard returns one entry of the response.
 
 Source: Kafka 4.2, `TransactionCoordinator`, `TransactionStateManager`.
 """
@@ -36,7 +36,7 @@ from strandline_broker.txn.transaction import EPOCH_PER_TRANSACTION, NO_ID, Tran
 
 EXPIRY: TimerKey = ("expiry",)
 _TIMEOUT = "timeout"
-#: Ids that are looked at in one go.
+#: Ids examined in one step of the expiry sweep.
 _SLICE = 500
 
 _RETRY_LATER = frozenset(
@@ -52,7 +52,7 @@ _TOO_LARGE = frozenset({ErrorCode.MESSAGE_TOO_LARGE, ErrorCode.RECORD_LIST_TOO_L
 
 
 class InitRequest(NamedTuple):
-    """InitProducerId. `expected` is what a client goes on with after an error (KIP-360)."""
+    """An InitProducerId request. `expected` is the id and epoch of a client that is recovering from an error (KIP-360)."""
 
     transactional_id: str
     timeout_ms: int
@@ -78,13 +78,13 @@ class Unfinished(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class _Entry:
-    """One id: what is committed, and the step that is not yet."""
+    """The committed state of one transactional id, and its pending transition."""
 
     transactional_id: str
     current: Transaction
     pending: _Step | None = None
     unmarked: set[TxnPartition] | None = None
-    """Partitions whose markers are not confirmed, while the outcome is decided."""
+    """In a Prepare state, the partitions whose markers are not confirmed yet."""
     next_begun_by: ProducerEpoch | None = None
     """The producer that tried to add partitions to its next transaction while the previous one was still ending."""
 
@@ -96,7 +96,7 @@ class _Entry:
 
 @dataclass(slots=True, eq=False)
 class _Step:
-    """A record on its way to the log: the token of its append. `following` is None for a tombstone."""
+    """A transition whose record is not committed yet. `following` is the next state, or None for a tombstone."""
 
     entry: _Entry
     following: Transaction | None
@@ -105,12 +105,12 @@ class _Step:
 
 
 def producer_error(code: ErrorCode) -> Body:
-    """Return the answer of InitProducerId, or of EndTxn, that says an error."""
+    """Return an error response for InitProducerId or EndTxn."""
     return {"error_code": code, "producer_id": -1, "producer_epoch": -1}
 
 
 def error_only(code: ErrorCode) -> Body:
-    """Return an answer that is an error code: of AddOffsetsToTxn, and of adding partitions to one transaction."""
+    """Return a response with only an error code, for AddOffsetsToTxn and for one transaction of AddPartitionsToTxn."""
     return {"error_code": code}
 
 
@@ -121,7 +121,7 @@ class TransactionShard:
         self.config = config
         self._entries: dict[str, _Entry] = {}
         self.name_characters = 0
-        """Of all transactional ids together."""
+        """Total length of all transactional ids."""
         self._timers = TimerTable()
         self._steps: dict[_Step, None] = {}
         self._to_sweep: deque[str] = deque()
@@ -136,7 +136,7 @@ class TransactionShard:
     def replay(
         self, key: bytes, value: bytes | None, *, offset: int, timestamp_ms: int, producer_id: int = -1
     ) -> None:
-        """Take one record of the log. Raises ValueError when its bytes are broken."""
+        """Apply one record from the log. Raises ValueError if it is malformed."""
         transactional_id = decode_key(key)
         if transactional_id is None:
             return
@@ -146,10 +146,10 @@ class TransactionShard:
             self._keep(_Entry(transactional_id, known))
 
     def replay_end_transaction(self, producer_id: int, *, committed: bool) -> None:
-        """Nothing in this topic is written in transactions."""
+        """Do nothing, because this topic is never written transactionally."""
 
     def loaded(self, now_ms: int) -> Effects:
-        """End loading: what was decided goes on until all markers are there, what is open has its time-out."""
+        """Finish loading: resend the markers of prepared transactions, and start the timeouts of open ones."""
         effects = Effects()
         for entry in self._entries.values():
             if entry.current.is_prepared:
@@ -160,7 +160,7 @@ class TransactionShard:
         return effects
 
     def unload(self) -> list[Ticket]:
-        """Leadership is lost: forget everything; return every ticket without an answer (NOT_COORDINATOR)."""
+        """Drop all state after leadership is lost, and return the pending tickets, which get NOT_COORDINATOR."""
         tickets = [step.ticket for step in self._steps if step.ticket is not None]
         self._entries.clear()
         self.name_characters = 0
@@ -176,12 +176,12 @@ class TransactionShard:
         return transactional_id in self._entries
 
     def wants_producer_id(self, transactional_id: str) -> bool:
-        """Whether the next step of an id may need a new producer id, which should be given with the request then."""
+        """Whether the id's next transition may need a new producer id, which the caller must then supply."""
         entry = self._entries.get(transactional_id)
         return entry is None or entry.current.is_exhausted
 
     def init_producer_id(self, ticket: Ticket, request: InitRequest, new_id: int, now_ms: int) -> Effects:
-        """InitProducerId: fence whoever had the name before, and abort what it left open. `new_id`: -1 for none."""
+        """Handle InitProducerId: fence the previous producer and abort its open transaction. `new_id` is -1 for none."""
         effects = Effects()
         if len(request.transactional_id.encode()) > MAX_STRING_BYTES:
             effects.replies.append((ticket, producer_error(ErrorCode.INVALID_REQUEST)))
@@ -224,7 +224,7 @@ class TransactionShard:
         client_version: int,
         now_ms: int,
     ) -> Effects:
-        """AddPartitionsToTxn and AddOffsetsToTxn: answered with `{"error_code"}` when the transaction has them."""
+        """Handle AddPartitionsToTxn or AddOffsetsToTxn. The response, `{"error_code"}`, waits for the commit."""
         effects = Effects()
         added = frozenset(partitions)
         try:
@@ -267,7 +267,7 @@ class TransactionShard:
         return [partition for partition in partitions if partition.has_id and partition not in known]
 
     def end_transaction(self, ticket: Ticket, request: EndRequest, new_id: int, now_ms: int) -> Effects:
-        """EndTxn: answered when the outcome is committed; the markers follow. `new_id`: -1 for none."""
+        """Handle EndTxn. The response waits for the outcome to be committed, not for markers. `new_id` is -1 for none."""
         effects = Effects()
         try:
             entry = self._entry(request.transactional_id)
@@ -285,10 +285,10 @@ class TransactionShard:
         return effects
 
     def _refuse_end(self, ticket: Ticket, transactional_id: str, code: ErrorCode, effects: Effects) -> None:
-        """Refuse EndTxn: where nothing is open, only once the same state has been committed again.
+        """Reject EndTxn. If no transaction is open, first commit the unchanged state to prove that this is the coordinator.
 
-        Clients do not survive this refusal. With version 2 the leaders of partitions add them, so a client may ask a
-        coordinator that has a successor, does not know it yet, and has never heard of the transaction.
+        The rejection is fatal for clients. In transaction version 2, partition leaders add the partitions, so a client may
+        reach a deposed coordinator that never saw the transaction. Such a coordinator cannot commit a record.
         """
         entry = self._entries.get(transactional_id)
         if entry is None or not entry.current.is_idle:
@@ -301,7 +301,7 @@ class TransactionShard:
     # -- markers -------------------------------------------------------------------------------------------------------
 
     def markers_written(self, decision: Decision, partitions: Iterable[TxnPartition], now_ms: int) -> Effects:
-        """Take the news that partitions have their markers, or were purged; the last one completes the transaction."""
+        """Record that partitions have their markers or were purged. The last one completes the transaction."""
         effects = Effects()
         entry = self._entries.get(decision.transactional_id)
         if entry is None or entry.unmarked is None or entry.current.producer != decision.producer:
@@ -334,7 +334,7 @@ class TransactionShard:
     # -- outcomes of appends -------------------------------------------------------------------------------------------
 
     def append_committed(self, token: object, now_ms: int) -> Effects:
-        """Take the news that the steps of the `Effects` with this token are committed."""
+        """Apply the transitions of the `Effects` with this token, which are now committed."""
         effects = Effects()
         for step in self._taken(token):
             entry = step.entry
@@ -354,7 +354,7 @@ class TransactionShard:
         return effects
 
     def append_failed(self, token: object, error: ErrorCode, now_ms: int) -> Effects:
-        """Take the news that the steps of the `Effects` with this token were not written: ids are as before."""
+        """Discard the transitions of the `Effects` with this token, which could not be written."""
         effects = Effects()
         code = response_error(error)
         for step in self._taken(token):
@@ -365,7 +365,7 @@ class TransactionShard:
             if entry.current.epoch < 0:
                 self._forget(entry.transactional_id)  # it was never written
             elif entry.current.is_prepared or entry.current.state is TransactionState.ONGOING:
-                # Nobody may come and ask for it again.
+                # Retry on a timer, because no client may ever repeat the request.
                 self._arm((_TIMEOUT, entry.transactional_id), now_ms + self.config.retry_interval_ms, effects)
         return effects
 
@@ -379,7 +379,7 @@ class TransactionShard:
     # -- time ----------------------------------------------------------------------------------------------------------
 
     def on_timer(self, key: TimerKey, now_ms: int) -> Effects:
-        """Take the news that a timer fired; early and cancelled ones do no harm."""
+        """Handle a timer. Early and cancelled timers are ignored."""
         effects = Effects()
         is_due, announcement = self._timers.fire(key, now_ms)
         self._announce(announcement, effects)
@@ -390,7 +390,7 @@ class TransactionShard:
             return effects
         entry = self._entries.get(key[1])
         if entry is None or entry.pending is not None:
-            return effects  # what is on its way brings a timer of its own
+            return effects  # the pending transition sets its own timer
         if entry.current.is_prepared:
             self._complete(entry, now_ms, effects)
         elif entry.current.state is TransactionState.ONGOING:
@@ -403,7 +403,7 @@ class TransactionShard:
     def _abort(
         self, entry: _Entry, reason: str, now_ms: int, effects: Effects, ticket: Ticket | None = None
     ) -> None:
-        """Abort an open transaction and fence its producer; who wants to begin comes again when that is done."""
+        """Abort an open transaction and fence its producer. A waiting InitProducerId is told to retry."""
         effects.notes.append(f"the transaction of {quoted(entry.transactional_id)} is aborted: {reason}")
         body = producer_error(ErrorCode.CONCURRENT_TRANSACTIONS)
         self._write(entry, entry.current.fenced(now_ms), effects, ticket, body, producer_error)
@@ -413,7 +413,7 @@ class TransactionShard:
         self._arm((_TIMEOUT, entry.transactional_id), deadline, effects)
 
     def _sweep(self, now_ms: int, effects: Effects) -> None:
-        """Forget ids that nobody has used for long, some at a time."""
+        """Delete one batch of the ids that have been idle for `id_expiration_ms`."""
         if not self._to_sweep:
             self._to_sweep.extend(self._entries)
         limit = now_ms - self.config.id_expiration_ms
@@ -460,7 +460,7 @@ class TransactionShard:
     def list_transactions(
         self, states: Collection[str], producer_ids: Collection[int], *, open_for_ms: int, now_ms: int
     ) -> list[dict[str, Any]]:
-        """Entries of ListTransactions; empty filters match all, and so does an `open_for_ms` below 0."""
+        """Return the entries of ListTransactions. An empty filter or a negative `open_for_ms` matches everything."""
         return [
             {
                 "transactional_id": entry.transactional_id,
@@ -485,7 +485,7 @@ class TransactionShard:
 
     @property
     def open_count(self) -> int:
-        """Number of transactions that are under way."""
+        """Number of transactions in the Ongoing state."""
         return sum(entry.current.state is TransactionState.ONGOING for entry in self._entries.values())
 
     # -- steps ---------------------------------------------------------------------------------------------------------
@@ -518,7 +518,7 @@ class TransactionShard:
         body: Body | None = None,
         refusal: Callable[[ErrorCode], Body] | None = None,
     ) -> None:
-        """Append a step; `ticket` gets `body` when it is committed."""
+        """Append a transition. `ticket` receives `body` when the record is committed."""
         step = _Step(entry, following, ticket, refusal)
         entry.pending = step
         self._steps[step] = None
@@ -564,7 +564,7 @@ def _after_end(entry: _Entry, request: EndRequest, new_id: int, now_ms: int) -> 
 
 
 def _ended(completed: Transaction) -> Body:
-    """Return EndTxn's answer: what the client goes on with."""
+    """Return the EndTxn response, with the producer id and epoch for the client's next transaction."""
     return {
         "error_code": ErrorCode.NONE,
         "producer_id": completed.producer_id,
@@ -573,7 +573,7 @@ def _ended(completed: Transaction) -> Body:
 
 
 def response_error(error: ErrorCode) -> ErrorCode:
-    """Translate why an append failed into what a producer understands.
+    """Map the error of a failed append to the error for the producer.
 
     Source: Kafka 4.2, `TransactionStateManager.appendTransactionToLog`.
     """

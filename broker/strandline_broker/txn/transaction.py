@@ -1,24 +1,36 @@
-"""What a coordinator knows of one transactional id, and every step from there to the next.
+"""The state of one transactional id, and its transitions.
 
     (new) ──InitProducerId──▶ Empty ──partitions added──▶ Ongoing ──EndTxn──▶ PrepareCommit ──all markers──▶ CompleteCommit
                                 ▲                            │ EndTxn, time-out, or a new producer of the same name
                                 │                            └──▶ PrepareAbort ──all markers──▶ CompleteAbort
                                 └──InitProducerId── CompleteCommit, CompleteAbort ──partitions added──▶ Ongoing
 
-The outcome is decided as soon as PrepareCommit or PrepareAbort is committed; nothing can change it then. Empty and Complete
-ids that nobody uses expire: Dead. PrepareEpochFence never stands in a record; Kafka has it, too, between its two steps of
+The outcome is final as soon as PrepareCommit or PrepareAbort is committed. An id that stays unused in Empty or a Complete
+state expires, which Kafka calls Dead. PrepareEpochFence is never stored. Kafka uses it only between the two steps of
 fencing.
 
-A `Transaction` is immutable. A step takes the present one and returns the next, or refuses: KafkaError. It takes effect
-when its record is committed.
+A `Transaction` is immutable. Each transition returns the next state or raises KafkaError, and takes effect when its record
+is committed.
 
-*Epochs.* A producer writes with an id and an epoch, and whatever is older is refused: it is *fenced*. The epoch rises with
-each InitProducerId; when the coordinator aborts by itself; and for clients of transaction version 2 with each EndTxn, so
-that no record of the last transaction can slip into the next (KIP-890). The markers have the newer epoch then. Behind the
-last epoch that clients get, `LAST_CLIENT_EPOCH`, there is one more, to fence; then comes a new producer id.
+*Epochs.* A producer writes with a producer id and an epoch. Raising the epoch *fences* the producer, because the
+coordinator rejects requests with an older epoch. The epoch rises in three cases:
 
-*Retries.* A client whose answer was lost asks again, with the epoch that it had. It is known by `last_epoch` (KIP-360), by
-an epoch one below ours (version 2), or by `previous_id`.
+- InitProducerId raises it, so that a new producer instance fences its predecessor.
+- The coordinator raises it when it aborts a transaction itself, so that the producer cannot continue that transaction.
+- In transaction version 2, every EndTxn raises it, so that a delayed record cannot become part of the next transaction
+  (KIP-890).
+
+In the last two cases the markers carry the raised epoch, which fences the old epoch in each partition as well.
+
+*Exhaustion.* An epoch is an int16. Clients get epochs only up to `LAST_CLIENT_EPOCH`, which reserves `MAX_EPOCH` for the
+markers that fence the last client epoch. After that, the client gets a new producer id with epoch 0. If an EndTxn of
+version 2 exhausts the epochs, the markers must still carry the old producer id, so the new one waits in `next_id` until the
+transaction is complete.
+
+*Retries.* A client whose response was lost retries with its old epoch, and must not be fenced by its own first attempt. The
+coordinator recognizes a retried InitProducerId because the epoch equals `last_epoch` (KIP-360). It recognizes a retried
+EndTxn of version 2 because the epoch is one below the current one. If the first attempt changed the producer id, the retry
+carries `previous_id`.
 
 Source: Apache Kafka 4.2, `TransactionMetadata`, `TransactionCoordinator`.
 """
@@ -36,12 +48,12 @@ NO_EPOCH = -1
 NO_TIME = -1
 MAX_EPOCH = 0x7FFF
 LAST_CLIENT_EPOCH = MAX_EPOCH - 1
-#: From this version of transactions on, each one has an epoch of its own.
+#: From this transaction version on, every transaction has its own epoch.
 EPOCH_PER_TRANSACTION = 2
 
 
 class TransactionState(IntEnum):
-    """States as records have them."""
+    """Transaction states, numbered as in the stored records."""
 
     EMPTY = 0
     ONGOING = 1
@@ -64,10 +76,12 @@ _PREPARED = (TransactionState.PREPARE_COMMIT, TransactionState.PREPARE_ABORT)
 
 
 class Transaction(NamedTuple):
-    """One transactional id. Times are milliseconds since the epoch, `started_ms` is -1 while nothing has begun.
+    """The state of one transactional id. Times are Unix milliseconds, and `started_ms` is -1 before the first transaction.
 
-    `previous_id`: the producer id before the last step. `next_id`: what the client goes on with, where this end used up the
-    epochs of `producer_id`. `client_version`: the version of transactions by which the client works.
+    `last_epoch` is the epoch before the last increase if the client may still retry with it, and -1 otherwise.
+    `previous_id` is the producer id before the last transition. `next_id` is the producer id that the client continues with
+    if this transaction exhausted the epochs of `producer_id`. `client_version` is the transaction version that the client
+    uses.
     """
 
     producer_id: int
@@ -84,22 +98,22 @@ class Transaction(NamedTuple):
 
     @property
     def is_prepared(self) -> bool:
-        """Whether the outcome is decided and markers are under way."""
+        """Whether the outcome is decided and the markers are being written."""
         return self.state in _PREPARED
 
     @property
     def is_idle(self) -> bool:
-        """Whether nothing would be lost with it."""
+        """Whether no transaction is open or prepared."""
         return self.state is TransactionState.EMPTY or self.state in _COMPLETE
 
     @property
     def is_exhausted(self) -> bool:
-        """Whether no further epoch of this producer id may go to a client."""
+        """Whether the next epoch would be too high to give to a client."""
         return self.epoch >= LAST_CLIENT_EPOCH
 
     @property
     def producer(self) -> ProducerEpoch:
-        """The producer as its batches, or its markers, name it."""
+        """The producer id and epoch that batches or markers carry."""
         return ProducerEpoch(self.producer_id, self.epoch)
 
     # -- InitProducerId ------------------------------------------------------------------------------------------------
@@ -107,7 +121,13 @@ class Transaction(NamedTuple):
     def initialised(
         self, timeout_ms: int, expected: ProducerEpoch | None, new_id: int, now_ms: int
     ) -> Transaction:
-        """Give the producer a new epoch, or `new_id` if there is none left. `expected` is what a client had (KIP-360).
+        """Handle InitProducerId: raise the epoch, or switch to `new_id` with epoch 0 if the epochs are exhausted.
+
+        `expected` is None for a new producer instance, which always succeeds the current one. Because that clears
+        `last_epoch`, the predecessor cannot pass as a retry. A producer that recovers from an error sends its own id and
+        epoch as `expected` (KIP-360). If that epoch is current, it is raised and saved in `last_epoch`. If it equals
+        `last_epoch`, it has already been raised for this client, which gets the current epoch. Any other epoch belongs to a
+        fenced producer.
 
         Raises KafkaError PRODUCER_FENCED, CONCURRENT_TRANSACTIONS.
         """
@@ -126,7 +146,9 @@ class Transaction(NamedTuple):
         known = (self.epoch, self.last_epoch) if self.epoch == MAX_EPOCH else (self.epoch,)
         if self.is_exhausted and (expected is None or expected.epoch in known):
             if new_id == NO_ID:
-                raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)  # it had epochs a moment ago
+                raise KafkaError(
+                    ErrorCode.CONCURRENT_TRANSACTIONS
+                )  # the epochs ran out after the caller checked
             last_epoch = NO_EPOCH if expected is None else self.epoch
             return fresh._replace(producer_id=new_id, epoch=0, last_epoch=last_epoch)
         if expected is None:
@@ -134,11 +156,15 @@ class Transaction(NamedTuple):
         if self.epoch in (NO_EPOCH, expected.epoch):
             return fresh._replace(epoch=self.epoch + 1, last_epoch=self.epoch)
         if expected.epoch == self.last_epoch:
-            return fresh._replace(previous_id=self.previous_id)  # again: nobody else has come in between
+            return fresh._replace(previous_id=self.previous_id)  # a retry, with no other producer in between
         raise KafkaError(ErrorCode.PRODUCER_FENCED)
 
     def check_expected(self, expected: ProducerEpoch | None) -> None:
-        """Refuse a client that goes on with a producer id which is not its own any more. Raises KafkaError."""
+        """Raise KafkaError(PRODUCER_FENCED) if the client's producer id is no longer that of this transactional id.
+
+        The previous producer id is accepted with an exhausted epoch, because the client may have missed the response with
+        the new id.
+        """
         if (
             expected is not None
             and self.epoch != NO_EPOCH
@@ -148,9 +174,9 @@ class Transaction(NamedTuple):
             raise KafkaError(ErrorCode.PRODUCER_FENCED)
 
     def check_newest(self, expected: ProducerEpoch | None) -> None:
-        """Refuse a client that goes on with an old epoch while its successor has an open transaction. Raises KafkaError.
+        """Raise KafkaError(PRODUCER_FENCED) if a client with an old epoch would abort its successor's open transaction.
 
-        Kafka aborts that transaction, and fences both.
+        Kafka differs here: it aborts that transaction and fences both producers.
         """
         self.check_expected(expected)
         if expected is not None and expected.producer_id == self.producer_id and expected.epoch < self.epoch:
@@ -159,10 +185,10 @@ class Transaction(NamedTuple):
     # -- adding partitions ---------------------------------------------------------------------------------------------
 
     def check_producer(self, producer: ProducerEpoch) -> None:
-        """Refuse who does not write for this id now.
+        """Raise KafkaError unless `producer` has the current producer id and epoch.
 
-        Raises KafkaError INVALID_PRODUCER_ID_MAPPING, PRODUCER_FENCED; and NOT_COORDINATOR for an epoch that is still to
-        come: somebody else has given it out, so this coordinator has a successor and does not know it yet.
+        Another producer id gets INVALID_PRODUCER_ID_MAPPING, and an older epoch gets PRODUCER_FENCED. A newer epoch gets
+        NOT_COORDINATOR, because only another coordinator can have issued it, so this one must have been deposed.
         """
         if producer.producer_id != self.producer_id:
             raise KafkaError(ErrorCode.INVALID_PRODUCER_ID_MAPPING)
@@ -174,7 +200,7 @@ class Transaction(NamedTuple):
     def with_partitions(
         self, partitions: frozenset[TxnPartition], client_version: int, now_ms: int
     ) -> Transaction:
-        """Add partitions; the first ones begin a transaction. Raises KafkaError(CONCURRENT_TRANSACTIONS)."""
+        """Add partitions, starting a transaction if none is open. Raises KafkaError(CONCURRENT_TRANSACTIONS)."""
         if self.is_prepared:
             raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)
         begins = self.state is not TransactionState.ONGOING
@@ -192,10 +218,13 @@ class Transaction(NamedTuple):
     def ended(
         self, producer: ProducerEpoch, *, commit: bool, client_version: int, new_id: int, now_ms: int
     ) -> Transaction | None:
-        """Decide as the client says; None if that is done already, and the client asks again.
+        """Handle EndTxn: return the Prepare state, or None if the request is a retry for a completed transaction.
 
-        `new_id` is for a producer whose epochs are used up. Raises KafkaError INVALID_PRODUCER_ID_MAPPING, PRODUCER_FENCED,
-        INVALID_TXN_STATE, CONCURRENT_TRANSACTIONS.
+        Before transaction version 2, the epoch stays the same. From version 2 on it is raised, and a client may also abort
+        a transaction that has no partitions. `new_id` replaces the producer id if the epochs are exhausted.
+
+        Raises KafkaError INVALID_PRODUCER_ID_MAPPING, PRODUCER_FENCED, NOT_COORDINATOR, INVALID_TXN_STATE,
+        CONCURRENT_TRANSACTIONS.
         """
         if client_version < EPOCH_PER_TRANSACTION:
             self.check_producer(producer)
@@ -219,12 +248,17 @@ class Transaction(NamedTuple):
         if client_version < EPOCH_PER_TRANSACTION:
             return self._prepared(under_way, self.epoch, self.last_epoch, client_version, now_ms)
         if self.is_exhausted and new_id == NO_ID:
-            raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)  # it had epochs a moment ago
+            raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)  # the epochs ran out after the caller checked
         prepared = self._prepared(under_way, self.epoch + 1, self.epoch, client_version, now_ms)
         return prepared._replace(next_id=new_id) if self.is_exhausted else prepared
 
     def _check_end(self, producer: ProducerEpoch) -> bool:
-        """Return whether a client of version 2 asks again. Raises KafkaError as `check_producer` does."""
+        """Return whether an EndTxn of version 2 is a retry.
+
+        The first attempt raised the epoch, so a retry is one epoch behind. If the first attempt exhausted the epochs, the
+        retry has the previous producer id and `LAST_CLIENT_EPOCH` instead. Raises KafkaError as `check_producer` does, and
+        CONCURRENT_TRANSACTIONS.
+        """
         is_rotated = (
             self.previous_id == producer.producer_id
             and producer.epoch == LAST_CLIENT_EPOCH
@@ -233,13 +267,15 @@ class Transaction(NamedTuple):
         )
         if producer.producer_id != self.producer_id and not is_rotated:
             raise KafkaError(ErrorCode.INVALID_PRODUCER_ID_MAPPING)
-        # The last epoch of all is for fencing: no client may learn it.
+        # The response to a retry contains the current epoch, and no client may receive MAX_EPOCH, which is reserved for
+        # fencing.
         may_learn = self.state in _COMPLETE and self.epoch != MAX_EPOCH
         is_retry = is_rotated or (producer.epoch == self.epoch - 1 and (self.is_prepared or may_learn))
         if not is_retry:
             self.check_producer(producer)
         if not is_retry and self.is_prepared:
-            # The end of its next transaction, which no partition has seen yet. Kafka 4.2 fences the producer here.
+            # The client is already ending its next transaction, which has no partitions yet. It can retry when the markers
+            # are written. Kafka 4.2 fences the producer here.
             raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)
         return is_retry
 
@@ -254,7 +290,10 @@ class Transaction(NamedTuple):
         return self._prepared(TransactionState.PREPARE_ABORT, self.epoch, self.last_epoch, 0, now_ms)
 
     def fenced(self, now_ms: int) -> Transaction:
-        """Abort without the client, whose epoch is over by that: it was too slow, or another one took its name."""
+        """Abort the transaction and raise the epoch, because it timed out or a new producer instance is starting.
+
+        For a version 2 client, the old epoch is saved in `last_epoch`, so that the client can recover with InitProducerId.
+        """
         assert self.state is TransactionState.ONGOING, self.state
         epoch = min(self.epoch + 1, MAX_EPOCH)
         last_epoch = self.epoch if self.client_version >= EPOCH_PER_TRANSACTION else NO_EPOCH
@@ -276,7 +315,7 @@ class Transaction(NamedTuple):
         )
 
     def completed(self, now_ms: int) -> Transaction:
-        """End it: all partitions have their markers."""
+        """Complete the transaction once all markers are written, and switch to `next_id` if it is set."""
         assert self.is_prepared, self.state
         is_commit = self.state is TransactionState.PREPARE_COMMIT
         done = self._replace(
