@@ -1,9 +1,9 @@
-"""The broker's process: logging, memory, open files, signals, the real seams, and the exit code.
+"""The broker process: logging, memory settings, the open file limit, signals, real I/O and the exit code.
 
 Everything that can be tested without a process is in `server.broker`.
 
-The system counts files and connections together (`ulimit -n`), and containers often start with 1,024. Without a descriptor
-a log cannot roll and a cluster state cannot be kept, so clients and readers get only what logs and the store can spare.
+Files and sockets share one limit (`ulimit -n`), which is often 1,024 in containers. Without a free descriptor the broker
+can neither roll a log nor persist the cluster state, so part of the limit is reserved and clients share the rest.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ _KEPT_BYTES = 64 << 20
 
 
 def run(config: BrokerConfig) -> int:
-    """Run one broker until SIGTERM or SIGINT; return the exit code (0 stopped clean, 1 failed with a message)."""
+    """Run one broker until SIGTERM or SIGINT. Return the exit code: 0 after a clean stop, 1 after a reported failure."""
     logging.basicConfig(
         level=config.log_level, format="%(asctime)s %(levelname)s %(name)s: %(message)s", stream=sys.stderr
     )
@@ -56,19 +56,19 @@ def run(config: BrokerConfig) -> int:
     _keep_memory_mapped()
     collect_rarely()
     if not config.core_dumps:
-        # It would hold records, the token between brokers, and the bucket's keys.
+        # A core dump would contain records, the inter-broker token and the bucket's credentials.
         resource.setrlimit(resource.RLIMIT_CORE, (0, resource.getrlimit(resource.RLIMIT_CORE)[1]))
     try:
         Path(config.data_dir).mkdir(parents=True, exist_ok=True)
         limit = raise_limit()
         return asyncio.run(_serve(share_out(config, limit), most_connections(limit)))
     except (IdentityError, OSError, StoreError) as error:
-        print(f"strandline broker: {error}", file=sys.stderr)  # noqa: T201 - the user's answer
+        print(f"strandline broker: {error}", file=sys.stderr)  # noqa: T201 - command output
         return 1
 
 
 def _keep_memory_mapped() -> None:
-    """Let malloc keep big buffers: without this every megabyte received pays its page faults again."""
+    """Make malloc retain large buffers, which avoids new page faults for every megabyte received."""
     try:
         libc = ctypes.CDLL(None)
         libc.mallopt(_M_MMAP_THRESHOLD, _KEPT_BYTES)
@@ -79,7 +79,7 @@ def _keep_memory_mapped() -> None:
 
 async def _serve(config: BrokerConfig, most_clients: int) -> int:
     store = await _open_store(config)
-    # The disk may be what everybody waits for, and a renewal that a power cut takes back harms nobody.
+    # Lease renewals skip fsync, because the disk may be the bottleneck and losing one in a power failure is harmless.
     lease_thread = LeaseThread(lambda: _open_store(config, durable=False))
     try:
         if isinstance(store, SqliteStore):
@@ -91,7 +91,7 @@ async def _serve(config: BrokerConfig, most_clients: int) -> int:
 
 
 async def with_stored_name(config: BrokerConfig, store: SqliteStore) -> BrokerConfig:
-    """Return the configuration with the name of the cluster in the store: there is only that one to belong to."""
+    """Return the configuration with the cluster name from the store, which contains exactly one cluster."""
     name = await store.cluster_name(config.cluster_name)
     if name == config.cluster_name:
         return config
@@ -100,7 +100,7 @@ async def with_stored_name(config: BrokerConfig, store: SqliteStore) -> BrokerCo
 
 
 def warn_of_open_listeners(config: BrokerConfig) -> None:
-    """Log which listeners let in everybody who reaches this machine, or show them what is sent."""
+    """Warn about client listeners that accept unencrypted connections on all addresses."""
     for listener in config.resolve_listeners():
         open_to_all = not listener.host or listener.host in WILDCARD_HOSTS
         if open_to_all and not listener.tls and not listener.internal:
@@ -157,16 +157,15 @@ async def _run_broker(
         await preparation.http.stop()
     await broker.stop()
     for reason in failures:
-        print(f"strandline broker: {reason}", file=sys.stderr)  # noqa: T201 - the user's answer
+        print(f"strandline broker: {reason}", file=sys.stderr)  # noqa: T201 - command output
     return 1 if failures else 0
 
 
 class _Preparation:
-    """What leaders need, the HTTP port, and the codec of rare requests: what the first record should not wait for.
+    """Deferred startup work that must not delay the first record: leader code, the HTTP port and rarely used codecs.
 
-    It takes a second of processor time, in threads. What a follower copies goes through several threads, too, and each of
-    them would wait meanwhile for as long as Python lets a busy one go on: so that is made short. The garbage collector is
-    told to leave alone what the start made and what stays.
+    The work takes about a second of CPU time in threads. Replication also passes through several threads, so the GIL
+    switch interval is shortened meanwhile. The long-lived objects from startup are excluded from garbage collection.
     """
 
     def __init__(self, broker: Broker) -> None:
@@ -176,11 +175,11 @@ class _Preparation:
 
     @property
     def begun(self) -> bool:
-        """Whether it has begun, so that little is left to wait for."""
+        """Whether the preparation has started, which means that startup is nearly complete."""
         return self._task is not None
 
     def begin(self) -> asyncio.Task[None]:
-        """Begin, if that has not happened, and return what ends when all is done. It raises OSError (address in use)."""
+        """Start the preparation if necessary and return its task, which raises OSError if the address is in use."""
         if self._task is None:
             self._task = asyncio.get_running_loop().create_task(self._run())
         return self._task
@@ -205,7 +204,7 @@ async def _open_store(config: BrokerConfig, *, durable: bool = True) -> ClusterS
     kind, _, path = config.store.partition(":")
     if kind == "sqlite":
         return SqliteStore(path, durable=durable)
-    # Imported here: half a second that brokers without Kubernetes need not spend before their first record.
+    # Imported lazily, which saves brokers outside Kubernetes half a second at startup.
     from strandline_broker.cluster.kubernetes_store import open_kubernetes_store
 
     return await open_kubernetes_store(config.namespace)
@@ -214,14 +213,14 @@ async def _open_store(config: BrokerConfig, *, durable: bool = True) -> ClusterS
 # -- open files and connections ------------------------------------------------------------------------------------------
 
 LEAST_LIMIT: Final = 256
-"""With fewer a broker does not start."""
+"""The lowest open file limit with which a broker starts."""
 RESERVED: Final = 128
-"""Kept for the store, the bucket, the HTTP port, other brokers, and files that are open only for a moment."""
+"""Descriptors reserved for the store, the bucket, the HTTP port, other brokers and briefly opened files."""
 _UNLIMITED: Final = 1 << 20
 
 
 def raise_limit() -> int:
-    """Raise the soft limit of open files to the hard one, and return what it is then."""
+    """Raise the soft open file limit to the hard limit, and return the resulting limit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft != hard:
         wanted = _UNLIMITED if hard == resource.RLIM_INFINITY else hard
@@ -234,14 +233,14 @@ def raise_limit() -> int:
 
 
 def most_connections(limit: int) -> int:
-    """Return how many clients may be connected at once, whatever is configured."""
+    """Return the maximum number of client connections that the open file limit allows."""
     return (limit - RESERVED) * 2 // 5
 
 
 def share_out(config: BrokerConfig, limit: int) -> BrokerConfig:
-    """Return `config` with as many connections and open files of logs as `limit` allows; a warning says what is lowered.
+    """Return `config` with its connection and log file limits reduced to fit `limit`, and warn about reductions.
 
-    Raises OSError, with a text for the user, where a broker cannot work.
+    Raises OSError with a message for the user if `limit` is too low for a broker.
     """
     if limit < LEAST_LIMIT:
         raise OSError(
@@ -250,7 +249,7 @@ def share_out(config: BrokerConfig, limit: int) -> BrokerConfig:
         )
     connections = min(config.max_connections, most_connections(limit))
     before_login = min(config.max_connections_before_login, max(1, connections // 4))
-    # Strangers count twice: the listener between brokers has as many for itself.
+    # Subtract `before_login` separately, because the inter-broker listener has its own allowance of that size.
     files = min(config.log_open_files_max, limit - RESERVED - connections - before_login)
     if connections < config.max_connections or files < config.log_open_files_max:
         logger.warning(

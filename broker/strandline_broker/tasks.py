@@ -1,15 +1,15 @@
-"""Work beside the connections: background tasks on the event loop, and threads that wait for the disk.
+"""Background work of a broker: tasks on the event loop, and threads for blocking disk I/O.
 
-`Tasks` are begun piece by piece, begun again after a failure, and ended together:
+`Tasks` starts tasks individually, restarts them after failures and cancels them together:
 
-    keep   runs until the broker stops; after an exception it begins again, later each time up to `LONGEST_PAUSE_S`
-    every  one round after the other, later after rounds that fail
-    spawn  one attempt, for work that something else repeats
+    keep   runs until the broker stops; restarts after an exception, with a backoff of up to `LONGEST_PAUSE_S`
+    every  runs periodically, with an additional backoff after a failure
+    spawn  runs once, for work that the caller retries
 
-Work is named after its function (`IsrKeeper.run`), in the log and in `strandline_background_failures_total`.
+A task is named after its function (`IsrKeeper.run`) in the log and in `strandline_background_failures_total`.
 
-`DiskThreads` wait for the disk, so that the event loop does not; whatever blocks is handed to `run`. Syncs and removals
-of big files may take long: they have threads of their own.
+`DiskThreads` runs blocking disk calls off the event loop. Syncs and removals of large files can be slow, so they have
+their own threads.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ MAX_FIRST_DELAY_S: Final = 30.0
 """As Kafka's `log.initial.task.delay.ms`. Otherwise a broker that restarts often would never apply retention."""
 FIRST_PAUSE_S: Final = 0.2
 LONGEST_PAUSE_S: Final = 30.0
-"""Work that ran for longer than this before it failed begins again after the first pause."""
+"""The maximum backoff. The backoff is reset if a task ran for longer than this before it failed."""
 
 
 class Tasks:
@@ -44,17 +44,17 @@ class Tasks:
     def __init__(self, loop: asyncio.AbstractEventLoop, rng: random.Random | None = None) -> None:
         self._loop = loop
         self._rng = rng if rng is not None else random.Random()  # noqa: S311 - spreads retries
-        # In the order of their beginning: runs of the simulator must not differ in the order of their ends.
+        # An ordered set, so that cancellation order is deterministic in the simulator.
         self._running: dict[asyncio.Task[None], None] = {}
         self.failures: Counter[str] = Counter()
-        """How often work failed, by its name; work that was begun is in it from its beginning."""
+        """Failures by task name. A task is listed from its start, initially with 0."""
 
     def keep(self, work: Work) -> None:
-        """Run `work`, which never ends by itself unless nothing is left to do, and begin it again whenever it fails."""
+        """Run `work` until it returns, and restart it whenever it raises."""
         self.spawn(self._keep(work), name_of(work))
 
     def every(self, interval_s: float, work: Work) -> None:
-        """Run `work` repeatedly, `interval_s` seconds after its last end; the first time within `MAX_FIRST_DELAY_S`."""
+        """Run `work` with `interval_s` seconds between runs. The first run starts within `MAX_FIRST_DELAY_S`."""
         self.spawn(self._repeat(interval_s, work), name_of(work))
 
     def spawn(self, work: Coroutine[object, object, None], name: str = "") -> None:
@@ -65,7 +65,7 @@ class Tasks:
         task.add_done_callback(self._done)
 
     async def cancel(self) -> None:
-        """End everything, and wait until it has ended."""
+        """Cancel all tasks and wait for them to finish."""
         running = tuple(self._running)
         for task in running:
             task.cancel()
@@ -113,26 +113,26 @@ class Tasks:
 
 
 def name_of(work: Work | Coroutine[object, object, None]) -> str:
-    """Return the name of a function, or of its coroutine, with that of its class: `IsrKeeper.run`."""
+    """Return the qualified name of a function or coroutine, such as `IsrKeeper.run`."""
     return getattr(work, "__qualname__", type(work).__name__).rpartition("<locals>.")[2]
 
 
 class DiskThreads:
-    """The threads in which a broker waits for its disk."""
+    """The thread pools for a broker's blocking disk I/O."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, threads: Threads) -> None:
         self._loop = loop
         self.syncs = threads.pool("log-sync", SYNCS_AT_ONCE)
-        # One thread: the log manager wants its blocking calls one at a time.
+        # One thread, because the log manager's blocking calls must not overlap.
         self.executor = threads.pool("disk")
         self.removals = threads.pool("disk-removals")
         self._openings = threads.pool("log-openings", OPENINGS_AT_ONCE)
         self._under_way: set[asyncio.Future[object]] = set()
         self.on_error: Callable[[OSError], None] = _nothing
-        """Called on the loop's thread with what `run` raises."""
+        """Called on the event loop's thread with each OSError that `run` raises."""
 
     async def run(self, work: Callable[[], object]) -> object:
-        """Return what `work` returns, when all that was handed in before it is done. Raises what it raises."""
+        """Run `work` in the disk thread, after all earlier jobs. Returns its result or raises its exception."""
         try:
             return await self._loop.run_in_executor(self.executor, work)
         except OSError as error:
@@ -140,19 +140,19 @@ class DiskThreads:
             raise
 
     async def beside(self, work: Callable[[], object]) -> object:
-        """Do the same beside a few others, for opening and closing logs: file systems sync many at the price of one."""
+        """Run a job that opens or closes logs. These jobs run in parallel, because file systems batch their syncs."""
         opening = self._loop.run_in_executor(self._openings, work)
         self._under_way.add(opening)
         opening.add_done_callback(self._under_way.discard)
         return await asyncio.shield(opening)
 
     async def opened(self) -> None:
-        """Wait until no log is being opened, also for somebody who no longer waits for it."""
+        """Wait until no log is being opened or closed, including jobs whose callers were cancelled."""
         while self._under_way:
             await asyncio.wait(self._under_way)
 
     def shutdown(self) -> None:
-        """Wait for what was handed in, and end the threads."""
+        """Wait for all submitted jobs and stop the threads."""
         self.syncs.shutdown()
         self.executor.shutdown()
         self._openings.shutdown()

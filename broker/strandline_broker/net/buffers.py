@@ -1,41 +1,39 @@
-"""Memory of connections: for requests that are not complete yet, and for answers on their way out.
+"""Connection memory: buffers for incomplete requests and for unsent responses.
 
-*Requests.* Small ones live in the one buffer that all connections receive into (`ReceiveBuffer`) and need no memory of
-their own. A large one is received straight into a buffer from a `BufferPool`. These come in size classes and are kept for
-a while, because the page faults of a fresh megabyte cost more than receiving into one that is already mapped.
+**Requests.** Small requests are handled directly in the `ReceiveBuffer` that all connections share. A large request is
+received into a buffer from a `BufferPool`. These buffers have size classes and are cached, because the page faults of a
+fresh megabyte cost more than receiving the data.
 
-A pool's bound is split in two, so that neither kind of request can starve the other, and waiting ends by itself:
+A pool's limit is split, so that no kind of request can starve another and waiting never deadlocks:
 
-- 7/8 of it for large requests (`try_acquire`), first come first served, each with its whole size reserved at once, so
-  that two half-received requests never wait for each other. A quarter of that is for requests of about a megabyte, as
-  producers send them, and these have a line of their own: whoever announces the largest request there is and is slow to
-  send it holds up only others of that kind. While one of that kind waits, the others keep to their quarter;
-- 1/8 of it for received bytes that cannot be handled now (`charge`). When half of that is used (`short`), connections that
-  hold nothing read a kilobyte first: what is small and complete needs no memory, and what is large then waits without
-  keeping much. When all is used up, `full` tells them not to read at all; it can be exceeded by one receive buffer.
+- 7/8 is for large requests (`try_acquire`), granted in arrival order. Each request reserves its full size, so two partly
+  received requests never wait for each other. Requests of up to about 1 MiB, which are typical of producers, have their
+  own queue and a reserved quarter of this memory. A slow sender of a huge request therefore delays only other huge
+  requests. While a huge request waits, the smaller ones are restricted to their quarter.
+- 1/8 is for received bytes that cannot be handled yet (`charge`). When half of it is used (`short`), a connection with an
+  empty inbox reads only 1 KiB at first. A small, complete request then needs no memory, and a large one waits with little.
+  When all of it is used (`full`), such connections stop reading. The limit can be exceeded by one receive buffer.
 
-There is one pool for clients, one for other brokers, and one for who is not logged in yet: what one of them uses up, the
-others still have.
+Clients, other brokers and unauthenticated connections have separate pools, so they cannot exhaust each other's memory.
 
-An `Inbox` knows where the received bytes of one connection are: in the shared buffer, kept, or in a buffer of their own.
+An `Inbox` tracks where the received bytes of one connection are:
 
-    EMPTY   the next recv goes to the shared buffer; after the burst
-              nothing is left                                           -> EMPTY
-              bytes that cannot be handled now, or half a small frame   -> KEPT
-              the start of a large frame, and a buffer is granted       -> LARGE
-    KEPT    handled once the connection may go on; half a small frame is put before the next recv in
-            the shared buffer, and so is EMPTY again
-    LARGE   recv goes straight to its place, exactly up to the frame's end; handled when complete -> EMPTY
+    EMPTY   The next recv goes to the shared buffer. After the burst:
+              no bytes are left                                         -> EMPTY
+              unhandled frames or part of a small frame are left        -> KEPT
+              a large frame has begun, and a buffer is granted          -> LARGE
+    KEPT    The bytes are in a private copy until the connection resumes. A partial frame is copied back to
+            the start of the shared buffer for the next recv.           -> EMPTY
+    LARGE   recv writes into the frame's own buffer, up to the end of the frame, which is then handled. -> EMPTY
 
-A small frame's rest is copied once more (at most 64 KiB) so that one recv still brings as many following frames as it
-can; a large frame is never copied except for the bytes that came with its length prefix, and those are kept few by
-receiving only 16 KiB first when the last frame was larger than the shared buffer. Several frames that fit into it are
-worth the copy: handled together, they reach followers in one answer. Frames handed out are slices of `view` and die with
-the burst.
+Copying a partial small frame (at most 64 KiB) lets one recv also return the frames after it. Of a large frame, only the
+bytes that arrived with its length prefix are copied. To keep those few, the first recv is limited to 16 KiB if the previous
+frame was larger than the shared buffer. Frames that fit into the shared buffer are worth copying, because frames that are
+handled together reach followers in one response. Frames are slices of `view` and are valid only during the burst.
 
-*Answers.* A `SendQueue` has those of one connection: buffers are coalesced, and file ranges go out through sendfile.
+**Responses.** Each connection has a `SendQueue`, which coalesces buffers and sends file ranges with sendfile.
 
-Everything runs in the loop's thread.
+All code here runs on the event loop's thread.
 """
 
 from __future__ import annotations
@@ -51,12 +49,11 @@ Part = bytes | memoryview | FileSlice
 # A complete frame, length prefix included. The memory must stay unchanged until it is sent, so it must not be
 # a slice of a request frame.
 Response = bytes | Sequence[Part]
-# A frame up to this size is put together in the shared receive buffer, a larger one in a buffer of its own.
+# Frames up to this size are assembled in the shared receive buffer. Larger frames get their own buffer.
 SMALL_FRAME_BYTES = 64 * 1024
-# sendmsg(2) takes 1,024 parts (IOV_MAX).
+# sendmsg(2) accepts at most 1,024 parts (IOV_MAX).
 _MAX_PARTS = 1000
-# Below this a file range is cheaper read and sent together with its neighbours than through a sendfile of its
-# own.
+# Up to this size, reading a file range and sending it with its neighbours is cheaper than a separate sendfile.
 COPIED_SLICE_BYTES = 32 * 1024
 _MAX_GATHERED_BYTES = 1024 * 1024
 
@@ -67,12 +64,12 @@ _PAGE = mmap.PAGESIZE
 _FIRST_RECV_BYTES = 16 * 1024
 _SHORT_RECV_BYTES = 1024
 _MODEST_BYTES = 1024 * 1024 + 64 * 1024
-"""The largest size class that has a part of the memory, and a line, of its own."""
+"""The largest size class that uses the reserved memory and the queue for typical produce requests."""
 _EMPTY = memoryview(b"")
 
 
 def capacity_for(size: int) -> int:
-    """Return the size class: a power of two and a sixteenth: 1 MiB of records plus headers is no 2 MiB."""
+    """Return the size class: a power of two plus a sixteenth, so that 1 MiB of records with headers does not need 2 MiB."""
     if size > _LARGEST_CLASS:
         return -(-size // _PAGE) * _PAGE
     capacity = _SMALLEST_CLASS
@@ -82,24 +79,23 @@ def capacity_for(size: int) -> int:
 
 
 class PoolBuffer:
-    """A writable buffer of a pool; `capacity` bytes of the pool's limit are its."""
+    """A writable buffer that uses `capacity` bytes of its pool's limit."""
 
     __slots__ = ("_pool", "capacity", "view")
 
     def __init__(self, capacity: int, pool: BufferPool) -> None:
         self._pool = pool
-        # Anonymous mapping: page-aligned, pages appear as they are touched, and go back to the system at the
-        # end.
+        # An anonymous mapping is page-aligned, allocated on first access, and returned to the system when freed.
         self.view = memoryview(mmap.mmap(-1, capacity))
         self.capacity = capacity
 
     def release(self) -> None:
-        """Give it back to its pool; whoever still holds a view of it sees other bytes soon."""
+        """Return the buffer to its pool. Views of the buffer must no longer be used."""
         self._pool.release(self)
 
 
 class MemoryRequest:
-    """A place in the line for memory."""
+    """A queued request for memory."""
 
     __slots__ = ("granted", "size")
 
@@ -108,14 +104,14 @@ class MemoryRequest:
         self.granted: Callable[[PoolBuffer | None], None] | None = granted
 
     def cancel(self) -> None:
-        """Leave the line."""
+        """Withdraw the request."""
         self.granted = None
 
 
 class BufferPool:
-    """Buffers for large requests, and the account of small ones that wait.
+    """Provides buffers for large requests and accounts for the memory of waiting small ones.
 
-    `call_soon` runs grants outside of whatever released the memory.
+    Grants are scheduled with `call_soon`, so they never run inside the call that released the memory.
     """
 
     __slots__ = (
@@ -142,7 +138,7 @@ class BufferPool:
         *,
         small_bytes: int | None = None,
     ) -> None:
-        """`small_bytes` of the limit are for what is charged; unset: one eighth."""
+        """`small_bytes` is the part of the limit that is reserved for `charge`. The default is one eighth."""
         self._charge_limit = limit_bytes // 8 if small_bytes is None else small_bytes
         self._large_limit = limit_bytes - self._charge_limit
         self._huge_limit = self._large_limit * 3 // 4
@@ -153,11 +149,10 @@ class BufferPool:
         self._call_soon = call_soon
         self._granting = False
         self._free: dict[int, list[PoolBuffer]] = {}
-        self._low: dict[
-            int, int
-        ] = {}  # fewest free buffers of a class since the last trim: those nobody needed
+        # The minimum number of free buffers per size class since the last trim. That many were never needed.
+        self._low: dict[int, int] = {}
         self._huge = 0
-        # Three lines: for a buffer of about a megabyte, for a larger one, and for permission to read at all.
+        # Three queues: for buffers of up to about 1 MiB, for larger buffers, and for permission to read.
         self._lines: tuple[deque[MemoryRequest], ...] = (deque(), deque(), deque())
 
     @property
@@ -167,21 +162,21 @@ class BufferPool:
 
     @property
     def full(self) -> bool:
-        """Whether nothing more should be read that does not complete what is here already."""
+        """Whether connections should read only to complete a frame that has already begun."""
         return self._charged >= self._charge_limit
 
     @property
     def short(self) -> bool:
-        """Whether little should be read at once of what may have to be kept."""
+        """Whether connections should start with small reads, because the bytes may have to be kept."""
         return self._charged * 2 >= self._charge_limit
 
     @property
     def contended(self) -> bool:
-        """Whether somebody waits, for a large buffer or to be read at all."""
+        """Whether any connection is waiting for a buffer or for permission to read."""
         return any(ticket.granted is not None for line in self._lines for ticket in line)
 
     def try_acquire(self, size: int) -> PoolBuffer | None:
-        """Return a buffer of at least `size` bytes, or None: then `wait`. Who waits already comes first.
+        """Return a buffer of at least `size` bytes, or None if the caller must `wait`. Queued requests have priority.
 
         Raises OSError when the system has no memory.
         """
@@ -216,7 +211,7 @@ class BufferPool:
         return buffer
 
     def release(self, buffer: PoolBuffer) -> None:
-        """Take a buffer back; whoever still holds a view of it sees other bytes soon."""
+        """Take a buffer back. Views of the buffer must no longer be used."""
         capacity = buffer.capacity
         if capacity <= _LARGEST_CLASS + _LARGEST_CLASS // 16 and self._cached + capacity <= self._cache_limit:
             self._free.setdefault(capacity, []).append(buffer)
@@ -228,11 +223,11 @@ class BufferPool:
         self._wake_line()
 
     def charge(self, size: int) -> None:
-        """Count bytes that were received already and have to stay somewhere."""
+        """Account for received bytes that a connection must keep. This cannot fail, even above the limit."""
         self._charged += size
 
     def refund(self, size: int) -> None:
-        """Give back what was charged."""
+        """Release bytes that were charged."""
         self._charged -= size
         assert self._charged >= 0, "more memory given back than taken"
         self._wake_line()
@@ -243,7 +238,7 @@ class BufferPool:
             self._call_soon(self._grant)
 
     def wait(self, size: int, granted: Callable[[PoolBuffer | None], None]) -> MemoryRequest:
-        """Wait in line for a buffer of `size` bytes, or with size 0 until the pool is not `full`.
+        """Queue for a buffer of `size` bytes. With size 0, wait until the pool is no longer `full`.
 
         `granted` gets the buffer (None for size 0, or when the system has no memory), in a later turn of the loop.
         """
@@ -271,7 +266,7 @@ class BufferPool:
                 try:
                     buffer = self._take(ticket.size)
                 except OSError:
-                    pass  # no memory: the one who waits is told so by getting no buffer
+                    pass  # out of memory, which the waiter recognizes by receiving None
                 else:
                     if buffer is None:
                         break
@@ -280,7 +275,7 @@ class BufferPool:
                 ticket.granted(buffer)
 
     def trim(self) -> None:
-        """Give back the idle buffers that were not needed since the last call."""
+        """Free the cached buffers that were not needed since the last call."""
         for capacity, unused in self._low.items():
             free = self._free[capacity]
             del free[:unused]
@@ -289,7 +284,7 @@ class BufferPool:
 
 
 def _is_waited_in(line: deque[MemoryRequest]) -> bool:
-    """Say whether somebody waits in a line, and forget those at its head who have left."""
+    """Drop cancelled requests from the head of a queue, and return whether any request is still waiting."""
     while line and line[0].granted is None:
         line.popleft()
     return bool(line)
@@ -324,7 +319,7 @@ class Inbox:
         self._expect_large = False
 
     def move_to(self, pool: BufferPool) -> None:
-        """Take memory from another pool from now on, also for what is kept now; a large frame stays where it is."""
+        """Switch to another pool and transfer the charged bytes. A large frame's buffer stays in the old pool."""
         charged = self._charged
         self._pool.refund(charged)
         self._pool = pool
@@ -337,7 +332,7 @@ class Inbox:
 
     @property
     def large(self) -> bool:
-        """Whether a large frame is under way in its own buffer."""
+        """Whether a large frame is being received into its own buffer."""
         return self._large is not None
 
     @property
@@ -348,7 +343,7 @@ class Inbox:
     def receive(self, stream: Stream) -> int:
         """Do one recv and return its result, 0 at the end of the stream; errors as `Stream.recv_into`.
 
-        Precondition: what is kept holds no complete frame.
+        The kept bytes must not contain a complete frame.
         """
         if self._large is not None:
             received = stream.recv_into(self.view[self.end : self.need])
@@ -366,7 +361,7 @@ class Inbox:
             self.end = received
             return received
         assert kept < len(whole), "a complete frame was kept"
-        # When memory is short, read what completes the frame and nothing beyond it.
+        # When the pool is full, read only up to the end of the current frame.
         stop = self.need if self.need and self._pool.full else len(whole)
         received = stream.recv_into(whole[kept:stop])
         whole[:kept] = self.view[self.start : self.end]
@@ -377,7 +372,7 @@ class Inbox:
         return received
 
     def settle(self, position: int, need: int) -> None:
-        """Keep what follows `position` after a burst; `need` is the size of the frame begun there."""
+        """Keep the bytes from `position` on after a burst. `need` is the size of the frame that starts there."""
         self.need = need
         if self._large is not None:
             if position:
@@ -400,7 +395,7 @@ class Inbox:
             self.end = rest
 
     def wants_large(self, need: int) -> bool:
-        """Say whether a frame of this size (prefix included) needs a buffer of its own."""
+        """Return whether a frame of this size, including its prefix, needs its own buffer."""
         return need > SMALL_FRAME_BYTES and self._large is None
 
     def begin_large(self, buffer: PoolBuffer, position: int, need: int) -> None:
@@ -416,7 +411,7 @@ class Inbox:
         self.need = need
 
     def clear(self) -> None:
-        """Drop everything; the connection is gone."""
+        """Release all memory, because the connection no longer reads."""
         if self._large is not None:
             self._large.release()
             self._large = None
@@ -435,11 +430,11 @@ class Inbox:
 
 
 class BrokenSliceError(Exception):
-    """The file behind an answer ended early or cannot be read, so the stream cannot go on."""
+    """The file of a response is too short or unreadable, so the connection cannot continue."""
 
 
 def response_size(response: Response) -> int:
-    """Return the bytes of an answer."""
+    """Return the size of a response in bytes."""
     if isinstance(response, bytes):
         return len(response)
     return sum(map(len, response))
@@ -456,7 +451,7 @@ class SendQueue:
         self.in_files = 0
 
     def add(self, response: Response) -> None:
-        """Append an answer."""
+        """Append a response."""
         if isinstance(response, bytes):
             self.parts.append(response)
             self.size += len(response)
@@ -476,9 +471,9 @@ class SendQueue:
         self.in_files = 0
 
     def send(self, stream: Stream, quantum: int) -> bool:
-        """Send what the stream takes, up to about `quantum` bytes; return whether everything is gone.
+        """Send as much as the stream accepts, up to about `quantum` bytes. Return whether everything was sent.
 
-        Raises OSError when the connection broke and BrokenSliceError when an answer cannot be completed.
+        Raises OSError if the connection is broken, and BrokenSliceError if a response cannot be completed.
         """
         parts = self.parts
         left = quantum
@@ -522,7 +517,7 @@ class SendQueue:
         return sent
 
     def _gather(self) -> tuple[list[Buffer], bool]:
-        """Return the buffers to send in one call (small file ranges read), and whether more follows."""
+        """Return the buffers for one send call, and whether more parts follow. Small file ranges are read into memory."""
         parts = self.parts
         buffers: list[Buffer] = []
         gathered = 0

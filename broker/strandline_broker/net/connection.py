@@ -1,33 +1,47 @@
-"""One client connection: frames in, answers out, in order, with every bound that `Limits` names.
+"""A client connection: reads request frames, sends responses in request order and enforces the `Limits`.
 
-The socket's reader callback does one recv, hands every complete frame to the `RequestHandler` without leaving the
-callback, tells it `end_of_burst`, and sends all answers that are ready with one call. There is no task and no future per
-request: a handler answers at once, or returns a `Pending` and completes it later, in the loop's thread. Answers behind a
-`Pending` wait, because Kafka answers in request order.
+The socket's reader callback calls recv once, passes every complete frame to the `RequestHandler`, calls `end_of_burst`
+and sends all ready responses together. This sequence is a *burst*. There is no task or future per request. A handler
+either returns a response, or returns a `Pending` and completes it later on the event loop's thread.
 
-Whatever keeps a connection from going on is a bit in `_blocked`; while any bit is set, no frame of it is handled and
-nothing is read:
+Each reason to pause a connection is a bit in `_blocked`. While any bit is set, no frame is read or handled.
 
-    MUTED      a Pending with `mute` is open                  until it completes
-    IN_FLIGHT  too many answers are outstanding               until half of them are given
-    BACKLOG    too many bytes are unsent, here or everywhere  until half of them are sent, or all
-    MEMORY     the request memory is used up                  until the pool grants some
-    YIELDED    the burst was long, others come first          until the next turn of the loop
-    THROTTLED  the handler wants the client to be slower      until the time is over; answers go out meanwhile
-    HELD       the handler wants the same frame again later   until `resume`; answers go out meanwhile
-    DRAINING   the client or we want to end                   for good; closed when all answers are sent
-    CLOSING    decided to close                               for good; closed when the burst is over
+    bit        set when                                      cleared when
+    MUTED      a Pending with `mute` is incomplete           the Pending completes
+    IN_FLIGHT  too many responses are outstanding            half of them are complete
+    BACKLOG    too many bytes are unsent                     they drop to half of `Hub.max_unsent`
+    MEMORY     request memory is exhausted                   the pool grants memory
+    YIELDED    the burst reached its request limit           the next loop iteration starts
+    THROTTLED  the handler throttles the client              the throttle time has passed
+    HELD       the handler returned `HOLD`                   `resume` is called
+    DRAINING   either side is ending the connection          never; it closes once all responses are sent
+    CLOSING    `close` was called                            never; it closes after the burst
 
-The reader is only taken out of the selector when something arrives while blocked: a consumer that waits for its long poll
-sends nothing, and thus costs no system calls for being muted.
+Responses are still sent while a connection is paused. The reader is removed from the selector only if data arrives during
+the pause, so muting a consumer that waits for its long poll costs no system calls.
 
-The `Hub` holds what all connections of an event loop share, and coalesces their writes. Answers that become ready are not
-sent one by one. While a burst of requests is handled they are collected, and sent when the burst is over; outside of a
-burst (an fsync came back, a timer fired) they are collected and sent once in the next turn of the loop. Connections that
-may go on (a long poll ended, memory came free) also do so in a later turn, never from inside another connection's burst.
+**Request memory.** All connections receive into one shared buffer, which the next recv overwrites. After a burst, the
+`Inbox` therefore copies any unhandled bytes and charges them to the connection's `BufferPool`. A large frame instead
+reserves a pool buffer for its full size. If the pool cannot provide the memory, the connection pauses with MEMORY.
+`net.buffers` describes the pools.
 
-Handlers use a connection's public attributes, `throttle`, `resume` and `close`; `wake`, `flush_collected`, `drain` and
-`completed` belong to this package.
+**Response memory.** An unsent response is in one of two places. `_outbox` has the bytes that may be sent now. `_queue`
+has the first incomplete `Pending` and all later responses, and `_queued_bytes` is the size of the complete ones. When the
+first `Pending` completes, the ready responses move to the outbox and their size is subtracted from `_queued_bytes`.
+Two limits apply:
+
+- A connection pauses with BACKLOG when its outbox and queue together exceed `Hub.max_unsent`. File ranges are included.
+- After each attempt to send, the connection reports the change in its unsent memory to the hub. File ranges in the outbox
+  are excluded because they use no memory, but queued responses count in full. While the total of all connections is at
+  `output_memory_bytes` or above, `Hub.max_unsent` is 0. A connection must then send its responses before it handles
+  another request, and the server closes clients that have stopped reading.
+
+The `Hub` also coalesces writes. Responses that complete during a burst are sent when the burst ends. Responses that
+complete at other times, for example after an fsync, are sent in the next loop iteration. A paused connection also resumes
+in a later iteration, never inside another connection's burst.
+
+Handlers may use a connection's public attributes, `throttle`, `resume` and `close`. The methods `wake`,
+`flush_collected`, `drain` and `completed` are internal to this package.
 """
 
 from __future__ import annotations
@@ -61,7 +75,7 @@ from strandline_broker.seams.network import Address, Stream
 _TLS_HANDSHAKE = 0x16
 _HTTP_METHODS = (b"GET ", b"HEAD", b"POST", b"PUT ", b"DELE", b"OPTI", b"PATC", b"CONN", b"PRI ")
 
-# Why a connection does not go on: bits of `Connection._blocked`.
+# The bits of `Connection._blocked`.
 MUTED = 1
 IN_FLIGHT = 2
 BACKLOG = 4
@@ -71,7 +85,7 @@ DRAINING = 32
 CLOSING = 64
 THROTTLED = 128
 HELD = 256
-# How long to wait for the client's end of the connection when everything has been sent.
+# How long to wait for the client to close the connection after the last response was sent.
 _LINGER_S = 0.5
 _LINGERING = frozenset((CloseReason.SHUTDOWN, CloseReason.AUTHENTICATION_FAILED))
 
@@ -92,31 +106,31 @@ class RequestHandler(Protocol):
     """Handles frames synchronously, in the loop's thread."""
 
     def handle(self, conn: Connection, frame: memoryview, /) -> Response | Pending | None:
-        """Handle one request; `frame` begins after the length prefix, is writable, and dies with the burst.
+        """Handle one request. `frame` excludes the length prefix, is writable, and is valid only during the burst.
 
-        None means that this request has no answer (Produce with acks=0). `HOLD` means that nothing was done yet: the
-        connection rests, and hands in the same frame again after its `resume`. An exception closes the connection:
-        ValueError is a malformed request, everything else is a bug here and logged with its traceback.
+        Return None if the request has no response (Produce with acks=0). Return `HOLD` to leave the request unhandled;
+        the connection then pauses and passes the same frame again after `resume`. An exception closes the connection.
+        ValueError indicates a malformed request, and any other exception is logged as a bug with its traceback.
         """
         ...
 
     def end_of_burst(self) -> None:
-        """Do what is better done for many requests: called once after the frames of one read were handled.
+        """Do batched work. Called once after the frames of one read have been handled.
 
-        Answers completed in here leave together with those of the burst, in one write per connection.
+        Responses completed here are sent with those of the burst, in one write per connection.
         """
         ...
 
     def connection_lost(self, conn: Connection, /) -> None:
-        """Forget the connection; called exactly once for each connection that is gone."""
+        """Release the state of a closed connection. Called exactly once per connection."""
         ...
 
 
 class Pending:
-    """An answer that comes later; answers behind it wait, because Kafka answers in request order.
+    """A response that is completed later. Later responses wait for it, because Kafka responds in request order.
 
-    `mute` (long polls, slow administration): no further frame of the connection is handled until this is
-    completed. May be subclassed.
+    With `mute`, the connection handles no further frame until completion. Long polls and slow admin requests use this.
+    The class may be subclassed.
     """
 
     __slots__ = ("_done", "_lost", "_owner", "counts_for", "durations", "mute", "response", "since")
@@ -126,9 +140,9 @@ class Pending:
         self.response: Response | None = None
         self.durations: Durations | None = None
         self.counts_for = 0
-        """Where the connection counts how long this takes, and for how many requests; None for what is not counted."""
+        """The histogram for this response's latency (None if not measured), and the number of requests it represents."""
         self.since = 0.0
-        """Loop time from which on that counts. Who waited only for something to happen sets it anew when it has."""
+        """Loop time at which the measurement starts. A handler resets it to exclude time spent waiting for an event."""
         self._owner: Connection | None = None
         self._done = False
         self._lost = False
@@ -140,13 +154,13 @@ class Pending:
 
     @property
     def lost(self) -> bool:
-        """Whether the connection is gone, so that nobody waits for the answer."""
+        """Whether the connection has closed, so the response is no longer needed."""
         return self._lost
 
     def complete(self, response: Response | None) -> None:
-        """Give the answer, None for no answer at all; does nothing when `lost`.
+        """Set the response, or None to send nothing. The response is discarded if the connection is `lost`.
 
-        Raises RuntimeError the second time.
+        Raises RuntimeError if called twice.
         """
         if self._done:
             raise RuntimeError("a request was answered twice")
@@ -156,28 +170,27 @@ class Pending:
             self._owner = None
             owner.completed(self, response)
         elif not self._lost:
-            self.response = (
-                response  # completed inside `handle`: the connection finds it when it gets this object
-            )
+            # Completed inside `handle`. The connection reads the response when the handler returns this object.
+            self.response = response
 
     def attach(self, owner: Connection) -> None:
-        """Say who wants the answer; called by the connection only."""
+        """Set the connection that receives the response. Only the connection calls this."""
         self._owner = owner
 
     def detach(self) -> None:
-        """Say that nobody wants the answer any more; called by the connection only."""
+        """Mark the response as no longer needed. Only the connection calls this."""
         self._owner = None
         self._lost = True
         self.response = None
 
 
 HOLD: Final = Pending()
-"""What `RequestHandler.handle` returns to be asked again later."""
+"""Returned by `RequestHandler.handle` to receive the same frame again later."""
 
 
 @dataclass(frozen=True, slots=True)
 class Listener:
-    """The listener that a connection came in by."""
+    """The listener that accepted a connection."""
 
     name: str
     internal: bool = False
@@ -185,7 +198,7 @@ class Listener:
 
 
 class Connection:
-    """Serves one client. `context`, `rights` and `quotas` are the API layer's, which may also set `principal`."""
+    """Serves one client. The API layer owns `context`, `rights` and `quotas`, and may also set `principal`."""
 
     __slots__ = (
         "__weakref__",
@@ -228,10 +241,10 @@ class Connection:
         self._hub = hub
         self._stream = stream
         self._outbox = SendQueue()
-        # Answers that cannot go out yet: a Pending, and everything behind it.
+        # The first incomplete Pending and all responses after it.
         self._queue: deque[Pending | Response] = deque()
         self._queued_bytes = 0
-        # What of both the hub has counted: nothing while answers leave at once.
+        # Unsent memory last reported to the hub. Zero while responses are sent immediately.
         self._held = 0
         self._blocked = 0
         self._reading = False
@@ -250,11 +263,11 @@ class Connection:
         self.client_software: tuple[str, str] | None = None
         self.context: Any = None
         self.http: Callable[[bytes], bytes | None] | None = None
-        """Answers an HTTP request with which a connection begins, from all that arrived; None while that is not enough."""
+        """Optional HTTP handler. It maps the bytes received so far to a response, or to None if they are incomplete."""
         self.rights: Any = None
         self.quotas: Any = None
         self.max_frame_bytes = hub.limits.max_broker_frame_bytes if listener.internal else hub.max_frame_bytes
-        """Largest request of this connection; the API layer may lower it. Counts from the next burst on."""
+        """Maximum request size. The API layer may lower it, which takes effect with the next burst."""
         self.requests = 0
         """Requests handled so far."""
         self._pool = hub.broker_pool if listener.internal else hub.pool
@@ -267,12 +280,12 @@ class Connection:
         return f"<Connection {self.id} {self.listener.name} {self.peer[0]}:{self.peer[1]}{client}>"
 
     def start(self) -> None:
-        """Begin to read."""
+        """Start reading from the socket."""
         self._reading = True
         self._stream.set_reader(self._on_readable)
 
     def await_login(self) -> None:
-        """Take note that nobody knows yet who this is. It has its place among the newcomers until `logged_in`."""
+        """Apply the limits for unauthenticated connections until `logged_in` is called."""
         hub = self._hub
         self.max_frame_bytes = min(self.max_frame_bytes, hub.limits.max_broker_frame_bytes)
         self._use(hub.login_pool)
@@ -280,7 +293,7 @@ class Connection:
         newcomers.add(self, self.peer[0], hub.now(), lambda why: self.close(why, CloseReason.LOGIN_LIMIT))
 
     def logged_in(self) -> None:
-        """Take note that it is known who this is."""
+        """Move the connection to its regular memory pool, because it has authenticated."""
         hub = self._hub
         internal = self.listener.internal
         self._use(hub.broker_pool if internal else hub.pool)
@@ -292,14 +305,14 @@ class Connection:
 
     @property
     def closed(self) -> bool:
-        """Whether the connection is gone."""
+        """Whether the connection is closed."""
         return self._closed
 
     def close(self, reason: str, kind: CloseReason = CloseReason.HANDLER) -> None:
-        """Close and log `reason`.
+        """Close the connection and log `reason`.
 
-        No further frame is handled; answers that are ready are sent if the socket takes them at once. Inside
-        of `handle` this happens when the burst is over, the answer then returned included.
+        No further frame is handled. Ready responses are sent if the socket accepts them immediately. When called from
+        `handle`, the connection closes after the burst, so the response that `handle` returns is included.
         """
         if self._closed or self._blocked & CLOSING:
             return
@@ -310,14 +323,14 @@ class Connection:
             self._tear_down(kind, reason)
 
     def throttle(self, seconds: float) -> None:
-        """Handle no further request for so long (KIP-219); what was handled is answered. No effect while throttled."""
+        """Pause requests for `seconds` (KIP-219), unless already throttled. Responses are still sent."""
         if not self._blocked & (THROTTLED | DRAINING | CLOSING):
             self._blocked |= THROTTLED
             self._hub.metrics.throttles += 1
             self._hub.loop.call_later(seconds, self._unblock, THROTTLED)
 
     def resume(self) -> None:
-        """Hand in again, in a later turn of the loop, the frame that the handler put on `HOLD`."""
+        """Pass the frame that is on `HOLD` to the handler again, in a later loop iteration."""
         self._unblock(HELD)
 
     # --- reading --------------------------------------------------------------------------------------------
@@ -325,7 +338,7 @@ class Connection:
     def _on_readable(self) -> None:
         try:
             self._read()
-        except Exception as error:  # noqa: BLE001  # it ends with the connection that it concerns
+        except Exception as error:  # noqa: BLE001  # only this connection fails
             self.fail(error)
 
     def _read(self) -> None:
@@ -353,7 +366,7 @@ class Connection:
             self._burst()
 
     def _burst(self) -> None:
-        """Handle the complete frames that are here, then send what is ready, to others too."""
+        """Handle the complete frames in the inbox, then send the ready responses of all connections."""
         hub = self._hub
         inbox = self._inbox
         outbox = self._outbox
@@ -410,21 +423,21 @@ class Connection:
             else:
                 handled = len(hub.burst_range)
                 self._blocked |= YIELDED
-        except Exception as error:  # noqa: BLE001  # whatever one client's request causes ends with its connection
+        except Exception as error:  # noqa: BLE001  # a failed request closes only its own connection
             handled += 1
             self._refuse_request(error)
         finally:
             self._measure(measured, measured_key, alike, arrived)
             self._end_burst(handled)
         if self._settle(position, need, fresh=handled > 0) and not self._blocked:
-            self._read()  # more of a large frame: most likely it is there already
+            self._read()  # the rest of a large frame has probably arrived already
 
     def _measure(
         self, answer: Response | Pending | None, api_key: int, requests: int, arrived: float
     ) -> None:
-        """Count how long requests took that came together, for one API: as long as the first of them, now or later.
+        """Record the latency of consecutive requests of one API, using the latency of the first for all of them.
 
-        Other brokers' requests mostly wait for something to happen, and would hide what clients feel.
+        Inter-broker requests are excluded, because they are mostly long polls and would hide the clients' latency.
         """
         if answer is None or self.listener.internal:
             return
@@ -444,16 +457,16 @@ class Connection:
             hub.metrics.bursts += 1
             try:
                 hub.handler.end_of_burst()
-            except Exception as error:  # noqa: BLE001  # a bug there must not end the loop's reading
+            except Exception as error:  # noqa: BLE001  # a handler bug must not stop the read loop
                 hub.log.log(logging.ERROR, "end_of_burst", f"end_of_burst failed for {self}", error=error)
                 self.close("the request handler failed", CloseReason.HANDLER_ERROR)
         hub.in_burst = self._bursting = False
         self._last_active = hub.now()
 
     def _settle(self, position: int, need: int, *, fresh: bool) -> bool:
-        """Put the rest of the bytes where they can wait, send, and see how this connection goes on.
+        """Move unhandled bytes out of the shared buffer, send responses, and close or reschedule the connection.
 
-        Returns whether a large frame was begun, so that more of it should be received at once.
+        Returns whether a large frame was started, in which case the caller should read again immediately.
         """
         hub = self._hub
         inbox = self._inbox
@@ -485,7 +498,7 @@ class Connection:
         return begun
 
     def _is_http(self, view: memoryview, position: int, end: int) -> bool:
-        """Say whether this is HTTP where that is served. Its only request is answered when it is complete."""
+        """Return whether this is an HTTP request that the listener serves. If it is complete, respond and close."""
         if self.http is None or self.requests or bytes(view[position : position + 4]) not in _HTTP_METHODS:
             return False
         if end - position > LOGIN_FRAME_BYTES:
@@ -516,7 +529,7 @@ class Connection:
             self.close("the request handler failed", CloseReason.HANDLER_ERROR)
 
     def _on_end_of_stream(self) -> None:
-        """Stop reading, but send the answers: a client may end only its own sending side."""
+        """Stop reading but send the remaining responses, because the client may have closed only its sending side."""
         text = "closed by the client" + (" within a request" if self._inbox.holding else "")
         self._inbox.clear()
         self._hub.frame_started.pop(self, None)
@@ -525,7 +538,7 @@ class Connection:
     # --- sending -------------------------------------------------------------------------------------------
 
     def _enqueue(self, response: Response | Pending) -> None:
-        """Take an answer that is no plain bytes, or that has to wait behind another."""
+        """Add a response that is not plain bytes, or that must wait for an earlier response."""
         queue = self._queue
         if isinstance(response, Pending):
             if response.done:
@@ -561,7 +574,7 @@ class Connection:
             self._hub.metrics.in_flight_pauses += 1
 
     def completed(self, pending: Pending, response: Response | None, /) -> None:
-        """Take the answer of a Pending; called by it."""
+        """Accept the response of a `Pending` and move all responses that are now ready to the outbox."""
         queue = self._queue
         first = queue[0]
         if pending.durations is not None and response is not None:
@@ -579,6 +592,7 @@ class Connection:
         outbox = self._outbox
         if response is not None:
             outbox.add(response)
+        # The first response was never added to `_queued_bytes`, so only the responses after it are subtracted.
         before = outbox.size
         while queue:
             head = queue[0]
@@ -599,7 +613,7 @@ class Connection:
             self._hub.flush_later(self)
 
     def flush_collected(self) -> None:
-        """Send what `completed` made ready; called by the hub."""
+        """Send the responses that `completed` moved to the outbox. The hub calls this."""
         self._collected = False
         self._last_active = self._hub.now()
         self._flush()
@@ -617,7 +631,7 @@ class Connection:
         self._count_unsent()
 
     def _count_unsent(self) -> None:
-        """Tell the hub what memory the answers take that wait here. Those behind a Pending count whole."""
+        """Report the change in unsent memory to the hub. Queued responses count in full, including their file ranges."""
         outbox = self._outbox
         held = outbox.size - outbox.in_files + self._queued_bytes
         if held != self._held:
@@ -631,11 +645,11 @@ class Connection:
                 self._stream.set_writer(None)
             if self._held:
                 self._count_unsent()
-        except Exception as error:  # noqa: BLE001  # it ends with the connection that it concerns
+        except Exception as error:  # noqa: BLE001  # only this connection fails
             self.fail(error)
 
     def _send(self) -> bool:
-        """Send; return whether all is sent (or the connection is gone)."""
+        """Send from the outbox. Return True if everything was sent or the connection has closed."""
         hub = self._hub
         outbox = self._outbox
         before = outbox.size
@@ -668,7 +682,7 @@ class Connection:
                 self._tear_down(*self._closing_reason)
 
     def drain(self, timeout_s: float, kind: CloseReason, reason: str) -> None:
-        """Handle no further frame, and close when every open answer is sent, or after `timeout_s` seconds."""
+        """Stop handling frames, and close once all outstanding responses are sent or `timeout_s` has passed."""
         if self._closed or self._blocked & CLOSING:
             return
         deadline = self._hub.now() + timeout_s
@@ -684,10 +698,10 @@ class Connection:
             self._flush()
 
     def _linger(self) -> None:
-        """Wait for the client's end of the connection after everything was sent.
+        """Wait for the client to close the connection after the last response was sent.
 
-        close(2) with unread requests in the socket makes the kernel drop answers that are still on their way. After a
-        failed login our own end is not shown before: some clients that find it behind the answer do not look at the answer.
+        Calling close(2) with unread requests in the socket makes the kernel drop responses in transit. After a failed
+        authentication the sending side stays open too, because some clients ignore a response that is followed by EOF.
         """
         self._lingering = True
         self._drain_deadline = min(self._drain_deadline, self._hub.now() + _LINGER_S)
@@ -703,10 +717,10 @@ class Connection:
         except (BlockingIOError, InterruptedError):
             return
         except OSError:
-            pass  # broken or ended makes no difference any more
+            pass  # an error is treated like EOF here
         self._tear_down(*self._closing_reason)
 
-    # --- what blocks, and what unblocks ---------------------------------------------------------------------
+    # --- pausing and resuming -------------------------------------------------------------------------------
 
     def _wait_for_memory(self, size: int) -> None:
         if self._blocked & MEMORY:
@@ -733,7 +747,7 @@ class Connection:
                 self._hub.wake_later(self)
 
     def wake(self) -> None:
-        """Go on after a block ended."""
+        """Resume reading and handling frames after a pause."""
         self._blocked &= ~YIELDED
         if self._blocked or self._closed:
             return
@@ -746,10 +760,10 @@ class Connection:
         elif inbox.holding:
             self._burst()
 
-    # --- the end --------------------------------------------------------------------------------------------
+    # --- closing --------------------------------------------------------------------------------------------
 
     def check_time(self, now: float, idle_timeout_s: float) -> None:
-        """Close if idle or drained too long; called by the server's sweep with the loop's time."""
+        """Close the connection if its idle timeout or drain deadline has passed. The server calls this periodically."""
         if self._blocked & DRAINING:
             if now >= self._drain_deadline:
                 self._tear_down(*self._closing_reason)
@@ -757,20 +771,20 @@ class Connection:
             self.close(f"idle for {now - self._last_active:.0f} s", CloseReason.IDLE)
 
     def check_reader(self, now: float) -> None:
-        """Close if the client takes no answers, although they wait; called by the server's sweep while memory is short."""
+        """Close the connection if the client has stopped reading. Called while response memory is exhausted."""
         if self._held and now - self._last_active > self._hub.limits.slow_reader_timeout_ms / 1000:
             text = f"{self._held} bytes of answers wait for it, and all connections together hold too much"
             self._tear_down(CloseReason.SLOW_READER, text)
 
     def check_frame(self, now: float, started: float, contended: Collection[BufferPool]) -> None:
-        """Close if the frame that began at `started` takes too long; called by the server's sweep.
+        """Close the connection if the frame that began at `started` arrives too slowly.
 
-        `contended` are the pools that somebody waits for.
+        The server calls this periodically. A stricter deadline applies in the `contended` pools, which have waiters.
         """
         limits = self._hub.limits
         inbox = self._inbox
         if self._blocked:
-            self._hub.frame_started[self] = now  # not read from: the time does not count
+            self._hub.frame_started[self] = now  # the client is not to blame for time spent paused
             return
         elapsed = now - started
         allowed = limits.frame_timeout_ms / 1000 + inbox.need / limits.frame_min_bytes_per_s
@@ -783,7 +797,7 @@ class Connection:
                 self.close(f"{text} while others wait for its memory", CloseReason.SLOW_FRAME)
 
     def fail(self, error: Exception) -> None:
-        """Close after an exception that nobody foresaw; its state cannot be trusted any more."""
+        """Close the connection after an unexpected exception, because its state may be inconsistent."""
         self._hub.log.log(logging.ERROR, "internal_error", f"serving {self} failed", error=error)
         self._tear_down(CloseReason.INTERNAL_ERROR, f"{type(error).__name__}: {error}")
 
@@ -813,12 +827,12 @@ class Connection:
         hub.removed(self)
         try:
             hub.handler.connection_lost(self)
-        except Exception as error:  # noqa: BLE001  # a bug there must not leave other connections unserved
+        except Exception as error:  # noqa: BLE001  # a handler bug must not affect other connections
             hub.log.log(logging.ERROR, "connection_lost", f"connection_lost failed for {self}", error=error)
 
 
 class Hub:
-    """One per server."""
+    """The buffers, limits and deferred work that all connections of one server share."""
 
     __slots__ = (
         "_scheduled",
@@ -864,7 +878,7 @@ class Hub:
         self.metrics = metrics
         self.removed = removed
         self.log = RateLimitedLog(logging.getLogger("strandline_broker.net"), loop.time)
-        # For clients, for other brokers, and for who is not logged in yet: so many small requests that it is never full.
+        # Clients, brokers and unauthenticated connections have separate pools. The last is sized for its connection limit.
         self.pool = BufferPool(limits.request_memory_bytes, limits.request_memory_cache_bytes, loop.call_soon)
         self.broker_pool = BufferPool(limits.broker_memory_bytes, 0, loop.call_soon)
         before_login = 2 * limits.max_connections_before_login * LOGIN_FRAME_BYTES
@@ -875,14 +889,13 @@ class Hub:
             internal: Newcomers(limits.max_connections_before_login) for internal in (False, True)
         }
         self.unsent = 0
-        """Memory of all answers that wait to be sent."""
+        """Memory used by the unsent responses of all connections, in bytes."""
         self.max_unsent = limits.output_backlog_bytes
-        """Unsent bytes above which a connection is not read; 0 while all together hold too much."""
+        """Unsent bytes above which a connection pauses. It is 0 while response memory is exhausted."""
         self.receive_buffer = ReceiveBuffer(limits.receive_buffer_bytes)
-        # In the order of their coming.
+        # Used as an ordered set.
         self.connections: dict[Connection, None] = {}
-        # Connections with the start of a frame, oldest first, and since when (loop time): the slow ones are
-        # cut off.
+        # The loop time at which each connection's incomplete frame began. The server closes slow senders.
         self.frame_started: dict[Connection, float] = {}
         self.in_burst = False
         self._unflushed: list[Connection] = []
@@ -891,23 +904,23 @@ class Hub:
 
     @property
     def pools(self) -> tuple[BufferPool, ...]:
-        """All memory for requests that are not complete yet."""
+        """All pools of request memory."""
         return self.pool, self.broker_pool, self.login_pool
 
     def count_unsent(self, change: int) -> None:
-        """Take note that answers which wait to be sent take more memory, or less."""
+        """Add `change` bytes to the unsent memory and update the per-connection limit."""
         self.unsent += change
         limits = self.limits
         self.max_unsent = limits.output_backlog_bytes if self.unsent < limits.output_memory_bytes else 0
 
     def flush_later(self, connection: Connection) -> None:
-        """Send what `connection` has ready, at the end of the burst or in the next turn of the loop."""
+        """Send the ready responses of `connection` at the end of the burst or in the next loop iteration."""
         self._unflushed.append(connection)
         if not self.in_burst:
             self._schedule()
 
     def wake_later(self, connection: Connection) -> None:
-        """Let `connection` go on handling what it kept, in a later turn of the loop."""
+        """Resume `connection` in a later loop iteration."""
         self._waking.append(connection)
         self._schedule()
 
@@ -925,25 +938,25 @@ class Hub:
             for connection in waking:
                 try:
                     connection.wake()
-                except Exception as error:  # noqa: BLE001  # it ends with the connection that it concerns
+                except Exception as error:  # noqa: BLE001  # only this connection fails
                     connection.fail(error)
 
     def flush(self) -> None:
-        """Send what was collected."""
+        """Send the responses of all connections passed to `flush_later`."""
         while self._unflushed:
             unflushed = self._unflushed
             self._unflushed = []
             for connection in unflushed:
                 try:
                     connection.flush_collected()
-                except Exception as error:  # noqa: BLE001  # it ends with the connection that it concerns
+                except Exception as error:  # noqa: BLE001  # only this connection fails
                     connection.fail(error)
 
 
 def describe_bad_length(
     size: int, first_bytes: bytes, max_frame_bytes: int, is_first: bool
 ) -> tuple[CloseReason, str]:
-    """Return why a frame with this length prefix is refused; `first_bytes` are at least the prefix."""
+    """Return why a frame with this length prefix is rejected. `first_bytes` must include the prefix."""
     if is_first:
         if first_bytes[0] == _TLS_HANDSHAKE and first_bytes[1] == 3:
             return CloseReason.TLS_ON_PLAIN, (

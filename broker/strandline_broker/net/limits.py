@@ -1,6 +1,6 @@
-"""Every bound of the network part in one place.
+"""All limits of the network layer.
 
-What happens at a bound is back-pressure or a closed connection with a logged reason, never growth.
+Reaching a limit applies back-pressure or closes a connection with a logged reason.
 """
 
 from __future__ import annotations
@@ -11,10 +11,10 @@ from typing import Final, NamedTuple
 
 from strandline_broker.net.buffers import SMALL_FRAME_BYTES, capacity_for
 
-# The first four bytes of a TLS hello or of an HTTP request, read as a length, are above this: they are always
-# refused, with a message that says what the client was.
+# The first four bytes of a TLS hello or an HTTP request exceed this when read as a length. Such clients are therefore
+# always rejected, with a message that names their protocol.
 MAX_FRAME_BYTES_CEILING = 256 * 1024 * 1024
-# No message of a login is longer, with any mechanism that there is.
+# Large enough for the authentication messages of every supported mechanism.
 LOGIN_FRAME_BYTES = 16 * 1024
 
 
@@ -22,59 +22,58 @@ LOGIN_FRAME_BYTES = 16 * 1024
 class Limits:
     """Limits of one server. Sizes in bytes, times in milliseconds; the defaults suit a broker of a few GB.
 
-    Names in parentheses are the Kafka settings of the same meaning. Raises ValueError for values that cannot
-    work.
+    The equivalent Kafka settings are in parentheses. Raises ValueError for invalid values.
     """
 
     max_frame_bytes: int = 100 * 1024 * 1024
     """Largest request (socket.request.max.bytes), at most 256 MiB; a longer one closes its connection."""
     max_connections: int = 10_000
-    """Open connections of clients (max.connections). On internal listeners brokers that are logged in have no limit."""
+    """Open client connections (max.connections). Authenticated brokers on internal listeners are not limited."""
     max_connections_per_address: int = 5_000
-    """Open connections of one client address (max.connections.per.ip); on internal listeners any number."""
+    """Open connections per client address (max.connections.per.ip). Internal listeners are not limited."""
     max_connections_before_login: int = 1_000
-    """Connections that are not logged in yet, or in their TLS handshake: of clients, and as many on internal listeners."""
+    """Connections in their TLS handshake or not yet authenticated, counted separately for clients and brokers."""
     max_connection_creation_rate: int = 1_000
-    """New connections of clients per second (max.connection.creation.rate); above, they wait."""
+    """New client connections per second (max.connection.creation.rate). Additional connections are delayed."""
     max_in_flight_requests: int = 1_000
-    """Requests of one connection that wait for their answer; at the limit it is not read from."""
+    """Outstanding requests per connection. At the limit, the connection is paused."""
     max_requests_per_burst: int = 2_000
-    """Requests handled at one go before other connections get their turn."""
+    """Requests handled in one burst before other connections are served."""
     request_memory_bytes: int = 256 * 1024 * 1024
-    """Memory for requests that arrived in part or wait (queued.max.request.bytes). At the limit connections
-    wait in line; one eighth is kept for small requests, so large ones cannot block everybody."""
+    """Memory for incomplete and waiting requests (queued.max.request.bytes). At the limit, connections queue for
+    memory. One eighth is reserved for small requests, so that large ones cannot block all clients."""
     broker_memory_bytes: int = 64 * 1024 * 1024
-    """The same for requests of other brokers, which nothing that clients do can use up."""
+    """Separate request memory for other brokers, which clients cannot exhaust."""
     max_broker_frame_bytes: int = 16 * 1024 * 1024
-    """Largest request of another broker; a fetch names 200,000 partitions in that."""
+    """Largest inter-broker request. The default fits a fetch of 200,000 partitions."""
     request_memory_cache_bytes: int = 32 * 1024 * 1024
-    """Idle buffers kept for reuse; unused ones are given back within some ten seconds."""
+    """Idle buffers kept for reuse. A buffer that is unused for ten to twenty seconds is freed."""
     receive_buffer_bytes: int = 256 * 1024
     """The one buffer that all connections read into; at least 128 KiB."""
     output_backlog_bytes: int = 8 * 1024 * 1024
-    """Unsent answers of one connection; above it nothing more is read from it until half is gone."""
+    """Unsent response bytes per connection. Above the limit, the connection is paused until they drop to half."""
     output_memory_bytes: int = 256 * 1024 * 1024
-    """Unsent answers of all connections, ranges of files not counted; above it who has unsent answers is not read."""
+    """Unsent response bytes of all connections, without file ranges. Above it, connections with unsent bytes pause."""
     slow_reader_timeout_ms: int = 10_000
-    """Who takes none of his answers for so long is closed while `output_memory_bytes` are used up."""
+    """While `output_memory_bytes` is exhausted, a client that reads no response for this long is disconnected."""
     send_quantum_bytes: int = 4 * 1024 * 1024
-    """Bytes sent to one connection at one go before other connections get their turn."""
+    """Bytes sent to one connection before other connections are served."""
     idle_timeout_ms: int = 600_000
     """A connection without traffic and without a waiting request is closed (connections.max.idle.ms)."""
     frame_timeout_ms: int = 30_000
-    """A request that began must be complete after this time and its size over `frame_min_bytes_per_s`."""
+    """A request must arrive within this time plus its size divided by `frame_min_bytes_per_s`."""
     frame_min_bytes_per_s: int = 64 * 1024
-    """Slower large requests are cut off when others wait for memory (after `slow_frame_grace_ms`)."""
+    """While connections wait for memory, a request that arrives more slowly is aborted after its grace period."""
     slow_frame_grace_ms: int = 5_000
-    """Time that a large request has before its rate is judged while others wait for memory."""
+    """Grace period of a large request while other connections wait for memory."""
     small_frame_grace_ms: int = 1_000
-    """Time that a request of up to 64 KiB has while others wait for memory."""
+    """Grace period of a request of up to 64 KiB while other connections wait for memory."""
     tls_handshake_timeout_ms: int = 10_000
     """A TLS handshake must be complete after this time."""
     half_close_timeout_ms: int = 10_000
-    """After a client ended its sending side, its last answers have this long to be sent."""
+    """Time to send the remaining responses after a client has closed its sending side."""
     certificate_check_interval_ms: int = 10_000
-    """How often certificate files are looked at for changes."""
+    """How often certificate files are checked for changes."""
 
     def __post_init__(self) -> None:
         for name in self.__slots__:
@@ -93,7 +92,7 @@ class Limits:
 
 
 BUSY_S: Final = 2.0
-"""For so long a login may take before somebody else may get its place."""
+"""How long an unauthenticated connection is protected from eviction by a new one."""
 
 
 class _Newcomer(NamedTuple):
@@ -103,13 +102,12 @@ class _Newcomer(NamedTuple):
 
 
 class Newcomers:
-    """Connections that nobody knows yet, in their TLS handshake or not logged in: at most `most`, oldest first.
+    """Limits the connections that are in their TLS handshake or not yet authenticated to `most`.
 
-    Everybody who reaches a port can open them, so they have a small share of all connections, and no address has more than
-    half of that. When the share is used up, the oldest makes room for a new one, unless it is so young that it may still be
-    busy with its login: then the new one is refused. A client that knows what it wants is logged in long before its turn
-    comes. `net.server` has one of these for clients and one for the listener between brokers, so neither can keep out the
-    other. Whatever is hashable stands for a connection.
+    Any host that can reach the port can open such connections, so they get a small share of all connections, and one
+    address may use half of that share. At the limit, a new connection evicts the oldest. If the oldest is younger than
+    `BUSY_S`, the new connection is rejected instead. A legitimate client authenticates long before it can be evicted.
+    Clients and brokers have separate instances, so neither can lock out the other. Any hashable can identify a connection.
     """
 
     __slots__ = ("_waiting", "most")
@@ -122,7 +120,7 @@ class Newcomers:
         return len(self._waiting)
 
     def make_room(self, address: str, now: float) -> bool:
-        """Close one if there is no place for another from `address`; return whether there is one now."""
+        """Evict a connection if necessary. Return whether a new connection from `address` can be admitted."""
         waiting = self._waiting
         share = max(1, self.most // 2)
         rivals = (
@@ -142,9 +140,9 @@ class Newcomers:
         return True
 
     def add(self, who: object, address: str, now: float, close: Callable[[str], None]) -> None:
-        """Take note of one; `close` ends it, and gets the reason."""
+        """Track a connection. If it is evicted, `close` is called with the reason."""
         self._waiting[who] = _Newcomer(address, now, close)
 
     def forget(self, who: object) -> None:
-        """Take note that one is logged in, or gone."""
+        """Stop tracking a connection that has authenticated or closed."""
         self._waiting.pop(who, None)

@@ -1,4 +1,4 @@
-"""Counters of the network part: plain numbers that the loop's thread adds to and that `/metrics` reads."""
+"""Counters of the network layer. The event loop's thread updates them, and `/metrics` reads them."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from typing import Final
 
 
 class CloseReason(StrEnum):
-    """Why a connection ended, or was refused. The values are metric labels: a fixed, small set."""
+    """Why a connection was closed or rejected. The values are metric labels, so the set is small and fixed."""
 
     PEER_CLOSED = "peer_closed"
     BROKEN = "broken"  # reset, timed out, ...
-    HANDLER = "handler"  # the request handler asked for it
+    HANDLER = "handler"  # closed by the request handler
     SHUTDOWN = "shutdown"
     IDLE = "idle"
     BAD_LENGTH = "bad_length"
@@ -22,7 +22,7 @@ class CloseReason(StrEnum):
     HANDLER_ERROR = "handler_error"
     INTERNAL_ERROR = "internal_error"  # a bug in this package, or no memory
     SLOW_FRAME = "slow_frame"
-    SEND_FAILED = "send_failed"  # the file behind an answer is shorter than promised, or cannot be read
+    SEND_FAILED = "send_failed"  # the file of a response is too short or unreadable
     TLS_ON_PLAIN = "tls_on_plain"
     HTTP_ON_PLAIN = "http_on_plain"
     HTTP_ANSWERED = "http_answered"  # a request for a token
@@ -36,7 +36,7 @@ class CloseReason(StrEnum):
     USER_REMOVED = "user_removed"
     CONNECTION_LIMIT = "connection_limit"
     ADDRESS_LIMIT = "address_limit"
-    LOGIN_LIMIT = "login_limit"  # too many that are not logged in yet
+    LOGIN_LIMIT = "login_limit"  # too many unauthenticated connections
     SLOW_READER = "slow_reader"
 
 
@@ -44,21 +44,21 @@ DURATION_BOUNDS_S: Final = (
     *(round(step * 10.0**decade, 6) for decade in range(-4, 1) for step in (1, 1.5, 2, 3, 5, 7)),
     10.0,
 )
-"""Upper ends of the classes in which `Durations` counts, in seconds: close enough that a p99 that grows by half shows."""
+"""Upper bounds of the `Durations` buckets, in seconds. They are fine enough to show a 50% increase of the p99."""
 
 
 class Durations:
-    """How long requests took: how many fell into each class, and the sum."""
+    """A histogram of request latency."""
 
     __slots__ = ("counts", "total_s")
 
     def __init__(self) -> None:
         self.counts = [0] * (len(DURATION_BOUNDS_S) + 1)
-        """By `DURATION_BOUNDS_S`; the last count is of those that took longer than all."""
+        """One count per bucket of `DURATION_BOUNDS_S`, followed by the overflow count."""
         self.total_s = 0.0
 
     def add(self, seconds: float, requests: int = 1) -> None:
-        """Count requests that took so long each."""
+        """Record `requests` requests that took `seconds` each."""
         self.counts[bisect_left(DURATION_BOUNDS_S, seconds)] += requests
         self.total_s += seconds * requests
 
@@ -93,15 +93,15 @@ class NetMetrics:
         self.connections_open = 0
         self.open_by_listener: dict[str, int] = {}
         self.closed: dict[CloseReason, int] = dict.fromkeys(CloseReason, 0)
-        """Connections ended or refused, by reason; the frame reasons are the rejected frames."""
+        """Connections closed or rejected, by reason."""
         self.accept_errors = 0
         self.bytes_in = 0
         self.bytes_out = 0
         self.requests = 0
         self.bursts = 0
-        """Runs of requests handled together; requests / bursts says how much clients pipeline."""
+        """Groups of requests handled together. The ratio requests / bursts shows how much clients pipeline."""
         self.durations: defaultdict[int, Durations] = defaultdict(Durations)
-        """Of clients' requests, by API key: from the complete request to the complete answer, as `Pending.since` says."""
+        """Client latency by API key, from the complete request (or `Pending.since`) to the complete response."""
         self.memory_waits = 0
         self.backlog_pauses = 0
         self.in_flight_pauses = 0

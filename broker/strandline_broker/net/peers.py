@@ -1,30 +1,26 @@
-"""Connections to other brokers: authenticated by the token that all brokers share, with one request at a time.
+"""Outgoing connections to other brokers, authenticated with the shared inter-broker token.
 
-A connection is a Kafka connection: SaslHandshake 1, then SCRAM-SHA-256 in SaslAuthenticate 2, for one user with the token
-as its password. The token itself is never sent, a listener that does not know it is refused, and what was recorded on the
-way is of no use to log in.
+A connection uses the Kafka protocol: SaslHandshake v1, then SCRAM-SHA-256 over SaslAuthenticate v2 with the token as the
+password. The token is never sent, a server that does not know it is rejected, and a recorded exchange cannot be replayed.
+If the other broker announces a certificate, the connection is encrypted first (`authentication.peer_tls`).
 
-The token has 256 random bits where the operator or `strandline dev` makes it, so nobody guesses it, and stretching it
-would protect nothing: the server asks for SCRAM's minimum of 4,096 iterations. Deriving keys takes 2 ms, in a thread, and
-once per broker that is talked to: the salt is the server's until it starts anew.
+The operator and `strandline dev` generate tokens of 256 random bits. Key stretching adds nothing to these, so the server
+uses SCRAM's minimum of 4,096 iterations. Key derivation takes 2 ms in a thread and happens once per peer, because a server
+keeps its salt until it restarts.
 
-Before that the connection is encrypted, where the other broker announces a certificate (`authentication.peer_tls`).
+A connection has at most one request in flight:
 
-Once logged in, a request goes out, its answer comes in, and nothing else is under way:
+    IDLE      no request is in flight; any received data closes the connection
+    WAITING   the request is being sent or the response is awaited, for at most `request_timeout_s` in total
+    CLOSED    final; the reason is that of the first failure
 
-    IDLE      nothing was asked; whatever arrives ends the connection
-    WAITING   a request is being sent, or its answer is on its way; both together have `request_timeout_s`
-    CLOSED    for good, with the reason of the first failure
+The reader stays registered throughout, so a request needs no selector change and a disconnect is noticed even when idle.
 
-The reader stays set from the first moment to the last, so that a request costs no change of the selector, and so that a
-connection whose other end goes away is found out while it is idle.
+Each connection reuses one response buffer, because the page faults of fresh megabytes cost more than receiving the data.
+The buffer grows in powers of two, and shrinks after 100 consecutive responses that needed at most a quarter of it.
 
-Answers are received into one buffer per connection, used again for every answer, because the page faults of fresh
-megabytes cost more than receiving them. It grows to what an answer needs, by powers of two up to the largest answer that
-is accepted, and shrinks when a hundred answers in a row needed no more than a quarter of it.
-
-`Peers` and `PeerConnection` are what replication asks of all this, so that a simulator can stand in for sockets.
-Everything runs on the event loop's thread.
+Replication depends only on the `Peers` and `PeerConnection` protocols, so that a simulator can replace the sockets.
+All code here runs on the event loop's thread.
 """
 
 from __future__ import annotations
@@ -67,54 +63,53 @@ ANSWERS_TO_SHRINK: Final = 100
 _PREFIX_BYTES: Final = 4
 _pack_header = struct.Struct(">ihhi").pack
 _HEADER_BYTES = 8  # of the frame: key, version, correlation id
-_BODY_WITHOUT_TAGS = 8  # where an answer's body begins: behind the length and the correlation id
+_BODY_WITHOUT_TAGS = 8  # a response body starts after the length and the correlation id
 _unpack_int32 = INT32.unpack_from
-# A large answer is received in several pieces per turn of the loop, but not so many that nobody else gets a turn.
+# A large response gets several recv calls per loop iteration, but not so many that other connections starve.
 _RECVS_PER_WAKEUP = 8
 _CORRELATION_IDS = 0x7FFFFFFF
 
-# Of a server that has not proven anything yet.
+# Applies until the server is authenticated.
 _MAX_LOGIN_ANSWER_BYTES = 16 * 1024
-# As Kafka's maximum, 7 ms of CPU: who asks for more is no broker of ours.
+# Kafka's maximum, which costs 7 ms of CPU. A server that demands more is not a Strandline broker.
 _MAX_ITERATIONS = 16_384
 _MAX_CACHED_KEYS = 64
-# When brokers log in again, as a share of the session.
+# The fraction of the session lifetime after which a connection reauthenticates.
 _LOG_IN_AGAIN = (0.7, 0.9)
 _MAX_MESSAGE_CHARACTERS = 200
 
 
 class PeerError(Exception):
-    """The connection broke, was refused, timed out, or the answer made no sense; connect again later."""
+    """The connection failed, was rejected or timed out, or a response was invalid. The caller should reconnect later."""
 
 
-class TokenRefused(PeerError):  # noqa: N818 - what happened, not what is wrong with us
-    """The other broker has another token."""
+class TokenRefused(PeerError):  # noqa: N818 - names the event
+    """The other broker has a different token."""
 
 
 class PeerConnection(Protocol):
-    """A connection to one broker, which has authenticated us and has proven itself."""
+    """A mutually authenticated connection to one broker."""
 
     async def request(self, api_key: ApiKey, version: int, body: bytes) -> memoryview:
-        """Send one request and return the body of its answer; one request at a time.
+        """Send a request and return the response body, without the header. Only one request may be in flight.
 
-        The body begins after the response header: the correlation id is checked, the header's tagged fields are skipped.
-        It is valid until the next request on this connection, and writable. Raises PeerError, after which, as after a
-        cancellation, the connection is of no use.
+        The body is writable and stays valid until the next request on this connection. Raises PeerError. After an error
+        or a cancellation, the connection is unusable.
         """
         ...
 
     def close(self) -> None:
-        """End the connection; idempotent. A request under way ends with PeerError."""
+        """Close the connection and fail any request in flight with PeerError. Idempotent."""
         ...
 
 
 class Peers(Protocol):
-    """Where connections to other brokers come from."""
+    """A factory for connections to other brokers."""
 
     async def connect(self, host: str, port: int, certificate: str = "") -> PeerConnection:
         """Return a connection that is open and authenticated. Raises PeerError.
 
-        `certificate` is what the broker there announces (DER in base64), empty if it does not encrypt.
+        `certificate` is the certificate that the broker announces (DER in base64), or empty if it does not use TLS.
         """
         ...
 
@@ -124,16 +119,16 @@ class PeerTls(Protocol):
 
     @property
     def client_context(self) -> ssl.SSLContext:
-        """Shows our certificate, and accepts any: `SocketPeers` compares it."""
+        """A context that presents our certificate and accepts any other. `SocketPeers` verifies the peer's."""
         ...
 
     def look_again(self) -> None:
-        """Hear that a broker has another certificate than it announces, or does not know ours."""
+        """Handle a mismatch: a broker's certificate is not the announced one, or the broker does not know ours."""
         ...
 
 
 class SocketPeers:
-    """Connects over the network, and logs in."""
+    """Opens and authenticates connections over the network."""
 
     def __init__(
         self,
@@ -148,11 +143,11 @@ class SocketPeers:
         max_response_bytes: int,
         tls: PeerTls | None = None,
     ) -> None:
-        """`tokens` returns those that count at the moment, newest first: two after a rotation. `executor` derives keys.
+        """`tokens` returns the valid tokens, newest first; there are two after a rotation. `executor` derives keys.
 
-        `client_id` is for others' logs. `connect_timeout_s` covers connecting and authentication, `request_timeout_s` one
-        request from its first byte out to the last byte in. An answer above `max_response_bytes` ends its connection.
-        Without `tls` nothing is encrypted, whatever others announce.
+        `client_id` appears in the peers' logs. `connect_timeout_s` covers connecting and authentication, and
+        `request_timeout_s` covers a request and its response. A response above `max_response_bytes` closes its connection.
+        Without `tls`, connections are never encrypted, even if the peer announces a certificate.
         """
         self._network = network
         self._tokens = tokens
@@ -176,7 +171,7 @@ class SocketPeers:
         except TimeoutError:
             raise PeerError(f"{name}: not connected within {self._connect_timeout_s:g} s") from None
         except OSError as error:
-            # asyncio's own text says "Connect call failed" whatever happened; those of name resolution are negative.
+            # asyncio reports "Connect call failed" for every cause. Name resolution errors have negative numbers.
             number = error.errno or 0
             reason = os.strerror(number) if number > 0 else error.strerror or error
             raise PeerError(f"{name}: {reason}") from error
@@ -211,7 +206,7 @@ class SocketPeers:
             raise
 
         async def log_in_again() -> None:
-            # With what that broker knows, as long as that counts.
+            # Reuse the token that this peer accepted, as long as it is valid.
             tokens = self._tokens()
             try:
                 await self._authenticate(name, connection, token if token in tokens else tokens[0])
@@ -229,7 +224,7 @@ class SocketPeers:
         return connection
 
     async def _encrypt(self, tls: PeerTls, name: str, host: str, raw: Stream, certificate: str) -> TlsStream:
-        """Return the stream with TLS on top, once the other side has shown that the key of `certificate` is its own."""
+        """Wrap the stream in TLS and verify that the peer has the private key of `certificate`."""
         loop = asyncio.get_running_loop()
         if self._scratch is None:
             self._scratch = TlsScratch()
@@ -252,7 +247,7 @@ class SocketPeers:
         return stream
 
     async def _authenticate(self, name: str, connection: SocketPeerConnection, token: str) -> None:
-        # Here, because a broker that talks to no other pays for no cryptography.
+        # Imported lazily, so that a broker without peers does not load the cryptography modules.
         from strandline_broker.security.scram import ScramRefused
 
         try:
@@ -277,7 +272,7 @@ class SocketPeers:
         answer = await _exchange(name, connection, login.final(keys))
         login.verify(answer.token)
         if answer.session_lifetime_ms > 0:
-            # Not all connections at the same moment, and none too late.
+            # Jitter spreads the reauthentications, and all of them happen before the session expires.
             share = self._rng.uniform(*_LOG_IN_AGAIN)
             now = asyncio.get_running_loop().time()
             connection.session_ends = now + share * answer.session_lifetime_ms / 1000
@@ -298,7 +293,7 @@ class SocketPeers:
 
 
 async def _exchange(name: str, connection: SocketPeerConnection, token: bytes) -> AuthenticateResponse:
-    """Send a token and return what comes back."""
+    """Send a SASL message and return the response."""
     answer = decode_sasl_authenticate_response(
         await connection.request(
             ApiKey.SASL_AUTHENTICATE, AUTHENTICATE_VERSION, encode_sasl_authenticate_request(token)
@@ -318,7 +313,7 @@ def _name_of(error_code: int) -> str:
 
 
 class SocketPeerConnection:
-    """A connection over a stream. `max_response_bytes` may be raised once the other side has proven who it is."""
+    """A `PeerConnection` over a stream. `max_response_bytes` may be raised once the peer is authenticated."""
 
     __slots__ = (
         "_answer",
@@ -348,7 +343,7 @@ class SocketPeerConnection:
         max_response_bytes: int,
         buffer_bytes: int,
     ) -> None:
-        """`name` is for errors; `buffer_bytes` bounds answers for good, `max_response_bytes` for now."""
+        """`name` appears in errors. `max_response_bytes` is the current response limit and `buffer_bytes` its ceiling."""
         self.max_response_bytes = max_response_bytes
         self._stream = stream
         self._name = name
@@ -363,19 +358,19 @@ class SocketPeerConnection:
         self._writing = False
         self._failure: PeerError | None = None
         self.session_ends = float("inf")
-        """When, in the loop's time, `log_in_again` has to be called before the next request."""
+        """The loop time from which the next request must call `log_in_again` first."""
         self.log_in_again: Callable[[], Awaitable[None]] | None = None
         stream.set_reader(self._on_readable)
 
     @property
     def closed(self) -> bool:
-        """Whether the connection is of no use any more."""
+        """Whether the connection has closed or failed."""
         return self._failure is not None
 
     async def request(self, api_key: ApiKey, version: int, body: bytes) -> memoryview:
         """See `PeerConnection.request`."""
         if self.log_in_again is not None and self._loop.time() >= self.session_ends:
-            self.session_ends = float("inf")  # what it sends comes through here, too
+            self.session_ends = float("inf")  # reauthentication calls this method recursively
             await self.log_in_again()
         if self._failure is not None:
             raise PeerError(str(self._failure))
@@ -411,11 +406,11 @@ class SocketPeerConnection:
     def _on_writable(self) -> None:
         try:
             self._send()
-        except Exception as error:  # noqa: BLE001 - it ends with the connection that it concerns
+        except Exception as error:  # noqa: BLE001 - only this connection fails
             self._fail_unforeseen(error)
 
     def _send(self) -> None:
-        """Send what the stream takes; the rest when it takes more."""
+        """Send as much as the stream accepts, and register the writer callback for the rest."""
         parts = self._unsent
         try:
             while parts:
@@ -426,7 +421,7 @@ class SocketPeerConnection:
                 if sent:
                     parts[0] = memoryview(parts[0])[sent:]
         except (BlockingIOError, InterruptedError):
-            pass  # the writer callback goes on
+            pass  # the writer callback sends the rest
         except OSError as error:
             self._fail(f"sending failed: {error}")
             return
@@ -444,14 +439,14 @@ class SocketPeerConnection:
             self._fail(str(error))
         except OSError as error:
             self._fail(_why_not_received(error))
-        except Exception as error:  # noqa: BLE001 - it ends with the connection that it concerns
+        except Exception as error:  # noqa: BLE001 - only this connection fails
             self._fail_unforeseen(error)
 
     def _receive(self) -> None:
         answer = self._answer
         waiter = self._waiter
         if waiter is None or waiter.done():
-            # Into memory of its own: a view of the last answer may still be in use.
+            # Use a separate buffer, because a view of the last response may still be in use.
             try:
                 count = self._stream.recv_into(memoryview(bytearray(1)))
             except (BlockingIOError, InterruptedError):
@@ -472,10 +467,10 @@ class SocketPeerConnection:
                 waiter.set_result(self._body(answer.view[: answer.need]))
                 return
             if count < len(room):
-                return  # that was all for now
+                return  # the socket is drained
 
     def _body(self, frame: memoryview) -> memoryview:
-        """Check the header of an answer and return what follows it. Raises DecodeError."""
+        """Validate the header of a response and return its body. Raises DecodeError."""
         if self._unsent:
             raise DecodeError("an answer to a request that was not sent yet")
         (correlation_id,) = _unpack_int32(frame, 4)
@@ -494,7 +489,7 @@ class SocketPeerConnection:
         except IndexError as error:
             raise DecodeError(f"malformed response header: {error}") from error
 
-    # --- the end ------------------------------------------------------------------------------------------------------
+    # --- failures -----------------------------------------------------------------------------------------------------
 
     def _too_late(self) -> None:
         waiter = self._waiter
@@ -517,14 +512,14 @@ class SocketPeerConnection:
 
 
 def _why_not_received(error: OSError) -> str:
-    # With TLS 1.3, whoever connects hears only after the handshake that its certificate is refused.
+    # With TLS 1.3, a client learns only after the handshake that its certificate was rejected.
     if isinstance(error, ssl.SSLError) and error.reason == "TLSV1_ALERT_UNKNOWN_CA":
         return "it does not know our certificate: it has not seen our newest Lease yet, or it belongs to another cluster"
     return f"receiving failed: {error}"
 
 
 class AnswerBuffer:
-    """Bytes [0, `end`) of `view` were received; `need` is the size of the answer with its length prefix, or 0."""
+    """Bytes [0, `end`) of `view` were received. `need` is the response size with its length prefix, or 0 if unknown."""
 
     __slots__ = ("_answers", "_largest", "_limit", "end", "need", "view")
 
@@ -538,16 +533,16 @@ class AnswerBuffer:
 
     @property
     def capacity(self) -> int:
-        """Bytes that it takes now."""
+        """Current size of the buffer in bytes."""
         return len(self.view)
 
     @property
     def complete(self) -> bool:
-        """Whether a whole answer is here."""
+        """Whether the whole response has arrived."""
         return 0 < self.need <= self.end
 
     def begin(self) -> None:
-        """Forget the last answer, whose views die now, and expect the next one."""
+        """Prepare for the next response. Views of the previous response become invalid."""
         if self.need:
             self._largest = max(self._largest, self.need)
             self._answers += 1
@@ -558,13 +553,13 @@ class AnswerBuffer:
         self.end = self.need = 0
 
     def room(self) -> memoryview:
-        """Return where the next bytes go; never empty while the answer is not complete."""
+        """Return the view to receive into. It is never empty while the response is incomplete."""
         return self.view[self.end : self.need] if self.need else self.view[self.end :]
 
     def received(self, count: int, limit: int) -> None:
-        """Take note of `count` more bytes; `limit` bounds the answer, without its prefix.
+        """Record `count` received bytes. `limit` is the maximum response size, without the length prefix.
 
-        Raises DecodeError for a length that nobody should send, and for bytes behind the answer.
+        Raises DecodeError for an invalid length, or for extra bytes after the response.
         """
         self.end += count
         if not self.need:
@@ -593,5 +588,5 @@ def _capacity_for(size: int) -> int:
 
 
 def _allocate(capacity: int) -> memoryview:
-    # An anonymous mapping: page-aligned, pages appear as they are touched and go back to the system at the end.
+    # An anonymous mapping is page-aligned, allocated on first access, and returned to the system when freed.
     return memoryview(mmap.mmap(-1, capacity))

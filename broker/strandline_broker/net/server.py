@@ -1,7 +1,7 @@
-"""Named listeners: who may connect, how long everything may take, and the graceful end.
+"""Listeners: connection admission, timeouts and graceful shutdown.
 
-One `Server` accepts the connections of all listeners, each after its TLS handshake, and gives them to one request
-handler. Connections have no timers of their own: periodic checks look for those that are idle, slow or done, which costs
+One `Server` accepts the connections of all listeners, completes their TLS handshakes and passes them to one request
+handler. Connections have no timers of their own. Periodic checks find the idle, slow and drained ones, so timeouts cost
 nothing per request.
 """
 
@@ -35,9 +35,9 @@ _TRIM_INTERVAL_S = 10.0
 
 @dataclass(frozen=True, slots=True)
 class ListenerConfig:
-    """A listener to open; `internal` is for brokers, whose connections are counted apart from clients'.
+    """A listener to open. An `internal` listener serves brokers, whose connections are counted separately from clients'.
 
-    `connected` is called with every new connection before anything of it is read, and may ask it to log in
+    `connected` is called for each new connection before the first read, and may require authentication
     (`Connection.await_login`).
     """
 
@@ -76,12 +76,12 @@ class Server:
         self._loop = asyncio.get_running_loop()
         self._hub = Hub(self._loop, handler, self.limits, self.metrics, self._removed)
         self._open: dict[str, _Open] = {}
-        # What is not a connection yet: in its TLS handshake, or waiting for its turn.
+        # Streams that are not connections yet: in their TLS handshake, or delayed by the connection rate limit.
         self._handshakes: dict[TlsStream, tuple[Listener, asyncio.TimerHandle]] = {}
         self._waiting: dict[Stream, tuple[Listener, asyncio.TimerHandle]] = {}
         self._next_begin = 0.0
         self._scratch: TlsScratch | None = None
-        # Open connections of clients, handshakes included, and those of each address.
+        # Open client connections including handshakes, in total and per address.
         self._clients = 0
         self._address_counts: dict[str, int] = {}
         self._stopping = False
@@ -171,9 +171,9 @@ class Server:
             self._begin(entry, stream)
 
     def _delay_s(self) -> float:
-        """Return how long a new connection of a client has to wait for its turn."""
+        """Reserve a slot under the connection rate limit and return how long the new connection must wait for it."""
         now = self._loop.time()
-        # What was not used within the last second may be used at once.
+        # Unused slots of the last second allow a burst.
         begin = max(now - 1.0, self._next_begin)
         self._next_begin = begin + 1 / self.limits.max_connection_creation_rate
         return max(0.0, begin - now)
@@ -201,7 +201,7 @@ class Server:
             entry.connected(connection)
         try:
             connection.start()
-        except OSError as error:  # the selector refused it (out of memory or watches)
+        except OSError as error:  # the selector is out of memory or watches
             connection.close(str(error), CloseReason.INTERNAL_ERROR)
 
     def _refuse(
@@ -228,7 +228,7 @@ class Server:
         self.metrics.open_by_listener[listener.name] -= 1
 
     def _removed(self, connection: Connection) -> None:
-        """Forget a connection that tore itself down; called by it through the hub."""
+        """Remove a closed connection from the counts. The connection calls this through the hub."""
         self._hub.connections.pop(connection, None)
         self._uncount(connection.listener, connection.peer)
         if self._stopping and not self._hub.connections:
@@ -284,9 +284,9 @@ class Server:
             done(error)
 
     def reload_certificates(self) -> None:
-        """Take up changed certificate files for new connections; happens by itself every ten seconds or so.
+        """Reload changed certificate files for new connections. This also runs periodically.
 
-        Files that cannot be used are logged, and the certificate in use stays.
+        If the new files are unusable, the error is logged and the current certificate stays in use.
         """
         for name, entry in self._open.items():
             if entry.tls is None:
@@ -330,10 +330,10 @@ class Server:
         for connection in list(self._hub.connections):
             connection.check_time(now, idle_timeout_s)
 
-    # --- the end --------------------------------------------------------------------------------------------
+    # --- shutdown -------------------------------------------------------------------------------------------
 
     async def close(self, grace_ms: int = 5_000) -> None:
-        """Stop accepting and reading at once, send open answers for up to `grace_ms`, then close all."""
+        """Stop accepting and reading, send outstanding responses for up to `grace_ms`, then close all connections."""
         if self._stopping:
             await self._all_gone.wait()
             return
@@ -356,7 +356,7 @@ class Server:
                 async with asyncio.timeout(grace_ms / 1000):
                     await self._all_gone.wait()
         except TimeoutError:
-            pass  # the deadline of the grace; what is left is closed below
+            pass  # the grace period is over; the remaining connections are closed below
         finally:
             watch.stop()
             for connection in list(self._hub.connections):
@@ -385,7 +385,7 @@ class Ticker:
             logger.exception("a periodic check failed; it goes on")
 
     def stop(self) -> None:
-        """End; idempotent."""
+        """Stop calling the callback. Idempotent."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

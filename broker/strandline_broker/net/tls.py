@@ -1,10 +1,10 @@
-"""TLS for listeners: a `Stream` on top of another `Stream`, and certificates that change without a restart.
+"""TLS as a `Stream` that wraps another `Stream`, with certificates that reload without a restart.
 
-Connections are the same code with and without encryption. Ciphertext goes through memory BIOs, so records are read many
-at a time (one recv, not two per record), and the size of what is encrypted but unsent is bounded. File ranges are read
-into one reusable buffer and encrypted from there. Clients use a `TlsStream` as well, with `server_hostname`.
+Connections use the same code with and without TLS. Ciphertext passes through memory BIOs, so one recv reads many records
+and the amount of unsent ciphertext is limited. File ranges are read into one reusable buffer and encrypted from there.
+Outgoing connections also use `TlsStream`, with `server_hostname`.
 
-A `ReloadingContext` takes up changed certificate files for new connections; established ones keep theirs.
+A `ReloadingContext` applies changed certificate files to new connections. Established connections are unaffected.
 """
 
 from __future__ import annotations
@@ -20,9 +20,8 @@ from strandline_broker.net.connection import is_tls
 from strandline_broker.seams.disk import Buffer, File
 from strandline_broker.seams.network import Address, Stream
 
-# Plaintext encrypted at one go, and thereby the bound of ciphertext that waits for the socket. Small enough
-# that its memory comes from the heap and is not mapped and unmapped every time (malloc's limit for that is
-# 128 KiB).
+# Plaintext encrypted per call, which also limits the unsent ciphertext. It is below malloc's mmap threshold of
+# 128 KiB, so the memory is not mapped and unmapped each time.
 _CHUNK_BYTES = 64 * 1024
 _RECEIVE_BYTES = 256 * 1024
 _NOTHING = memoryview(b"")
@@ -30,9 +29,9 @@ _NOTHING = memoryview(b"")
 
 @dataclass(frozen=True, slots=True)
 class TlsConfig:
-    """PEM files of a listener. With `client_ca_path`, clients must show a certificate signed by it.
+    """The PEM files of a listener. With `client_ca_path`, clients must present a certificate signed by that CA.
 
-    Without `client_required` they may have none, but not one signed by somebody else.
+    Without `client_required`, a client may omit its certificate, but an untrusted certificate is still rejected.
     """
 
     cert_path: str
@@ -42,7 +41,7 @@ class TlsConfig:
 
 
 def server_context(config: TlsConfig) -> ssl.SSLContext:
-    """Load the files. Raises OSError (ssl.SSLError included) when they are missing or do not fit together."""
+    """Load the files. Raises OSError (including ssl.SSLError) if they are missing or do not match."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.load_cert_chain(config.cert_path, config.key_path)
@@ -55,31 +54,31 @@ def server_context(config: TlsConfig) -> ssl.SSLContext:
 
 
 class TlsSource(Protocol):
-    """What a listener encrypts with, asked anew for each connection."""
+    """Provides the TLS context of a listener. It is queried for each new connection."""
 
     @property
     def current(self) -> ssl.SSLContext:
-        """The context of a connection that begins now."""
+        """The context for a new connection."""
         ...
 
     @property
     def accepts_plain(self) -> bool:
-        """Whether a connection that does not begin with TLS is served as it is."""
+        """Whether the listener also serves plaintext connections."""
         ...
 
     def check(self) -> bool:
-        """Look at the files, if there are any, and return whether they changed. Raises OSError."""
+        """Reload the certificate files, if any, and return whether they have changed. Raises OSError."""
         ...
 
     def refused(self, error: OSError) -> str:
-        """Hear of a connection that got no TLS because of `error`, and return what to log about it."""
+        """Handle a failed handshake and return the message to log."""
         ...
 
 
 class ReloadingContext:
-    """The current context of a listener; `check` replaces it when the files changed and can be used.
+    """A `TlsSource` that replaces its context when the certificate files change and are usable.
 
-    Established connections keep the context that they were made with. Implements `TlsSource`.
+    Established connections keep their original context.
     """
 
     accepts_plain = False
@@ -97,8 +96,8 @@ class ReloadingContext:
     def check(self) -> bool:
         """Reload if the files changed; return whether they did.
 
-        Raises OSError while they cannot be used (half written, key and certificate apart): the old
-        certificate stays, and the next call tries again.
+        Raises OSError if the files are unusable, for example partly written or mismatched. The old certificate then
+        stays in use, and the next call retries.
         """
         signature = self._read_signature()
         if signature == self._signature:
@@ -166,7 +165,7 @@ class TlsStream:
         self._ssl = context.wrap_bio(
             self._incoming, self._outgoing, server_side=self._server_side, server_hostname=server_hostname
         )
-        self._cipher = _NOTHING  # records that the socket did not take yet
+        self._cipher = _NOTHING  # records that the socket has not accepted yet
         self._reader: Callable[[], None] | None = None
         self._writer: Callable[[], None] | None = None
         self._handshake_done: Callable[[OSError | None], None] | None = None
@@ -188,15 +187,15 @@ class TlsStream:
 
     @property
     def peer_certificate_bytes(self) -> bytes:
-        """The certificate of the other side in DER, verified or not; empty if it has shown none."""
+        """The peer's certificate in DER, verified or not; empty if the peer presented none."""
         return self._ssl.getpeercert(binary_form=True) or b""
 
     # --- handshake ------------------------------------------------------------------------------------------
 
     def handshake(self, done: Callable[[OSError | None], None]) -> None:
-        """Call `done` once with None, or with why there will be no TLS (NotTlsError, ssl.SSLError, OSError).
+        """Start the handshake. `done` is called once, with None or the error (NotTlsError, ssl.SSLError, OSError).
 
-        The caller limits the time, and closes the stream after an error.
+        The caller enforces the timeout and closes the stream after an error.
         """
         self._handshake_done = done
         self._raw.set_reader(self._on_handshake)
@@ -218,7 +217,7 @@ class TlsStream:
                 return
         except OSError as failure:
             error = failure
-        error = self._try_push() or error  # also an alert that says why
+        error = self._try_push() or error  # after a failure, this sends the TLS alert
         done = self._handshake_done
         if done is not None:
             self._handshake_done = None
@@ -237,7 +236,7 @@ class TlsStream:
     def _pull(self) -> None:
         """Move received ciphertext into the BIO. Raises BlockingIOError when there is none."""
         if not self._started and self._server_side:
-            # Looked at and left where it is: without TLS the connection may go on over the raw stream.
+            # Only peek, because a plaintext connection may continue on the raw stream.
             first = self._raw.peek()
             if first and not is_tls(first[0]):
                 raise NotTlsError(
@@ -251,7 +250,7 @@ class TlsStream:
         self._incoming.write(scratch[:received])
 
     def peek(self) -> bytes:
-        """See `Stream.peek`; only the stream below is ever asked."""
+        """Raise RuntimeError. Only the underlying stream is ever peeked."""
         raise RuntimeError("TLS within TLS")
 
     def recv_into(self, buffer: memoryview, /) -> int:
@@ -263,14 +262,14 @@ class TlsStream:
                 received: int = self._ssl.read(room - filled, buffer[filled:])  # type: ignore[assignment]  # bytes when given no buffer
             except ssl.SSLWantReadError:
                 if self._outgoing.pending and not self._push() and self._outgoing.pending > _RECEIVE_BYTES:
-                    # Answers to key updates, which nobody reads.
+                    # The peer requests key updates without reading the replies.
                     raise OSError("the other side sends TLS messages and does not read the answers") from None
                 if filled:
                     return filled
                 self._pull()
                 continue
             except (ssl.SSLZeroReturnError, ssl.SSLEOFError):
-                return filled  # the next call comes here again, with nothing before it
+                return filled  # the next call returns 0 for EOF
             if not received:
                 return filled
             filled += received
@@ -279,7 +278,7 @@ class TlsStream:
         return filled
 
     def _read_again(self) -> None:
-        """Call the reader although the socket may have nothing more: the rest is in here."""
+        """Schedule the reader for data that is buffered here, because the socket may not become readable again."""
         if self._again is None and self._reader is not None:
             self._again = self._loop.call_soon(self._on_again)
 
@@ -298,8 +297,8 @@ class TlsStream:
     # --- writing --------------------------------------------------------------------------------------------
 
     def send(self, parts: Sequence[Buffer], /, *, more: bool = False) -> int:
-        """See `Stream.send`; takes at most 64 KiB, joined so that small parts share a record."""
-        del more  # records are never smaller for what follows
+        """See `Stream.send`. Accepts at most 64 KiB, and joins small parts so that they share a TLS record."""
+        del more  # a record is never delayed for later data
         if len(self._cipher) and not self._push():
             raise BlockingIOError
         room = _CHUNK_BYTES
@@ -316,7 +315,7 @@ class TlsStream:
         return _CHUNK_BYTES - room
 
     def sendfile(self, file: File, offset: int, count: int, /) -> int:
-        """See `Stream.sendfile`; reads only what is encrypted at once."""
+        """See `Stream.sendfile`. Reads and encrypts at most one chunk."""
         if len(self._cipher) and not self._push():
             raise BlockingIOError
         buffer = self._scratch.sending[: min(count, _CHUNK_BYTES)]
@@ -331,7 +330,7 @@ class TlsStream:
         self._push()
 
     def _push(self) -> bool:
-        """Give ciphertext to the socket; return whether it took all. The rest is sent when it can be."""
+        """Write ciphertext to the socket and return whether all was accepted. The rest is sent once it is writable."""
         while True:
             if not len(self._cipher):
                 if not self._outgoing.pending:
@@ -348,7 +347,7 @@ class TlsStream:
         return True
 
     def _watch(self, *, writable: bool) -> None:
-        """Ask the raw stream to tell when it can be written to, or not to, if it does not do so already."""
+        """Register or remove the writer callback of the raw stream. Idempotent."""
         if writable != self._watching:
             self._watching = writable
             self._raw.set_writer(self._on_writable if writable else None)
@@ -357,7 +356,7 @@ class TlsStream:
         try:
             done = self._push()
         except OSError:
-            # Broken: whoever reads or writes next is told by the socket itself.
+            # The connection is broken. The next read or write gets the error from the socket.
             self._cipher = _NOTHING
             self._watch(writable=False)
             done = True
@@ -372,13 +371,13 @@ class TlsStream:
         elif not len(self._cipher):
             self._watch(writable=False)
 
-    # --- the end --------------------------------------------------------------------------------------------
+    # --- closing --------------------------------------------------------------------------------------------
 
     def _say_goodbye(self) -> None:
         try:
             self._ssl.unwrap()
         except OSError:
-            pass  # it wants the other side's goodbye, which nobody waits for
+            pass  # do not wait for the peer's close_notify
         self._try_push()
 
     def shutdown_write(self) -> None:

@@ -1,1 +1,1 @@
-"""Partitions as this broker holds them: leadership, high watermark, acknowledgement."""
+"""The local replicas of partitions: leadership, replication, the high watermark and acknowledgements."""

@@ -1,21 +1,20 @@
-"""How fast replicas are copied that are not in sync, where nobody has set a limit: as fast as producers bear it. Pure.
+"""Adaptive rate limit for replicas that are out of sync and have no configured throttle.
 
-A new replica has all of its partition to copy, and a broker that was away for long has much to catch up. The brokers that
-send and store that serve producers, too. So each finds its own rate (`CopyPace`) and keeps to it in both directions
-(`CopyLimit`):
+A new replica must copy its whole partition, and a broker that was down must catch up. The brokers involved also serve
+producers. Each broker therefore derives a rate from its own produce latency (`CopyPace`) and applies it both as a leader
+and as a follower (`CopyLimit`):
 
-    producers wait no longer than in calm times  ──▶ faster
-    clearly more of them wait longer             ──▶ half as fast, but never below the floor
+    latency is at its baseline      ──▶ raise the rate
+    clearly more requests are slow  ──▶ halve the rate, but never below the floor
 
-What does not wait for that:
-
+The limit does not apply to:
 - members of the ISR;
-- replicas of a partition that refuses `acks=all` until one more has caught up;
-- replicas that one of Kafka's throttles names (`replica.throttle`): that one holds for them instead.
+- replicas of a partition that rejects `acks=all` until another replica has caught up;
+- replicas with a Kafka replication throttle (`replica.throttle`), which applies instead.
 
-The floor lies above what producers write to the partitions that are copied, because a copy below it would never end.
+The floor is above the produce rate of the copied partitions, because a slower copy would never finish.
 
-Times are arguments, in seconds of one monotonic clock.
+This module does no I/O. Times are arguments, in seconds of one monotonic clock.
 """
 
 from __future__ import annotations
@@ -40,36 +39,36 @@ LOOK_INTERVAL_S: Final = 1.0
 FIRST_RATE: Final = 64.0 * (1 << 20)
 LEAST_RATE: Final = 2.0 * (1 << 20)
 MOST_RATE: Final = 4.0 * (1 << 30)
-"""Bytes per second: where copying begins, and between which bounds it moves."""
+"""The initial, minimum and maximum rate, in bytes per second."""
 ABOVE_WRITTEN: Final = 1.5
-"""So many times what producers write to the copied partitions is always allowed, and `LEAST_RATE` on top."""
+"""The floor is this multiple of the produce rate of the copied partitions, plus `LEAST_RATE`."""
 
 _SLOWER: Final = 1.3
-"""A request is slow when it takes so many times the p99 of calm times."""
+"""A request is slow if it exceeds the baseline p99 by this factor."""
 _SLOW_SHARE: Final = 0.01
 _TOLERANCE: Final = 1.25
-"""So many times the slow share is nothing to speak of."""
+"""Slow requests are ignored up to this multiple of their expected share."""
 _ENOUGH: Final = 100
 _PATIENCE_S: Final = 5.0
-"""Requests that a judgement wants; after so many seconds it makes do with fewer."""
+"""An evaluation waits for `_ENOUGH` requests, but for at most `_PATIENCE_S` seconds."""
 _CALM_MEMORY: Final = 60
-"""Judgements over which the p99 of calm times is averaged."""
+"""Number of evaluations over which the baseline p99 is averaged."""
 _REST_S: Final = 30.0
-"""When nothing was copied for so long, the next copy begins at `FIRST_RATE` again."""
+"""After this long without copying, the rate is reset to `FIRST_RATE`."""
 _USED: Final = 1 / 8
-"""A rate of which less is used is not what holds copying back: pieces as large as they can be are not asked for faster."""
+"""The rate is raised only if more than this fraction of it is used. Otherwise the rate is not the bottleneck."""
 _NEAR_FLOOR: Final = 2.0
-"""Up to so many times the floor copying is slow enough to learn how long producers wait without it."""
+"""Up to this multiple of the floor, copying is slow enough for the baseline latency to be measured."""
 _BURST_S: Final = 0.02
 LEAST_PIECE: Final = 64 << 10
 _PIECE_S: Final = 0.004
-"""A copy takes its rate in so many pieces a second, and none is smaller than `LEAST_PIECE` bytes."""
+"""One fetch carries this many seconds' worth of the rate, but at least `LEAST_PIECE` bytes."""
 _FORGOTTEN_S: Final = 5.0
-"""A partition that nobody asked for in so many seconds is no longer copied; who is held back asks every second."""
+"""A partition that is not requested for this long is no longer tracked. Throttled followers retry every second."""
 
 
 def _quantile(counts: Sequence[int], share: float) -> float:
-    """Return the duration below which a share of the requests stays; within its class it is interpolated."""
+    """Return the `share` quantile of a latency histogram, interpolated within its bucket."""
     left = share * sum(counts)
     for (low, high), count in zip(pairwise((0.0, *DURATION_BOUNDS_S)), counts, strict=False):
         if left <= count:
@@ -79,7 +78,7 @@ def _quantile(counts: Sequence[int], share: float) -> float:
 
 
 def _slower_than(counts: Sequence[int], seconds: float) -> float:
-    """Return how many requests took longer; of the class that `seconds` divides, the part above."""
+    """Return how many requests took longer than `seconds`, interpolated within the bucket that contains it."""
     slower = float(counts[-1])
     for (low, high), count in zip(pairwise((0.0, *DURATION_BOUNDS_S)), counts, strict=False):
         slower += count * min(1.0, max(0.0, (high - seconds) / (high - low)))
@@ -87,33 +86,33 @@ def _slower_than(counts: Sequence[int], seconds: float) -> float:
 
 
 class CopyPace:
-    """Finds the rate at which this broker copies, from how long producers wait.
+    """Derives this broker's copy rate from its produce latency.
 
-    `rate` is in bytes per second. `calm_s` is the p99 of produce while nothing is copied, or hardly faster than the floor:
-    so a load that has grown by itself becomes the new measure. Until it is known, copying keeps to the floor.
+    `rate` is in bytes per second. `calm_s` is the baseline: the produce p99 while nothing is copied or the rate is near the
+    floor. Latency that rises for other reasons thus becomes the new baseline. Without a baseline, the floor applies.
     """
 
     def __init__(self) -> None:
         self.rate = FIRST_RATE
         self.calm_s: float | None = None
         self._calm_looks = 0
-        # Of the requests that are not judged yet.
+        # The measurements since the last evaluation.
         self._known: Sequence[int] = ()
         self._counts = [0] * (len(DURATION_BOUNDS_S) + 1)
         self._copied = 0
         self._since: float | None = None
         self._was_silent = False
         self._rested_s = 0.0
-        # The rate at which producers were slowed down last.
+        # The rate at which copying last slowed down producers.
         self._trouble = MOST_RATE
-        # Slow requests beyond the usual ones, as long as they add up.
+        # Cumulative number of slow requests above the tolerated share.
         self._excess = 0.0
 
     def look(self, produced: Sequence[int], copied: int, floor: float, now: float) -> None:
-        """Judge what happened since the last call, once that is enough.
+        """Add the latest measurements, and adjust the rate once there are enough.
 
-        `produced` counts produce requests by `DURATION_BOUNDS_S` since the start, `copied` are the bytes since the last
-        call, and `floor` is the rate that is needed at least.
+        `produced` is the cumulative histogram of produce latency over `DURATION_BOUNDS_S`. `copied` is the number of bytes
+        copied since the last call, and `floor` is the minimum rate.
         """
         if self._since is None:
             self._since, self._known = now, tuple(produced)
@@ -142,7 +141,7 @@ class CopyPace:
             return
         self._rested_s = 0.0
         if requests == 0:
-            # Producers that have just fallen silent may all wait for an answer.
+            # One interval without requests may mean that all producers are waiting for responses.
             if silent:
                 self._rise(used, quickly=True)
         elif self.calm_s is None:
@@ -151,14 +150,14 @@ class CopyPace:
             self._trouble = min(self.rate, 4 * used)
             self.rate = self._trouble / 2
         else:
-            # Where little of it is used, larger pieces make copying faster, and every step is felt later.
+            # Rise slowly if little of the rate is used, because a higher rate then acts only later, through larger fetches.
             self._rise(used, quickly=used > self.rate / 2 and self.rate < self._trouble / 2)
         if self.rate <= _NEAR_FLOOR * floor:
             self._learn(requests)
         self.rate = max(self.rate, floor)
 
     def _is_slow(self, requests: int) -> bool:
-        """Whether more requests are slow than chance explains: many at once, or some again and again."""
+        """Return whether more requests are slow than chance explains, either at once or over several intervals."""
         assert self.calm_s is not None
         usual = _SLOW_SHARE * requests
         slow = _slower_than(self._counts, _SLOWER * self.calm_s)
@@ -169,7 +168,7 @@ class CopyPace:
         return True
 
     def _rise(self, used: float, *, quickly: bool) -> None:
-        """Allow more, if what is allowed is used."""
+        """Raise the rate if enough of it is used."""
         if used > _USED * self.rate:
             self.rate = min(MOST_RATE, self.rate * (2.0 if quickly else 1.1))
 
@@ -181,24 +180,24 @@ class CopyPace:
 
 
 class Standing(Enum):
-    """How a replica that copies stands with its partition."""
+    """The state of a replica that determines whether it is rate-limited."""
 
     IN_SYNC = "in sync"
-    """It is in the ISR and never waits."""
+    """The replica is in the ISR and is never limited."""
     BEHIND = "behind"
     AWAITED = "awaited"
-    """It is behind, and producers with `acks=all` are refused until somebody has caught up."""
+    """The replica is out of sync, and `acks=all` requests are rejected until a replica catches up."""
 
 
 def standing(state: PartitionState, min_isr: int, broker_id: int) -> Standing:
-    """Return how the replica of a broker stands; `min_isr` is the effective minimum."""
+    """Return the standing of a broker's replica. `min_isr` is the effective minimum."""
     if broker_id in state.isr_ids:
         return Standing.IN_SYNC
     return Standing.AWAITED if len(state.isr) < min_isr else Standing.BEHIND
 
 
 class _Seen(NamedTuple):
-    """Counters of a copied partition at one look."""
+    """A sample of the counters of a copied partition."""
 
     written: int
     replicated: int
@@ -207,9 +206,9 @@ class _Seen(NamedTuple):
 
 
 class CopyLimit:
-    """One direction of one broker: what it sends to followers that are not in sync, or copies while it is none itself.
+    """Limits the out-of-sync replication traffic of one broker in one direction, as a leader or as a follower.
 
-    `standing_of` returns how a broker's replica of a partition stands.
+    `standing_of` returns the standing of a broker's replica of a partition.
     """
 
     def __init__(
@@ -218,27 +217,27 @@ class CopyLimit:
         self._throttle = throttle
         self._standing_of = standing_of
         self._bucket = TokenBucket(_BURST_S)
-        # Partitions that are copied, and when more of them was asked for last.
+        # The time of the last request for each partition that is being copied.
         self._asked_at: dict[Partition, float] = {}
         self._seen: dict[Partition, _Seen] = {}
         self.copied_bytes = 0
         self.held_back = 0
-        """Bytes that replicas copied which are not in sync, and times that one had to wait, for metrics."""
+        """Bytes copied by out-of-sync replicas, and the number of times that a replica was delayed, for metrics."""
 
     @property
     def rate(self) -> float | None:
-        """Bytes per second; None before the first look."""
+        """Bytes per second; None until the rate is first set."""
         return self._bucket.rate
 
     def rate_of(self, partition: Partition) -> float | None:
-        """Return the limit that holds for a partition in bytes per second, None for one that is not copied or has none."""
+        """Return a partition's limit in bytes per second, or None if it is not being copied or has no limit."""
         if partition not in self._asked_at:
             return None
         named = self._throttle.names(partition.topic, partition.index)
         return self._throttle.rate if named else self._bucket.rate
 
     def wait_s(self, partition: Partition, broker_id: int, now: float) -> float:
-        """Return for how many seconds the replica of a broker has to wait; 0 for not at all."""
+        """Return how many seconds a broker's replica must wait before it copies more."""
         standing = self._standing_of(partition, broker_id)
         if standing is not Standing.IN_SYNC:
             self._asked_at[partition] = now
@@ -251,7 +250,7 @@ class CopyLimit:
         return wait_s
 
     def most_bytes(self, partition: Partition, broker_id: int, usual: int) -> int:
-        """Return how much the replica of a broker may copy at once: what is synced with it waits for all of it."""
+        """Return the maximum fetch size for a broker's replica. A large fetch would delay the logs synced with it."""
         if partition not in self._asked_at or self._standing_of(partition, broker_id) is not Standing.BEHIND:
             return usual
         rate = self._bucket.rate
@@ -270,7 +269,7 @@ class CopyLimit:
                 self._bucket.spend(byte_count, now)
 
     def look(self, now: float) -> int:
-        """Return the bytes that producers wrote since the last look and that have to be copied, too."""
+        """Sample the copied partitions and return how many bytes producers have added to them since the last call."""
         written = 0
         before, self._seen = self._seen, {}
         for partition, asked_at in list(self._asked_at.items()):
@@ -293,9 +292,9 @@ class CopyLimit:
 
 
 def _written(partition: Partition, before: _Seen, now: _Seen) -> int:
-    """Return what producers wrote between two looks, as often as it is copied.
+    """Return the bytes produced between two samples, multiplied on a leader by the number of out-of-sync replicas.
 
-    A follower infers it from its leader's offsets.
+    A follower estimates the bytes from the leader's high watermark.
     """
     if partition.leadership is not None:
         state = partition.leadership.state
@@ -311,7 +310,7 @@ def _written(partition: Partition, before: _Seen, now: _Seen) -> int:
 
 
 class Copying:
-    """Both directions of one broker, at one pace."""
+    """The leader and follower limits of one broker, which use the same rate."""
 
     def __init__(self, leader: CopyLimit, follower: CopyLimit) -> None:
         self.leader = leader
@@ -322,7 +321,7 @@ class Copying:
 
     @property
     def directions(self) -> Mapping[str, CopyLimit]:
-        """Both limits by the role that this broker has in them."""
+        """Both limits, keyed by this broker's role."""
         return {"leader": self.leader, "follower": self.follower}
 
     def rate_of(self, partition: Partition) -> float | None:
@@ -330,7 +329,7 @@ class Copying:
         return (self.leader if partition.is_leader else self.follower).rate_of(partition)
 
     def look(self, produced: Sequence[int], now: float) -> None:
-        """Find the new rate and keep to it; `produced` as in `CopyPace.look`."""
+        """Update the rate and apply it to both limits. See `CopyPace.look` for `produced`."""
         elapsed = now - self._looked_at if self._looked_at is not None else LOOK_INTERVAL_S
         self._looked_at = now
         written = sum(limit.look(now) for limit in self.directions.values()) / max(

@@ -1,22 +1,21 @@
-"""Back-pressure of a disk that fills with records that may not be deleted yet (design section 7.4). Pure.
+"""Back-pressure on producers while the disk fills with records that cannot be deleted yet (design section 7.4).
 
-While the bucket is away, or slower than producers, everything that is not in it has to stay. So that the disk does not run
-full, producers are slowed down from one mark on, and refused from another:
+Records must stay on disk until they are uploaded. If the bucket is unavailable or slower than the producers, the broker
+throttles producers at one usage threshold and rejects them at a second:
 
     FREE ──used ≥ throttle──▶ THROTTLED ──used ≥ refuse──▶ REFUSED
       ◀──used < throttle - HYSTERESIS──    ◀──used < refuse - HYSTERESIS──
 
-Throttled producers may write what would fill the disk up to the second mark in `HORIZON_S`. That is measured anew every
-second, so the rate falls as the room does, and whoever writes less than that notices nothing. Above the second mark the
-cluster goes on alone: followers copy, coordinators commit, consumers read, until the disk is really full (ADR 0010).
+The throttled rate would reach the second threshold in `HORIZON_S`. It is recomputed every second, so it falls with the
+free space, and producers below that rate are unaffected. Above the second threshold, replication, coordinators and
+consumers continue until the disk is full (ADR 0010).
 
-A producer is throttled as by Kafka's quotas (KIP-219): its request is served, the answer says for how long nothing more is
-read from its connection, and nothing is. It is refused with KAFKA_STORAGE_ERROR, what a full disk answers as well: nothing
-was written, the Java client, librdkafka, franz-go and kafkajs all send the same batch again until its delivery timeout,
-in order and under the same sequence, and look for another leader meanwhile. THROTTLING_QUOTA_EXCEEDED would be final for
-librdkafka, NOT_ENOUGH_REPLICAS would send whoever reads it to look for brokers.
+Throttling works like Kafka's quotas (KIP-219): the broker serves the request, reports the throttle time and pauses the
+connection. Rejection uses KAFKA_STORAGE_ERROR, as a full disk does. The Java client, librdkafka, franz-go and kafkajs then
+refresh their metadata and retry the batch in order, with the same sequence number, until its delivery timeout.
+THROTTLING_QUOTA_EXCEEDED would be fatal for librdkafka, and NOT_ENOUGH_REPLICAS would suggest that brokers are down.
 
-Times are arguments, in seconds of one monotonic clock.
+This module does no I/O. Times are arguments, in seconds of one monotonic clock.
 """
 
 from __future__ import annotations
@@ -27,23 +26,23 @@ from typing import Final
 from strandline_broker.errors import ErrorCode, KafkaError
 
 HYSTERESIS: Final = 0.02
-"""So much of the disk has to be freed below a mark before it counts as passed downwards."""
+"""Fraction of the disk by which usage must fall below a threshold before the level is lowered."""
 HORIZON_S: Final = 300.0
-"""What producers may write would use up what is left below the second mark in this time."""
+"""Time in which throttled producers would fill the disk up to the rejection threshold."""
 LEAST_RATE: Final = 64 << 10
-"""Bytes per second that are let through as long as nobody is refused."""
+"""Minimum throttled rate, in bytes per second."""
 BURST_S: Final = 1.0
-"""Whoever was below the rate for so long may catch up."""
+"""Producers may run this far ahead of the rate before they are paused."""
 MAX_PAUSE_S: Final = 1.0
-"""Longest pause of a connection: clients wait for answers to what they have under way, each behind the pause before it."""
+"""Longest pause of a connection. It is short because each pipelined request waits for all earlier pauses."""
 MAX_DEBT_S: Final = 10.0
-"""What many connections wrote beyond the rate, a request each in every `MAX_PAUSE_S`, is remembered for no longer."""
+"""Limit on the debt that builds up when many connections each send one request per `MAX_PAUSE_S`."""
 NEVER: Final = 100
-"""A mark, in percent, that no disk passes."""
+"""The percentage that disables a threshold."""
 
 
 class Pressure(StrEnum):
-    """What a full disk means for producers. The values are shown."""
+    """How disk usage affects producers. The values are visible to users."""
 
     FREE = "free"
     THROTTLED = "throttled"
@@ -51,7 +50,7 @@ class Pressure(StrEnum):
 
 
 class DiskPressure:
-    """What producers may still write, as the disk fills. Marks are percent of the disk; `NEVER` switches one off."""
+    """Derives the producers' rate limit from disk usage. Thresholds are percentages, and `NEVER` disables one."""
 
     __slots__ = (
         "_paid_at",
@@ -70,18 +69,18 @@ class DiskPressure:
         self._throttle = throttle_percent / 100 if throttle_percent < NEVER else 2.0
         self._refuse = refuse_percent / 100 if refuse_percent < NEVER else 2.0
         self._rate = 0.0
-        # When what was written so far would have been written at the rate; monotonic seconds.
+        # The monotonic time at which all bytes written so far would have been written at the allowed rate.
         self._paid_at = 0.0
         self.level = Pressure.FREE
         self.refuses = False
-        """Whether the level is REFUSED; apart, because every batch asks."""
+        """Whether the level is REFUSED. This is a separate field because it is read for every batch."""
         self.free_bytes = -1
         self.total_bytes = -1
-        """As measured last; -1 for not yet."""
+        """The last measurement; -1 before the first."""
         self.throttled = 0
         """Requests that were followed by a pause, for metrics."""
         self.refused = 0
-        """Batches that were refused, for metrics."""
+        """Batches that were rejected, for metrics."""
 
     @property
     def used_ratio(self) -> float:
@@ -90,7 +89,7 @@ class DiskPressure:
 
     @property
     def room_bytes(self) -> int | None:
-        """What may still be written before producers are slowed down; None before it was measured."""
+        """Bytes that can be written before the first threshold is reached; None before the first measurement."""
         if self.total_bytes < 0:
             return None
         return max(
@@ -99,9 +98,9 @@ class DiskPressure:
 
     @property
     def wanted_bytes(self) -> int:
-        """What to give up of what is in the bucket, so that producers need not be slowed down; 0 for nothing.
+        """Bytes of uploaded segments to delete locally so that producers need not be throttled.
 
-        It begins `HYSTERESIS` below the first mark, and goes on to twice that.
+        Deletion starts `HYSTERESIS` below the first threshold and aims for twice that distance.
         """
         mark = min(self._throttle, self._refuse) - HYSTERESIS
         if self.used_ratio < mark:
@@ -110,11 +109,11 @@ class DiskPressure:
 
     @property
     def rate(self) -> float | None:
-        """Bytes per second that producers may write now, None for any number."""
+        """Bytes per second that producers may write while throttled; None at other levels."""
         return self._rate if self.level is Pressure.THROTTLED else None
 
     def measured(self, free_bytes: int, total_bytes: int) -> bool:
-        """Take note of what is free; return whether the level changed."""
+        """Record a measurement. Return whether the level has changed."""
         self.free_bytes, self.total_bytes = free_bytes, total_bytes
         former = self.level
         self.level = self._next_level(self.used_ratio)
@@ -132,9 +131,9 @@ class DiskPressure:
         return Pressure.FREE
 
     def pause_s(self, byte_count: int, now: float) -> float:
-        """Take note of requests of so many bytes from one connection; return how long it is to pause, in seconds.
+        """Account for `byte_count` produced bytes and return how many seconds the connection must pause.
 
-        Who is refused, and so wrote nothing, pauses for the longest time: it would send the same again at once.
+        A rejected producer gets the longest pause, because it would otherwise retry immediately.
         """
         if self.level is Pressure.FREE:
             return 0.0
@@ -148,7 +147,7 @@ class DiskPressure:
         return pause_s
 
     def refusal(self) -> KafkaError:
-        """Return what a producer is told whose batch is not taken."""
+        """Count a rejected batch and return the error for its producer."""
         self.refused += 1
         return KafkaError(
             ErrorCode.KAFKA_STORAGE_ERROR,

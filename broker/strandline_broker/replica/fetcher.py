@@ -1,26 +1,24 @@
-"""How a follower copies: one connection to each broker that leads something followed here, one Fetch under way on it.
+"""Follower replication: one connection to each leader, with one Fetch request in flight.
 
-    connect ──▶ wait until what was copied is durable ──▶ Fetch from the log ends ──▶ append, truncate or back off ──▶ ...
+    connect ──▶ wait until fetched records are durable ──▶ Fetch from the log ends ──▶ append, truncate or back off ──▶ ...
 
-The fetch offset is the end of the follower's log, and with it what the leader may count: so with `flush: Fsync` no Fetch
-names a partition before everything copied of it is synced (design section 3.4). While one batch is being synced the next
-one gathers at the leader, so under load each round carries more and costs less, as group commit does. What takes long to
-sync is left out of the next Fetch, so that no partition waits for the heaviest one.
+The leader treats the fetch offset as the follower's progress. With `flush: Fsync`, a partition is therefore fetched only
+after its log is synced (design section 3.4). More records accumulate at the leader during the sync, so under load each
+round carries more, as in group commit. A partition whose sync is slow is left out of the next Fetch, so that it does not
+delay the others.
 
-What a leader answers, and what is done about it:
-
-| answer | what is done |
+| leader's response | follower's action |
 |---|---|
-| records | appended as they are |
-| a diverging epoch | the log is cut where the two part (KIP-595), at once, durably |
-| OFFSET_OUT_OF_RANGE, our end below the leader's start | everything is dropped, copying starts at the leader's start |
-| OFFSET_MOVED_TO_TIERED_STORAGE | the same, but copying starts behind what is in the bucket |
-| compaction removed a tombstone or marker beyond our end | the log is discarded and copied again (`replica.compaction`) |
-| NOT_LEADER_OR_FOLLOWER, an epoch error, an unknown topic id | one of us has not heard yet: again in a moment |
-| anything else, or our own disk | again after `replica.fetch.backoff.ms`; the others go on |
+| records | append them unchanged |
+| a diverging epoch | durably truncate the log to the point of divergence (KIP-595) |
+| OFFSET_OUT_OF_RANGE, below the leader's log start | discard the log and restart at the leader's log start |
+| OFFSET_MOVED_TO_TIERED_STORAGE | discard the log and restart after the records in the bucket |
+| compaction removed a tombstone or marker beyond our end | discard the log and fetch it again (`replica.compaction`) |
+| NOT_LEADER_OR_FOLLOWER, an epoch error, an unknown topic id | retry soon, because one side has stale metadata |
+| any other error, or a local disk error | retry this partition after `replica.fetch.backoff.ms` |
 
-A Fetch names only the partitions that changed since the last one (`FollowerSession`, KIP-227), and which partitions are
-followed at all is decided by the replica manager, through `Fetchers`.
+A Fetch lists only the partitions that have changed since the previous one (`FollowerSession`, KIP-227). The replica
+manager decides through `Fetchers` which partitions are followed.
 
 Source: Apache Kafka, `FetchSessionHandler`.
 """
@@ -62,9 +60,9 @@ FetchKey = tuple[bytes, int]
 FETCH_VERSION = 17
 _FIRST_DELAY_S = 0.01
 _SLOW_SYNC_S = 0.1
-"""So long a round waits for syncs."""
+"""How long a round waits for syncs."""
 _SLOW_SYNC_POLL_MS = 50
-"""So long a Fetch waits at the leader while partitions are left out that may be durable at any moment."""
+"""Maximum wait of a Fetch while some partitions are left out until their sync completes."""
 _SESSION_ERRORS = (
     ErrorCode.FETCH_SESSION_ID_NOT_FOUND,
     ErrorCode.INVALID_FETCH_SESSION_EPOCH,
@@ -82,7 +80,7 @@ _NOT_HEARD_YET = (
 
 
 class FetchSettings(NamedTuple):
-    """How followers fetch; Kafka's `replica.fetch.*`."""
+    """The `replica.fetch.*` settings."""
 
     partition_max_bytes: int = 1 << 20
     response_max_bytes: int = 10 << 20
@@ -92,25 +90,25 @@ class FetchSettings(NamedTuple):
 
 
 class FetchCounters:
-    """What all fetchers of a broker count, for metrics."""
+    """Metrics of all fetchers of a broker."""
 
     __slots__ = ("compaction_restarts", "connections", "failures", "refusals")
 
     def __init__(self) -> None:
         self.connections = 0
         self.failures = 0
-        """Connections to leaders made, and those that failed or could not be made."""
+        """Connections opened to leaders, and connections that failed or could not be opened."""
         self.refusals = 0
-        """Partitions that could not be copied for a moment, because of an error of the leader or of this disk."""
+        """Partition fetches that were postponed because of an error from the leader or the local disk."""
         self.compaction_restarts = 0
         """Logs that were discarded because compaction removed records that they depended on."""
 
 
 class Fetchers:
-    """All copying of this broker: one `LeaderFetcher` for each broker that leads something followed here.
+    """The fetchers of this broker: one `LeaderFetcher` for each broker that it follows.
 
-    Addresses come from the Leases in the view, under the listener between brokers. A broker without such a listener
-    (`peers` and `listener` are None) cannot follow: that is said once, and its replicas stay out of sync.
+    Leaders' addresses come from the inter-broker listener in their Leases. A broker without that listener (`peers` and
+    `listener` are None) cannot follow. It logs an error, and its replicas stay out of sync.
     """
 
     def __init__(
@@ -127,7 +125,7 @@ class Fetchers:
         limit: CopyLimit | None = None,
         bootstrap: TierBootstrap | None = None,
     ) -> None:
-        """Make fetchers that copy nothing yet; `bootstrap` is None where there is no bucket."""
+        """`bootstrap` is None if this broker has no bucket."""
         self._bootstrap = bootstrap
         self._own = own
         self._peers = peers
@@ -146,7 +144,7 @@ class Fetchers:
         self._closed = False
 
     def follow(self, partition: Partition, leader_id: int, epoch: int) -> None:
-        """Copy `partition` from `leader_id` in `epoch`; does nothing when that is what happens already."""
+        """Replicate `partition` from `leader_id` in `epoch`. Idempotent."""
         key = (partition.topic_id, partition.index)
         if self._closed:
             return
@@ -182,7 +180,7 @@ class Fetchers:
         fetcher.follow(partition, epoch)
 
     def unfollow(self, partition: Partition) -> None:
-        """Copy `partition` no longer, from whomever."""
+        """Stop replicating `partition`."""
         key = (partition.topic_id, partition.index)
         leader_id = self._leader_of.pop(key, None)
         if leader_id is None:
@@ -198,12 +196,12 @@ class Fetchers:
 
     @property
     def followed_count(self) -> int:
-        """Return how many partitions are being copied."""
+        """Number of partitions that this broker follows."""
         return len(self._leader_of)
 
     @property
     def leader_count(self) -> int:
-        """Return from how many brokers they are copied."""
+        """Number of brokers that this broker fetches from."""
         return len(self._fetchers)
 
     async def connect(self, leader_id: int) -> PeerConnection:
@@ -217,7 +215,7 @@ class Fetchers:
         return await self._peers.connect(endpoint.host, endpoint.port, lease.certificate)
 
     async def close(self) -> None:
-        """End all copying."""
+        """Stop all fetchers."""
         self._closed = True
         tasks = [*self._tasks.values(), *self._ending]
         for task in tasks:
@@ -235,9 +233,9 @@ def _report(task: asyncio.Task[None]) -> None:
 
 
 class LeaderFetcher:
-    """Copies everything that one broker leads and this one follows.
+    """Replicates all partitions that this broker follows from one leader.
 
-    `connect` returns a connection to the leader, wherever it is now; it raises PeerError.
+    `connect` opens a connection to the leader's current address, or raises PeerError.
     """
 
     def __init__(
@@ -266,12 +264,12 @@ class LeaderFetcher:
         self._session = FollowerSession()
         self._bootstraps = Bootstraps(bootstrap, loop)
         self._followed: dict[FetchKey, _Followed] = {}
-        # What the session has to be told; everything, while there is no session.
+        # Partitions that the next incremental request must update or forget.
         self._changed: dict[FetchKey, None] = {}
         self._dropped: dict[FetchKey, None] = {}
         self._delayed: dict[FetchKey, None] = {}
         self._unsynced: dict[FetchKey, None] = {}
-        # Those of them that are left out of fetches meanwhile.
+        # Unsynced partitions that are left out of fetches until their sync completes.
         self._slow: set[FetchKey] = set()
         self._wake = asyncio.Event()
         self._complained = False
@@ -282,7 +280,7 @@ class LeaderFetcher:
     # -- what to follow ------------------------------------------------------------------------------------------------
 
     def follow(self, partition: Partition, epoch: int) -> None:
-        """Copy `partition` from now on, as a follower in `epoch`."""
+        """Start replicating `partition` as a follower in `epoch`."""
         followed = _Followed(
             partition, epoch, Backoff(self._rng, first_s=_FIRST_DELAY_S, cap_s=self._settings.backoff_s)
         )
@@ -299,7 +297,7 @@ class LeaderFetcher:
         self._wake.set()
 
     def unfollow(self, key: FetchKey) -> None:
-        """Copy this partition no longer."""
+        """Stop replicating a partition."""
         followed = self._followed.pop(key, None)
         if followed is None:
             return
@@ -312,14 +310,14 @@ class LeaderFetcher:
         self._wake.set()
 
     def epoch_of(self, key: FetchKey) -> int:
-        """Return the epoch in which a partition is followed here, -1 for not at all."""
+        """Return the leader epoch in which a partition is followed, or -1 if it is not followed."""
         followed = self._followed.get(key)
         return followed.epoch if followed is not None else -1
 
     # -- the task ------------------------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Copy until cancelled. Never raises because of the leader, the network or this broker's disk."""
+        """Replicate until cancelled. Errors from the leader, the network and the local disk are retried."""
         try:
             await self._run()
         finally:
@@ -351,7 +349,7 @@ class LeaderFetcher:
             await self._pause(backoff.next_s())
 
     async def _pause(self, seconds: float) -> None:
-        """Wait, but no longer than until something new is to be followed."""
+        """Wait for `seconds`, or until the fetcher is woken."""
         self._wake.clear()
         try:
             async with asyncio.timeout(seconds):
@@ -397,7 +395,7 @@ class LeaderFetcher:
                 self._take((topic_id, row.index), row, sent_at)
 
     def _entries(self) -> dict[FetchKey, FetchPartition]:
-        """Return what to ask for, of the partitions that changed; of all, while there is no session."""
+        """Return the fetch entries of the changed partitions, or of all partitions if there is no session."""
         followed = self._followed
         max_bytes = self._settings.partition_max_bytes
         entries: dict[FetchKey, FetchPartition] = {}
@@ -427,14 +425,14 @@ class LeaderFetcher:
     # -- durability ----------------------------------------------------------------------------------------------------
 
     async def _until_durable(self) -> None:
-        """Wait until what was copied is synced, where that is what counts; a log that failed is not waited for.
+        """Wait until the fetched records are synced, if the flush mode requires it. Failed logs are skipped.
 
-        What takes long is put off instead.
+        A partition that takes longer than `_SLOW_SYNC_S` is delayed instead.
         """
         if not self._unsynced:
             return
         deadline = self._loop.time() + _SLOW_SYNC_S
-        # A little later, so that the deadline is over by then on any clock.
+        # Fire slightly late, so that the deadline has passed at any clock resolution.
         timer = self._loop.call_at(deadline + 0.001, self._wake.set)
         while True:
             self._wake.clear()
@@ -459,7 +457,7 @@ class LeaderFetcher:
         del self._unsynced[one.key]
         if one.key in self._slow:
             self._slow.remove(one.key)
-            one.delayed_until = 0.0  # whatever else delays it is looked at when it is asked for
+            one.delayed_until = 0.0  # `_entries` checks the other reasons for a delay
 
     def _learn(self, one: _Followed) -> None:
         try:
@@ -477,7 +475,7 @@ class LeaderFetcher:
         self._dropped[one.key] = None
 
     def _hold_back(self, one: _Followed) -> bool:
-        """Put a partition off that lacks something of its leader's, as long as a limit wants that."""
+        """Delay a lagging partition if the replication limit requires it. Return whether it was delayed."""
         partition = one.partition
         if self._limit is None or partition.lag == 0:
             return False
@@ -487,7 +485,7 @@ class LeaderFetcher:
         return wait_s > 0
 
     def _take_back_delayed(self) -> int:
-        """Ask again for partitions whose delay is over; return the longest wait (ms) that suits the others."""
+        """Resume the partitions whose delay has expired. Return the maximum wait (ms) of the next Fetch."""
         wait_s = self._settings.wait_max_ms / 1000
         if self._slow:
             wait_s = min(wait_s, _SLOW_SYNC_POLL_MS / 1000)
@@ -503,7 +501,7 @@ class LeaderFetcher:
                     self._changed[key] = None
         return max(1, round(wait_s * 1000))
 
-    # -- answers -------------------------------------------------------------------------------------------------------
+    # -- responses -----------------------------------------------------------------------------------------------------
 
     def _take(self, key: FetchKey, row: FetchedPartition, sent_at: float) -> None:
         one = self._followed.get(key)
@@ -513,7 +511,7 @@ class LeaderFetcher:
             or one.partition.is_leader
             or one.partition.leader_epoch != one.epoch
         ):
-            return  # asked for in another role; whoever changed it has told us, or will
+            return  # the partition's role has changed since the request was sent
         self._changed[key] = None
         if row.error_code:
             self._refused(one, ErrorCode(row.error_code), row)
@@ -558,7 +556,7 @@ class LeaderFetcher:
             self._delay(one, self._settings.backoff_s)
             return
         except Exception:
-            # One partition must not keep the others of this leader from being copied.
+            # One partition must not stop the replication of the others.
             logger.exception("%r: copying failed, it is tried again", partition)
             self._start_later(one)
             return
@@ -601,7 +599,7 @@ class LeaderFetcher:
         self._delay(one, self._settings.backoff_s)
 
     def _moved(self, one: _Followed, row: FetchedPartition, news: TierNews) -> None:
-        """Begin behind what is in the bucket: now, if nothing is there that counts, or when the state there is known."""
+        """Restart the log after the tiered records, first reading the state at that offset from the bucket if needed."""
         log_start = row.log_start_offset
         if news.start is not None:
             try:
@@ -627,7 +625,7 @@ class LeaderFetcher:
         elif log_start >= news.local_log_start:
             self._start_over(one, log_start, log_start, None)
         else:
-            # The leader has not looked into the bucket yet.
+            # The leader has not loaded the manifest yet.
             self._delay(one, one.backoff.next_s())
 
     def _start_over(self, one: _Followed, offset: int, log_start: int, tail: TailState | None) -> None:
@@ -677,14 +675,14 @@ class _Followed:
         self.backoff = backoff
         self.delayed_until = 0.0
         self.requested = False
-        """Whether an answer may speak of this partition in this epoch: it was asked for."""
+        """Whether the partition was requested in this epoch. Responses for it are ignored until then."""
         self.leader_log_start = 0
 
 
 def truncation_offset(log: Log, leader_epoch: int, leader_end: int) -> int:
-    """Return where to cut a log whose leader's last epoch in common ends at `leader_end` (KIP-279, KIP-595).
+    """Return the truncation offset, given that `leader_epoch` ends at `leader_end` on the leader (KIP-279, KIP-595).
 
-    If this log does not know that epoch, it is cut at the end of its largest one below, and the next Fetch asks again.
+    If this log lacks that epoch, it is truncated to the end of its largest earlier epoch, and the next Fetch checks again.
     """
     own_epoch, own_end = log.epoch_end_offset(leader_epoch)
     if own_epoch < 0:
@@ -699,12 +697,12 @@ _MAX_EPOCH = 2**31 - 1
 
 
 class FollowerSession:
-    """The follower's half of an incremental fetch session: what to send so that the leader knows what we want. Pure.
+    """The follower's side of an incremental fetch session. It does no I/O.
 
-        no session ──full request, epoch 0──▶ the leader names a session ──only changes, epoch 1, 2, ...──▶ ...
-        any error of the session, or a new connection ──▶ no session
+        no session ──full request, epoch 0──▶ the leader assigns a session id ──only changes, epoch 1, 2, ...──▶ ...
+        any session error, or a new connection ──▶ no session
 
-    A leader that names no session gets everything each time.
+    If the leader does not create a session, every request is a full request.
     """
 
     __slots__ = ("_epoch", "_id", "_sent")
@@ -720,14 +718,14 @@ class FollowerSession:
         return self._epoch != _INITIAL_EPOCH
 
     def reset(self) -> None:
-        """Begin anew: the connection or the session is gone. One that the leader may still keep is named once more."""
+        """Make the next request a full one. It carries the old session id, so that the leader can close that session."""
         self._epoch = _INITIAL_EPOCH
         self._sent.clear()
 
     def request(
         self, changed: Mapping[FetchKey, FetchPartition], dropped: Iterable[FetchKey]
     ) -> SessionRequest:
-        """Return the next request. Without a session `changed` has to name everything."""
+        """Return the next request. Without a session, `changed` must contain all partitions."""
         if not self.established:
             self._sent = dict(changed)
             return SessionRequest(self._id, _INITIAL_EPOCH, _by_topic(self._sent), [])
@@ -741,7 +739,7 @@ class FollowerSession:
         return SessionRequest(self._id, self._epoch, _by_topic(news), list(forgotten.items()))
 
     def answered(self, session_id: int) -> None:
-        """Take note of a good answer, which names the session, or 0 for none."""
+        """Advance the session after a successful response. `session_id` is 0 if the leader keeps no session."""
         if session_id == 0:
             self._id = 0
             self.reset()
@@ -753,7 +751,7 @@ class FollowerSession:
 
 
 class SessionRequest(NamedTuple):
-    """What of a Fetch request depends on the session."""
+    """The fields of a Fetch request that depend on the session."""
 
     session_id: int
     session_epoch: int
@@ -769,18 +767,18 @@ def _by_topic(entries: Mapping[FetchKey, FetchPartition]) -> list[tuple[bytes, l
 
 
 CONCURRENCY = 4
-"""Tails read at once for one leader; what waits is bounded by what is followed."""
+"""Concurrent segment tail reads per leader. At most one read per followed partition waits."""
 
 
 class Bootstraps:
-    """Replicas that begin where the bucket's part ends: each waits here until it knows what came before.
+    """Loads the state that a replica needs to start its log after the records in the bucket (design section 7.3).
 
-    A leader answers OFFSET_MOVED_TO_TIERED_STORAGE (KIP-405) to a follower that is new, or that lacks what is only in the
-    bucket by now. It sends the leader epochs and the producers' state of the offset to begin at. If that is large, or the
-    leader is of an older version, it only names the segment object that ends at `tieredThrough`: its tail has the same. The
-    follower then copies only what follows (design section 7.3).
+    A leader returns OFFSET_MOVED_TO_TIERED_STORAGE (KIP-405) to a follower that is new or that needs records which exist
+    only in the bucket. The response normally includes the leader epochs and the producer state at the start offset. If
+    that state is large, or the leader runs an older version, the response only names the segment object that ends at
+    `tieredThrough`. This class reads the same state from the tail of that object.
 
-    `source` is None where this broker has no bucket: nothing can begin in the middle then.
+    `source` is None if this broker has no bucket, in which case every read fails.
     """
 
     def __init__(self, source: TierBootstrap | None, loop: asyncio.AbstractEventLoop) -> None:
@@ -792,7 +790,7 @@ class Bootstraps:
     def begin(
         self, key: Hashable, news: TierNews, done: Callable[[TailState], None], failed: Callable[[], None]
     ) -> None:
-        """Read the state at `news.tiered_through`, and call one of the two, unless cancelled. One at a time for a key."""
+        """Read the state at `news.tiered_through`, then call `done` or `failed`. Cancels an earlier read for `key`."""
         self.cancel(key)
         self._tasks[key] = task = self._loop.create_task(self._read(key, news, done, failed))
         task.add_done_callback(_report_bootstrap)
@@ -820,7 +818,7 @@ class Bootstraps:
             done(tail)
 
     def cancel(self, key: Hashable) -> None:
-        """Begin nothing for `key` any more."""
+        """Cancel the read for `key`, if there is one."""
         task = self._tasks.pop(key, None)
         if task is not None:
             task.cancel()

@@ -1,18 +1,18 @@
-"""Copies of partitions that other brokers took over: when they are deleted, and what is remembered of them.
+"""Decides when to delete a replica that was reassigned to other brokers, and records the deletion.
 
-A reassignment drops a replica when its successors are in sync. Its directory stays until the cluster state, observed and on
-this disk, shows that nobody needs it:
+A reassignment removes a replica once its successors are in sync. The log stays on disk until the cluster state shows that
+it is no longer needed:
 
-    served here ──no replica any more──▶ closed ──`may_delete`──▶ noted in `given-up.json` ──▶ deleted
+    served ──removed from the replicas──▶ closed ──`may_delete`──▶ recorded in `given-up.json` ──▶ deleted
 
-The note is for a PartitionSet that was put back from a backup. It may name this broker with its right log generation as in
-sync, and a broker that it elects would lead with an empty log. While there is a note:
+The record protects against a PartitionSet that is restored from a backup. Such a state may list this broker as in sync
+with its current log generation, and the broker could then be elected with an empty log. While the record exists:
 
-| the cluster state | what this broker does |
+| the cluster state | this broker |
 |---|---|
-| is older than the note, by its leader epoch | nothing |
-| has this broker in its ISR or ELR | it copies and never leads; the leader finds the log too short and shrinks the ISR |
-| has this broker as any other replica | the note ends, and a new copy begins |
+| has an older leader epoch than the record | ignores the partition |
+| lists this broker in the ISR or ELR | follows but never leads; the leader finds the log too short and shrinks the ISR |
+| lists this broker as any other replica | drops the record and starts a new replica |
 """
 
 from __future__ import annotations
@@ -36,16 +36,16 @@ logger = logging.getLogger(__name__)
 GIVEN_UP_FILE: Final = "given-up.json"
 VERSION: Final = 1
 MAX_NOTES: Final = 20_000
-"""Partitions that are remembered, in about 200 KB. Beyond that old copies stay on the disk."""
+"""Maximum number of recorded partitions (about 200 KB). Beyond it, former replicas stay on disk."""
 
 _Key = tuple[UUID, int]
 
 
 def may_delete(state: PartitionState, broker_id: int, log_epoch: int) -> bool:
-    """Whether a broker may delete its old copy of a partition, the last leader epoch of which is `log_epoch`.
+    """Return whether a broker may delete its former replica, whose last leader epoch is `log_epoch`.
 
-    Others have to hold all of it: the partition is at rest without this broker, and all its replicas are in sync. A state
-    whose epoch is below the log's does not know what this log may have that others lack.
+    Other brokers must have all records, so the partition must be stable without this broker and fully in sync. A state
+    with an older epoch than the log is not trusted, because the log may have records that the other replicas lack.
     """
     return (
         broker_id not in state.replicas
@@ -58,15 +58,15 @@ def may_delete(state: PartitionState, broker_id: int, log_epoch: int) -> bool:
 
 
 def begins_anew(state: PartitionState, own: ReplicaRef, given_up: int) -> bool:
-    """Whether a broker that gave a partition up in the epoch `given_up` is a new replica of it, on which nobody counts."""
+    """Return whether a broker that deleted its replica in epoch `given_up` is a new replica, outside the ISR and ELR."""
     return state.leader_epoch >= given_up and own not in state.isr and own not in state.elr
 
 
 class FormerCopies:
-    """The notes of this volume: the leader epoch in which each deleted copy was given up."""
+    """The persistent record of the leader epoch in which each former replica on this volume was deleted."""
 
     def __init__(self, disk: Disk) -> None:
-        """Read the notes. Raises DiskError."""
+        """Load the records. Raises DiskError."""
         self._disk = disk
         self._is_full = False
         self._epochs: dict[_Key, int] = {}
@@ -84,11 +84,11 @@ class FormerCopies:
         return len(self._epochs)
 
     def is_older(self, key: _Key, state: PartitionState) -> bool:
-        """Whether a cluster state is older than the note of this partition."""
+        """Return whether `state` predates the deletion of this partition's replica."""
         return state.leader_epoch < self._epochs.get(key, state.leader_epoch)
 
     def ended(self, states: Iterable[tuple[_Key, PartitionState]], own: ReplicaRef) -> list[_Key]:
-        """Return the partitions of `states` of which this broker begins a new copy."""
+        """Return the recorded partitions in `states` for which this broker starts a new replica."""
         if not self._epochs:
             return []
         return [
@@ -96,7 +96,7 @@ class FormerCopies:
         ]
 
     def note(self, given_up: Mapping[_Key, int]) -> bool:
-        """Remember copies, with their epochs, before they are deleted; False: there is no room. Raises DiskError."""
+        """Record replicas before they are deleted. Return False if the file is full. Raises DiskError."""
         epochs = {**self._epochs, **given_up}
         if len(epochs) > MAX_NOTES:
             if not self._is_full:
@@ -109,7 +109,7 @@ class FormerCopies:
         return True
 
     def forget(self, keys: Iterable[_Key]) -> None:
-        """Drop notes, before new copies begin. Raises DiskError."""
+        """Drop the records of partitions before their new replicas start. Raises DiskError."""
         dropped = self._epochs.keys() & set(keys)
         if dropped:
             self._save({key: epoch for key, epoch in self._epochs.items() if key not in dropped})

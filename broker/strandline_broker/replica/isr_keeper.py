@@ -1,21 +1,21 @@
-"""A leader's changes of the ISR: who caught up joins, who lags or will stop leaves, a leader whose log failed steps down.
+"""Writes a leader's ISR changes to the cluster store.
 
-One task per broker. It decides from what `Leadership` knows and from the Leases in the view, and writes one patch for
-each PartitionSet, which tests the partition epochs that it decided from. That a partition has recovered, or its leader
-needs another epoch (ADR 0011), is told to the store in the same way. The order is what makes it safe (design section
-3.4):
+One task per broker adds followers that have caught up, removes followers that lag or are draining, and steps down when a
+log has failed. It also reports completed recoveries and requests new leader epochs (ADR 0011). The task decides from
+`Leadership` and from the Leases in the view. It writes one patch per PartitionSet, conditional on the partition epochs
+that the decision was based on. Safety depends on this order (design section 3.4):
 
-    decide ──▶ counted as an attempt ──▶ on this disk, if somebody joins ──▶ sent to the store
-       ──stored: the view brings it, confirmed──▶ done
-       ──refused: somebody was faster──▶ given up, decided again from the next view
-       ──unknown──▶ counted until the view shows a later partition epoch; tried again when the store is back
+    decide ──▶ register the attempt ──▶ persist it, if it adds a member ──▶ send it to the store
+       ──stored──▶ confirmed when the view shows it
+       ──rejected──▶ withdrawn, and decided again from the next view
+       ──unknown──▶ stays registered until the view shows a later partition epoch; retried when the store is back
 
-An attempt to take somebody in is on disk before it is sent, because a leader that stops cleanly and resumes its epoch
-from cached state must go on counting a member that the store may have taken in meanwhile. Attempts only to shrink need no
-record, since the confirmed ISR on disk holds everybody they name. The file, `isr-attempts.json`, is one JSON object
-{"version": 1, "attempts": [{"topicId", "partition", "state"}]}, replaced atomically.
+An attempt that adds a member is persisted first, because a leader that resumes its epoch after a clean stop must keep
+waiting for a member that the store may have added. Removals need no record, because the persisted ISR includes all their
+members. `isr-attempts.json` is replaced atomically and contains one JSON object:
+{"version": 1, "attempts": [{"topicId", "partition", "state"}]}.
 
-Nothing here judges whether a broker lives; that is the controller's.
+Only the controller decides whether a broker is dead.
 """
 
 from __future__ import annotations
@@ -59,12 +59,12 @@ TopicIdPartition = tuple[UUID, int]
 WRITE_TIMEOUT_S = 10.0
 RETRY_MAX_S = 1.0
 WRITE_CONCURRENCY = 4
-# To look at everything that is led takes time: the next look comes later by this for each partition.
+# A full scan is expensive, so the next one is delayed by this much per led partition.
 _PAUSE_S = 0.001
 
 
 class _Change(NamedTuple):
-    """One partition's new state; `partition` is None where its log could not even be opened."""
+    """The new state of one partition. `partition` is None if its log could not be opened."""
 
     partition: Partition | None
     state: PartitionState
@@ -75,10 +75,10 @@ _Due = dict[str, tuple["PartitionSet", dict[int, _Change]]]
 
 
 class IsrKeeper:
-    """The task that keeps the ISRs of what this broker leads.
+    """The task that maintains the ISRs of the partitions that this broker leads.
 
-    `led` yields (topic id, partition) of everything that this broker leads or has to step down from, or of some of it.
-    `unusable` yields what the store wants it to lead although its log could not be opened.
+    `led` yields the partitions that this broker leads or must step down from, optionally restricted to given keys.
+    `unusable` yields the partitions that it should lead but whose logs it cannot use.
     """
 
     def __init__(
@@ -104,19 +104,19 @@ class IsrKeeper:
         self._persist = persist
         self._run_blocking = run_blocking
         self._wake = asyncio.Event()
-        # What to look at: everything, or these.
+        # The next round checks either all partitions or only those in `_some`.
         self._all = True
         self._some: dict[TopicIdPartition, None] = {}
-        # Of a write that was refused, maybe because of another partition in it: looked at with whatever comes next.
+        # Partitions of a rejected patch, which another partition may have caused. The next round checks them again.
         self._refused: dict[TopicIdPartition, None] = {}
-        # Event-loop times between which everything is looked at next: sooner if somebody asks for it.
+        # The earliest loop time for a requested full scan, and the time at which a full scan is due anyway.
         self._all_from = self._all_until = 0.0
         self._led_count = 0
         self._on_disk: bytes = encode_attempts(())
-        # Partitions of which a write is under way.
+        # Partitions with a write in flight.
         self._writing: set[TopicIdPartition] = set()
-        # What was stored, until the view brings it; and all that may have been: a later refusal of the same change then
-        # says nothing about the first one, whatever else was tried in between.
+        # Changes that were stored but are not in the view yet, and changes whose outcome is unknown. If a retry of the
+        # latter is rejected, the first write may still have succeeded.
         self._stored: dict[TopicIdPartition, PartitionState] = {}
         self._doubtful: dict[TopicIdPartition, list[PartitionState]] = {}
         self.shrinks = 0
@@ -124,7 +124,7 @@ class IsrKeeper:
         """ISR members removed and added so far, for metrics."""
 
     def wake(self, keys: Iterable[TopicIdPartition] | None = None) -> None:
-        """Look at the followers of these partitions soon, or at all: one may have caught up, or roles changed."""
+        """Schedule a check of these partitions, or of all, because a follower may have caught up or roles changed."""
         if keys is None:
             self._all = True
         else:
@@ -132,7 +132,7 @@ class IsrKeeper:
         self._wake.set()
 
     async def run(self) -> None:
-        """Keep the ISRs until cancelled. Never raises because of the store or the disk."""
+        """Maintain the ISRs until cancelled. Store and disk errors are retried."""
         backoff = Backoff(self._rng, cap_s=RETRY_MAX_S)
         loop = asyncio.get_running_loop()
         while True:
@@ -147,7 +147,7 @@ class IsrKeeper:
                 logger.error("ISR changes wait, they cannot be recorded on this disk: %s", error)
                 succeeded = False
             if not succeeded:
-                # Nothing cuts this short: every fetch may wake the keeper, and asking does not heal a store or a disk.
+                # `wake` does not shorten the backoff, because every fetch may call it.
                 await asyncio.sleep(backoff.next_s())
                 self._all, self._all_from = True, 0.0
                 continue
@@ -162,12 +162,12 @@ class IsrKeeper:
             self._wake.clear()
 
     async def _round(self, some: Collection[TopicIdPartition] | None = None) -> bool:
-        """Write every change that is due, of some partitions or of all.
+        """Write the changes that are due for `some` partitions, or for all.
 
-        Returns whether the store took or refused all of them.
+        Returns False if a write must be retried after a backoff.
         """
         live = live_brokers(self._view)
-        # These need no record on this disk, which may be why they are due.
+        # Step-downs go first because they need no disk write, and a disk failure may be their cause.
         stepped_down = await self._write_all(self._step_downs(live, some))
         due: _Due = {}
         looked_at = list(self._led() if some is None else self._led(some))
@@ -186,7 +186,7 @@ class IsrKeeper:
         return await self._write_all(due) and stepped_down
 
     def _step_downs(self, live: Live, some: Collection[TopicIdPartition] | None) -> _Due:
-        """Return what this broker gives up leading because a log of its cannot be used."""
+        """Return the changes that give up leadership of partitions whose logs are unusable."""
         due: _Due = {}
         looked_at = self._led() if some is None else self._led(some)
         unfit = [
@@ -202,16 +202,16 @@ class IsrKeeper:
             if partition is not None and state.leader_epoch != epoch:
                 continue
             if partition is not None and not partition.log.failed:
-                new = depose(state)  # it was cut, and is as good as any other
+                new = depose(state)  # the log was truncated and is usable again
             else:
                 new = step_down(state, live=live, min_isr=slice_.min_insync_replicas)
             if partition is None and state.leader in new.isr_ids:
-                continue  # it would be elected again, for ever
+                continue  # this broker would be reelected endlessly
             due.setdefault(slice_.name, (slice_, {}))[1][key[1]] = _Change(partition, new)
         return due
 
     async def _write_all(self, due: _Due) -> bool:
-        """Write every change; return whether the store took or refused all of them."""
+        """Write all changes. Return False if a write must be retried after a backoff."""
         limit = asyncio.Semaphore(WRITE_CONCURRENCY)
         async with asyncio.TaskGroup() as group:
             writes = [
@@ -222,7 +222,7 @@ class IsrKeeper:
     def _decide(
         self, key: TopicIdPartition, partition: Partition, leadership: Leadership, live: Live
     ) -> tuple[PartitionSet, PartitionState] | None:
-        """Return the change that one partition needs now, counted as an attempt, and the slice it was decided from."""
+        """Register the change that a partition needs as an attempt, and return it with its PartitionSet."""
         topic = self._view.visible_or_hidden(key[0])
         slice_ = topic.partition_set(key[1]) if topic is not None else None
         if slice_ is None:
@@ -230,7 +230,7 @@ class IsrKeeper:
         state = leadership.state
         newest = slice_.partition(key[1])
         if (newest is not state and newest != state) or self._stored.get(key) in leadership.attempts:
-            return None  # the view is ahead of what this broker acts on, or behind; it will be asked again
+            return None  # the view and the applied state differ; the keeper is woken again when they match
         self._stored.pop(key, None)
         if key in self._doubtful:
             doubtful = [doubt for doubt in self._doubtful.pop(key) if doubt in leadership.attempts]
@@ -269,7 +269,7 @@ class IsrKeeper:
         return slice_, new
 
     async def _record(self) -> None:
-        """Have every attempt that names a new member on this disk before it is sent. Raises OSError."""
+        """Persist all attempts that add an ISR member. Raises OSError."""
         image = encode_attempts(
             (key, attempt)
             for key, partition in self._led()
@@ -283,7 +283,7 @@ class IsrKeeper:
     async def _write(
         self, limit: asyncio.Semaphore, slice_: PartitionSet, changes: dict[int, _Change]
     ) -> bool:
-        """Send one patch; return False while its outcome is unknown."""
+        """Send one patch. Return False if its outcome is unknown or the store considers it invalid."""
         keys = {(slice_.topic_id, index) for index in changes}
         self._writing |= keys
         try:
@@ -334,7 +334,7 @@ class IsrKeeper:
         return True
 
     def _doubt(self, slice_: PartitionSet, changes: dict[int, _Change]) -> None:
-        """Remember that these changes may have been stored; each is an attempt that counts, so they are as few."""
+        """Remember that these changes may have been stored. They are attempts, so `MAX_ATTEMPTS` limits their number."""
         for index, (_, state) in changes.items():
             doubtful = self._doubtful.setdefault((slice_.topic_id, index), [])
             if state not in doubtful:
@@ -342,7 +342,7 @@ class IsrKeeper:
 
 
 def live_brokers(view: ClusterCache) -> dict[int, BrokerIdentity]:
-    """Return who holds a Lease and is past its start, as far as this broker knows."""
+    """Return the brokers that hold a Lease and have finished starting, according to the view."""
     return {
         lease.broker_id: lease.identity
         for lease in view.leases.values()

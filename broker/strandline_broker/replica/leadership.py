@@ -1,16 +1,27 @@
-"""One epoch of leading one partition: the ISR as confirmed and as attempted, followers' progress, how far it is committed.
+"""The leader's state for one leader epoch of one partition: the ISR, follower progress and the committed offset.
 
-Pure: times are arguments, in seconds of one monotonic clock. `Partition` owns one while it leads, and asks it after every
-sync, fetch and change of the ISR; `IsrKeeper` makes the attempts.
+`Partition` owns a `Leadership` while it leads, and `IsrKeeper` writes the ISR changes to the cluster store. This module
+does no I/O. Times are arguments, in seconds of one monotonic clock. The rules follow design section 3.4.
 
-A follower exists here from its first fetch in this epoch, after its log was compared with ours. What it reported to another
-leader, in an earlier epoch or from an earlier log generation never counts (design section 3.4):
+**Follower progress.** The leader tracks a follower from its first fetch in this epoch at which their logs agree. Progress
+reported to another leader, in an earlier epoch or under another log generation is never used.
 
-    nobody ──fetched in this epoch, logs agree──▶ known ──log end at max(high watermark, epoch start)──▶ may join the ISR
+**Committing.** An ISR change that was sent to the store but is not confirmed yet is an *attempt*. The store may already
+have applied it, and the controller may elect any member of the stored ISR. A record is therefore committed only when
+every member of the confirmed ISR and of every attempt has it. In effect, an addition applies as soon as it is attempted,
+and a removal applies only once it is confirmed. The high watermark does not advance while the confirmed ISR is smaller
+than the effective `min.insync.replicas`.
 
-and one that left the ISR, by whosever decision, fetches once more before it may join again. A follower that others take
-out as often as this leader takes it in (the controller hears nothing of a broker that is cut off from the store alone, but
-it goes on fetching) waits longer each time: every round is two writes to the store.
+**Joining the ISR.** A follower may join when all of these conditions are met:
+
+- Its log end has reached both the high watermark and the first offset of this epoch.
+- Its broker is live, is not draining, and announces the log generation with which the follower fetched.
+- It has fetched within the last `JOIN_WITHIN_S`, and at least once since it was last removed from the ISR.
+- Its rejoin backoff has expired. A broker that is cut off only from the store keeps fetching, so the controller removes
+  it and the leader adds it again. Each such cycle costs two writes to the store, and the backoff limits their rate.
+
+**Leaving the ISR.** The leader removes a member that has not caught up for `replica.lag.time.max.ms`, and immediately
+removes a member that lacks committed records. `Leadership.lagging` has the details.
 """
 
 from __future__ import annotations
@@ -32,18 +43,18 @@ if TYPE_CHECKING:
     from strandline_broker.cluster.transitions import Live
 
 MAX_ATTEMPTS = 8
-"""Different ISR changes of one partition whose outcomes may be unknown at once."""
+"""Maximum number of ISR changes with an unknown outcome for one partition."""
 JOIN_WITHIN_S = 2.0
-"""A follower is taken into the ISR only so soon after its last fetch: later it may be dead, and would be fenced again."""
+"""A follower may join the ISR only this soon after its last fetch. Later it may be dead, and would be fenced again."""
 REJOIN_FIRST_S = 1.0
 REJOIN_MAX_S = 8.0
-"""Between being taken into the ISR and being taken in again: doubled each time, until it stays in for the longest."""
+"""Backoff before a follower may rejoin the ISR. It doubles on each join and is reset once the follower stays in sync."""
 
 _UNKNOWN = -1
 
 
 class Follower:
-    """What one follower reported in this epoch. Offsets; -1 where nothing is known."""
+    """The progress that one follower has reported in this epoch. Unknown offsets are -1."""
 
     __slots__ = (
         "_leader_end_then",
@@ -64,19 +75,19 @@ class Follower:
         self.generation = generation
         self.log_end = _UNKNOWN
         self.log_start = _UNKNOWN
-        # Whether it was taken out of the ISR and has not fetched since.
+        # Whether the follower was removed from the ISR and has not fetched since.
         self.left = False
-        # When it last had everything that the leader had at its previous fetch (Kafka's lastCaughtUpTimeMs).
+        # The last time at which the follower is known to have had the leader's whole log (Kafka's lastCaughtUpTimeMs).
         self.caught_up_at = float("-inf")
         self.fetched_at = float("-inf")
         self._leader_end_then = 0
-        # When it was last named as one that may join, and when it may join again should it have to.
+        # When the follower was last proposed for the ISR, and the earliest time at which it may rejoin.
         self.offered_at = float("-inf")
         self.rejoin_after = float("-inf")
         self.rejoin_wait_s = REJOIN_FIRST_S
 
     def fetched(self, log_end: int, log_start: int, leader_end: int, now: float) -> None:
-        """Take note of a fetch at `log_end`: the follower has, durably where that counts, everything below."""
+        """Record a fetch at `log_end`. The follower has all earlier records, synced if the flush mode requires it."""
         if log_end >= leader_end:
             self.caught_up_at = now
         elif log_end >= self._leader_end_then:
@@ -88,12 +99,12 @@ class Follower:
         self.log_start = log_start
 
     def taken_in(self) -> None:
-        """Take note that it is in the ISR now, and was not before."""
+        """Start the rejoin backoff, because the follower has just joined the ISR."""
         self.rejoin_after = self.offered_at + self.rejoin_wait_s
         self.rejoin_wait_s = min(2 * self.rejoin_wait_s, REJOIN_MAX_S)
 
     def stays(self, now: float) -> None:
-        """Take note that it is in the ISR still."""
+        """Reset the rejoin backoff if the follower has stayed in the ISR for long enough."""
         if now > self.rejoin_after + REJOIN_MAX_S:
             self.rejoin_wait_s = REJOIN_FIRST_S
 
@@ -107,7 +118,7 @@ class CatchUp(NamedTuple):
 
 
 class Leadership:
-    """One epoch of leading. `state` is the confirmed state: the newest that is on this broker's disk."""
+    """One leader epoch. `state` is the confirmed partition state, the newest that this broker has persisted."""
 
     __slots__ = (
         "_counted",
@@ -128,34 +139,34 @@ class Leadership:
     def __init__(
         self, own: ReplicaRef, state: PartitionState, min_isr: int, epoch_start: int, now: float
     ) -> None:
-        """`min_isr` is the effective minimum (`transitions.effective_min_isr`); `epoch_start` this log's end."""
+        """`min_isr` is the effective minimum (`transitions.effective_min_isr`). `epoch_start` is the current log end."""
         self._own = own
         self.epoch = state.leader_epoch
         self.epoch_start = epoch_start
         self.recovered_end = epoch_start
-        """Log end that all in sync have to reach before the partition has recovered; -1 once they did."""
+        """Offset that all in-sync replicas must reach to complete recovery; -1 once they have reached it."""
         self.began_at = now
         self.state = state
         self.min_isr = min_isr
         self.attempts: list[PartitionState] = []
         self.followers: dict[int, Follower] = {}
         self.catching_up: dict[int, CatchUp] = {}
-        # Those but ourselves who must have a record before it is committed; worked out only when somebody changed.
+        # The followers that must have a record before it is committed. Recomputed when the ISR or the attempts change.
         self._counted: tuple[ReplicaRef, ...] = ()
         self._counted_ids: frozenset[int] = frozenset()
         self.frozen = False
         self._recount()
 
     def begin_at(self, offset: int) -> None:
-        """Let the epoch begin at `offset`, before anybody copied from it: the log was started over."""
+        """Move the start of the epoch to `offset`, because the log was reset before any follower fetched from it."""
         self.epoch_start = offset
         self.followers.clear()
 
     def confirm(self, state: PartitionState, min_isr: int) -> None:
-        """Take over the state that the store has now, within the same epoch.
+        """Apply a newer state of the same leader epoch from the cluster store.
 
-        Whom it no longer names has to fetch before it may join again. One that died with everything we have would else be
-        taken back as often as the controller takes it out.
+        A removed follower must fetch again before it may rejoin. Otherwise the leader would add a follower that died
+        fully caught up as often as the controller removes it.
         """
         assert state.leader_epoch == self.epoch, "another epoch is another leadership"
         for ref in self.state.isr:
@@ -165,18 +176,18 @@ class Leadership:
             if ref not in self.state.isr and ref.broker_id in self.followers:
                 self.followers[ref.broker_id].taken_in()
         if state.partition_epoch > self.state.partition_epoch:
-            # A broker that was taken off and comes back may have deleted its copy in between: what it said was of that one.
+            # A replica that was removed and is added again may have deleted its log, so its reported progress is stale.
             for broker_id in state.adding:
                 if broker_id in self.followers and broker_id not in state.isr_ids:
                     self.followers[broker_id].left = True
         self.state = state
         self.min_isr = min_isr
-        # A write that tested an older partition epoch can no longer come to hold.
+        # A write that is conditional on an older partition epoch can no longer succeed.
         self.attempts = [a for a in self.attempts if a.partition_epoch > state.partition_epoch]
         self._recount()
 
     def attempt(self, state: PartitionState) -> bool:
-        """Count a change from now on whose outcome is unknown; False: too many are open, it must not be made."""
+        """Register an ISR change before it is sent. Return False if too many are pending, so it must not be sent."""
         if state not in self.attempts:
             if len(self.attempts) >= MAX_ATTEMPTS:
                 return False
@@ -185,7 +196,7 @@ class Leadership:
         return True
 
     def give_up(self, state: PartitionState) -> None:
-        """Note that an attempted change certainly does not hold and never will: the store refused it."""
+        """Drop an attempt that the store has definitely rejected."""
         if state in self.attempts:
             self.attempts.remove(state)
             self._recount()
@@ -197,11 +208,11 @@ class Leadership:
 
     @property
     def alone(self) -> bool:
-        """Whether the leader's own log end is all that counts."""
+        """Whether the leader can commit records without waiting for any follower."""
         return not self._counted
 
     def committed_end(self, own_end: int) -> int:
-        """Return the offset below which everybody who counts has everything, -1 while somebody's log end is unknown."""
+        """Return the lowest log end of the leader and all required followers, or -1 while one of them is unknown."""
         end = own_end
         followers = self.followers
         for broker_id, generation in self._counted:
@@ -212,13 +223,13 @@ class Leadership:
         return end
 
     def counts(self, broker_id: int) -> bool:
-        """Whether commitment waits for this broker."""
+        """Return whether this broker must have a record before the record is committed."""
         return broker_id in self._counted_ids
 
     def fetched(
         self, broker_id: int, generation: int, log_end: int, log_start: int, leader_end: int, now: float
     ) -> Follower:
-        """Take note of a fetch in this epoch whose log agreed with ours up to `log_end`; return the follower."""
+        """Record a fetch in this epoch by a follower whose log matches the leader's up to `log_end`."""
         follower = self.followers.get(broker_id)
         if follower is None or follower.generation != generation:
             follower = self.followers[broker_id] = Follower(broker_id, generation)
@@ -226,7 +237,7 @@ class Leadership:
         return follower
 
     def joiners(self, live: Live, high_watermark: int, now: float) -> list[FollowerProgress]:
-        """Return the followers that may be taken into the ISR now."""
+        """Return the followers that may join the ISR now, and update their rejoin backoff."""
         in_sync = self.state.isr
         found = []
         for follower in self.followers.values():
@@ -244,20 +255,21 @@ class Leadership:
         return found
 
     def may_change_isr(self, follower: Follower, high_watermark: int) -> bool:
-        """Say cheaply whether it is worth asking `joiners` or `lagging` after a fetch."""
+        """Return whether this follower's fetch makes it worth calling `joiners` or `lagging`. This check is cheap."""
         is_member = (follower.broker_id, follower.generation) in self.state.isr
         if follower.log_end < high_watermark:
             return is_member
         return not is_member and follower.log_end >= self.epoch_start
 
     def lagging(self, leader_end: int, high_watermark: int, now: float, lag_max_s: float) -> list[int]:
-        """Return the ISR members, by broker id, that have not caught up for longer than `lag_max_s`.
+        """Return the broker ids of the ISR members that have not caught up for longer than `lag_max_s`.
 
-        Who is in sync without a fetch since it left, or ends below the high watermark, lacks what the store counts on. It
-        leaves at once: a PartitionSet from a backup names brokers that have deleted their copies (`replica.former_copies`).
+        A member is returned immediately if its log ends below the high watermark, or if it is back in the ISR without
+        having fetched since its removal. The store then relies on records that the member may not have. This happens when
+        a PartitionSet restored from a backup lists brokers that have deleted their logs (`replica.former_copies`).
 
-        As in Kafka (`replica.lag.time.max.ms`): one whose log end equals ours is never lagging, however long it is silent;
-        that it died is for the controller to find.
+        As in Kafka, a member whose log end equals the leader's never lags, even if it has stopped fetching. Detecting
+        dead brokers is the controller's job.
         """
         return [
             ref.broker_id
@@ -270,7 +282,7 @@ class Leadership:
     ) -> bool:
         follower = self.followers.get(ref.broker_id)
         if follower is None or follower.generation != ref.generation:
-            # Not heard of in this epoch: it has as long as one that has just been caught up.
+            # A member that has not fetched in this epoch is treated as caught up at the start of the epoch.
             return now - self.began_at > lag_max_s
         if follower.left or follower.log_end < high_watermark:
             return True
@@ -279,7 +291,7 @@ class Leadership:
         return now - max(follower.caught_up_at, self.began_at) > lag_max_s
 
     def low_watermark(self, own_start: int, live: Collection[int]) -> int:
-        """Return the lowest log start of the replicas that live; -1 while one has not said."""
+        """Return the lowest log start offset of the `live` replicas, or -1 while one of them has not reported it."""
         low = own_start
         for broker_id in self.state.replicas:
             if broker_id == self._own.broker_id or broker_id not in live:
@@ -292,21 +304,21 @@ class Leadership:
 
     @property
     def may_end_recovering(self) -> bool:
-        """Whether the store has the partition as recovering, and all in sync hold what was recovered.
+        """Whether the partition is marked as recovering and all in-sync replicas have the recovered records.
 
-        They have to be enough for nobody else to be eligible: one who lacks it could else be elected, and would not know
-        that it has to look into the bucket. Later joiners hold it, too.
+        The ISR must also be large enough that no replica outside it is eligible for election. Such a replica could lack
+        the records and would not know that it must read them from the bucket. Replicas that join later have them.
         """
         return self.state.recovering and self.recovered_end < 0
 
     def unconfirmed_growth(self) -> Iterator[PartitionState]:
-        """Yield the attempts that name somebody whom the confirmed ISR does not: what must survive a restart."""
+        """Yield the attempts that add a member to the confirmed ISR. These must survive a restart."""
         confirmed = set(self.state.isr)
         return (attempt for attempt in self.attempts if not confirmed.issuperset(attempt.isr))
 
 
 @lru_cache(maxsize=1_024)
 def _others(members: frozenset[ReplicaRef], own: ReplicaRef) -> tuple[tuple[ReplicaRef, ...], frozenset[int]]:
-    """Return the members but `own`, and their broker ids. Thousands of partitions share a few of these."""
+    """Return the members other than `own`, and their broker ids. Thousands of partitions share a few cached results."""
     others = tuple(sorted(members - {own}))
     return others, frozenset(ref.broker_id for ref in others)

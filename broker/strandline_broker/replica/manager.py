@@ -1,19 +1,18 @@
-"""All partitions of this broker, brought in line with the cluster store again and again.
+"""Reconciles the partitions of this broker with the cluster store.
 
-The manager is level-triggered: `reconcile` compares what the view says with what is open and moves each partition to its
-role: led here, copied from its leader (`Fetchers`), or idle. It learns topics and leadership only from the view; nothing
-here decides who leads.
+The manager is level-triggered. `reconcile` compares the view with the open partitions and makes each of them a leader, a
+follower (`Fetchers`) or idle. Topics and leadership come only from the view; the manager never elects a leader.
 
-Order matters (design sections 3.3 and 3.4): a cluster state is on this broker's disk before it is used, and a partition
-is led only in an epoch that was given to this very incarnation and log generation. Data is deleted only when
-`ClusterState` names the topic id as purged, or a PartitionSet shows that others have taken the partition over
-(`replica.former_copies`): a PartitionSet that is merely absent leaves its data as a stray.
+A cluster state is persisted before it is applied, and a partition is led only in an epoch that was assigned to this
+incarnation and log generation (design sections 3.3 and 3.4). Data is deleted only when `ClusterState` lists the topic id
+as purged, or when a PartitionSet shows that other brokers have taken over the partition (`replica.former_copies`). If a
+PartitionSet is merely absent, its logs stay on disk as strays.
 
 Hidden partitions (design section 6.3) have the same roles as visible ones. They are missing from `by_key`, `find`,
 `partition` and iteration, so no client request reaches them.
 
-A log that cannot be opened harms no other: its partition answers KAFKA_STORAGE_ERROR, and `UnopenedLogs` knows when it is
-tried again.
+A log that cannot be opened does not affect other logs. Its partition returns KAFKA_STORAGE_ERROR, and `UnopenedLogs`
+schedules the retries.
 """
 
 from __future__ import annotations
@@ -67,7 +66,7 @@ _UNDELETED_TOPIC_EPOCH = 2
 
 
 class TopicReplicas:
-    """A topic as this broker serves it."""
+    """The local replicas and the configuration of one topic."""
 
     __slots__ = ("config", "internal", "log_config", "name", "partitions", "topic_id")
 
@@ -106,10 +105,10 @@ class ReplicaManager:
         open_blocking: Callable[[Callable[[], object]], Awaitable[object]] | None = None,
         has_bucket: bool = False,
     ) -> None:
-        """Make a manager that serves nothing yet; `attempts` are what `replica.isr_keeper` kept from an earlier start.
+        """Create a manager without open partitions. `attempts` are the ISR changes persisted before the last stop.
 
-        `run_blocking` does one job after the other; `open_blocking` may open several logs at once. `persist_view` returns
-        the job that keeps the cluster state as it is now. `has_bucket`: logs whose topics allow it are tiered.
+        `run_blocking` runs jobs one at a time, and `open_blocking` may run several at once. `persist_view` returns a job
+        that persists the current cluster state. With `has_bucket`, logs are tiered if their topic allows it.
         """
         self._has_bucket = has_bucket
         self._broker_id = broker_id
@@ -127,27 +126,27 @@ class ReplicaManager:
         self._open_blocking = open_blocking or run_blocking
         self._persist_view = persist_view
         self._persisted_version = -1
-        # What the persisted cluster state gives to this broker; and what of it is not open.
+        # The partitions that the persisted cluster state assigns to this broker, and those of them that are not open.
         self._wanted: dict[TopicIdPartition, _Wanted] = {}
         self._closed: dict[TopicIdPartition, None] = {}
         self.by_key: dict[str | bytes, TopicReplicas] = {}
         self._hidden: dict[str | bytes, TopicReplicas] = {}
         self.on_roles: Callable[[Collection[TopicIdPartition]], None] = _nothing
-        """Called whenever partitions may have changed their roles (coordinators load and unload), with these."""
+        """Called with the partitions whose roles may have changed, so that coordinators can load or unload them."""
         self.on_recovered: Callable[[Collection[TopicIdPartition]], None] = _nothing
-        """Called with a partition that is led here, and is opened from now on, when it has recovered."""
+        """Called when a led partition has a change for the store. Set it before partitions are opened."""
         self._partition_of: dict[Log, Partition] = {}
-        # How many partitions led here each broker has to copy, and the replicas of each that were counted.
+        # How many partitions each broker replicates from this one, and the replica lists included in that count.
         self._followed_by: Counter[int] = Counter()
         self._counted: dict[TopicIdPartition, tuple[int, ...]] = {}
         self._waiting: set[tuple[bytes, int]] = set()
         self._open: dict[tuple[UUID, int], Partition] = {}
-        # What is wanted by name of the topic, and the partitions whose roles need another look.
+        # The assigned partitions by topic name, and the partitions whose roles must be re-evaluated.
         self._topics_here: dict[str, _TopicHere] = {}
         self._due: dict[TopicIdPartition, None] = {}
         self._opens_logs = True
         self._unopened = UnopenedLogs()
-        # Of logs that failed while open: up to where this broker vouched for them, and which of them lack some of that.
+        # For failed logs: the end offset that this broker had reported, and the logs that now end below it.
         self._vouched: dict[TopicIdPartition, int] = {}
         self._lost: set[TopicIdPartition] = set()
         self._reconciling = asyncio.Lock()
@@ -166,7 +165,7 @@ class ReplicaManager:
                 yield from topic.partitions.values()
 
     def partition(self, key: str | bytes, index: int) -> Partition:
-        """Return a partition that has a replica here. Raises KafkaError as `why_absent` says."""
+        """Return a partition that has a replica here. Raises the KafkaError from `why_absent`."""
         topic = self.by_key.get(key)
         partition = topic.partitions.get(index) if topic is not None else None
         if partition is None:
@@ -201,14 +200,14 @@ class ReplicaManager:
     def led(
         self, keys: Iterable[TopicIdPartition] | None = None
     ) -> Iterator[tuple[TopicIdPartition, Partition]]:
-        """Yield what this broker leads, or must step down from (for the ISR keeper): all of it, or of `keys`."""
+        """Yield the partitions that this broker leads or must step down from, optionally restricted to `keys`."""
         for key in self._open if keys is None else keys:
             partition = self._open.get(key)
             if partition is not None and (partition.leadership is not None or partition.unfit_epoch >= 0):
                 yield key, partition
 
     def unusable(self) -> Iterator[TopicIdPartition]:
-        """Yield what the store names this broker the leader of although its log could not be opened, or was given up."""
+        """Yield the partitions that this broker should lead, but whose logs it cannot open or has deleted."""
         given_up = [key for key in self._wanted if key in self._former_copies] if self._former_copies else ()
         for key in (*self._unopened, *given_up):
             state = self._newest_state(key)
@@ -216,7 +215,7 @@ class ReplicaManager:
                 yield key
 
     def unusable_names(self) -> Iterator[tuple[str, int]]:
-        """Yield topic and number of the same partitions."""
+        """Yield the topic name and index of each `unusable` partition."""
         for topic_id, index in self.unusable():
             topic = self._view.topic_by_id(topic_id)
             if topic is not None:
@@ -224,10 +223,9 @@ class ReplicaManager:
 
     @property
     def may_be_resumed(self) -> bool:
-        """Whether the next start may lead on in these epochs after a clean stop.
+        """Whether the next incarnation may resume the current leader epochs after a clean stop.
 
-        Not while there is an epoch that is led no more because its log failed, and not by a broker that has retired: the
-        next start would not remember.
+        It may not if this broker has stepped down in a current epoch or has retired, because it would not remember that.
         """
         stepped_down = self._unfit_epochs or any(
             partition.has_stepped_down for partition in self._open.values()
@@ -235,11 +233,11 @@ class ReplicaManager:
         return not self.has_retired and not stepped_down
 
     def followed_by(self, broker_id: int) -> int:
-        """Return how many partitions that are led here this broker has to copy."""
+        """Return how many partitions `broker_id` replicates from this broker."""
         return self._followed_by[broker_id]
 
     def _count_followers(self, keys: Iterable[TopicIdPartition]) -> None:
-        """Count anew who has to copy these partitions from here."""
+        """Update the `followed_by` counts for these partitions."""
         for key in keys:
             partition = self._open.get(key)
             leadership = partition.leadership if partition is not None else None
@@ -254,16 +252,16 @@ class ReplicaManager:
                 self._counted[key] = replicas
 
     def partition_of(self, log: Log) -> Partition | None:
-        """Return the partition whose log this is."""
+        """Return the partition that owns `log`."""
         return self._partition_of.get(log)
 
     def high_watermark_of(self, log: Log) -> int:
-        """Return the high watermark of the partition whose log this is; where the log begins, if it is none's."""
+        """Return the high watermark of the partition that owns `log`, or the log start offset if there is none."""
         partition = self._partition_of.get(log)
         return partition.high_watermark if partition is not None else log.start_offset
 
     def high_watermarks(self) -> dict[tuple[str, int], int]:
-        """Return the high watermark of every open partition, by topic and index, as a checkpoint keeps them."""
+        """Return the high watermark of every open partition, keyed as in the checkpoint file."""
         return {_log_key(partition): partition.high_watermark for partition in self._open.values()}
 
     def why_absent(self, key: str | bytes, index: int) -> KafkaError:
@@ -279,7 +277,7 @@ class ReplicaManager:
         return KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
 
     def is_coming(self, key: str | bytes, index: int) -> bool:
-        """Whether this broker is about to lead a partition: the newest cluster state says so, and no log forbids it."""
+        """Return whether this broker is about to lead a partition according to the newest cluster state."""
         topic = self._topic_view(key)
         state = topic.partition(index) if topic is not None else None
         if topic is None or state is None or state.leader != self._broker_id or self.has_retired:
@@ -296,9 +294,9 @@ class ReplicaManager:
         )
 
     def is_unheard_of(self, key: str | bytes, index: int) -> bool:
-        """Whether a partition may be so new that other brokers know it and this one does not.
+        """Return whether a partition may be so new that other brokers know it before this one does.
 
-        A topic's name may be given anew at any time, its id never.
+        A topic name can be reused at any time, but a topic id cannot.
         """
         topic = self._topic_view(key)
         if topic is not None:
@@ -306,7 +304,7 @@ class ReplicaManager:
         return isinstance(key, str) or not self._view.is_deleted(UUID(bytes=key))
 
     def current_leader(self, key: str | bytes, index: int) -> tuple[int, int] | None:
-        """Return (leader id, leader epoch) as the cluster state has it, for the hint of KIP-951."""
+        """Return (leader id, leader epoch) from the cluster state, for the leader hint of KIP-951."""
         topic = self._topic_view(key)
         state = topic.partition(index) if topic is not None else None
         return (state.leader, state.leader_epoch) if state is not None else None
@@ -324,24 +322,24 @@ class ReplicaManager:
 
     @property
     def has_retired(self) -> bool:
-        """Whether this broker leads and copies nothing, whatever names it, because it leaves (`cluster.leaving`)."""
+        """Whether this broker accepts no more roles because it is leaving the cluster (`cluster.leaving`)."""
         return is_retired(self._view.state, self._broker_id, self._retired)
 
     def stay_retired(self, leaving_round: int) -> None:
-        """Go on as the last life of this broker ended, which had retired in that round; 0 if it had not."""
+        """Restore the round in which the previous incarnation retired, or 0 if it did not."""
         if leaving_round != self._retired:
             self._retired = leaving_round
-            self._persisted_version = -1  # what is wanted here has to be worked out anew
+            self._persisted_version = -1  # forces a full re-evaluation
 
     def retirement_round(self) -> int:
-        """Return the round in which this broker may retire: it leaves, serves nothing, and nothing names it. 0 for none."""
+        """Return the round in which this broker may retire, or 0 unless it is leaving and has no partitions left."""
         state = self._view.state
         if state is None or self._broker_id not in state.leaving or self._open or self.has_retired:
-            return 0  # cheaply, as for most brokers at most times
+            return 0  # fast path for the common case
         return retirement_round(state, self._broker_id, self._view.partition_sets())
 
     async def retire(self) -> int:
-        """Take no role from now on if this broker may retire; return the round, 0 if it may not (any more)."""
+        """Stop accepting roles if this broker may retire. Return the round, or 0 if it may not."""
         async with self._reconciling:
             if leaving_round := self.retirement_round():
                 self._retired = leaving_round
@@ -350,22 +348,22 @@ class ReplicaManager:
     # -- reconciliation ------------------------------------------------------------------------------------------------
 
     async def reconcile(self) -> None:
-        """Bring every partition to the role that the newest cluster state gives it; call after every change of the view.
+        """Give every partition its role in the newest cluster state. Call this after every change of the view.
 
-        Raises OSError when the cluster state cannot be kept on this disk: then it is not used either.
+        Raises OSError if the cluster state cannot be persisted, in which case it is not applied.
         """
         async with self._reconciling:
             while await self._reconcile_once():
                 pass
 
     def open_no_more(self) -> None:
-        """Open no further logs, because this broker is about to stop: others get what it has not begun to lead."""
+        """Stop opening logs before shutdown. Other brokers take over the partitions that are not open yet."""
         self._opens_logs = False
 
     def resign_deposed(self) -> None:
-        """Lead no more what the newest cluster state gives to a later epoch, while that cannot be kept on this disk.
+        """Stop leading partitions that have a later epoch in a cluster state that cannot be persisted.
 
-        To lead no more needs no record: a leader that does nothing is none. What else the state says waits for the disk.
+        Giving up leadership is safe without a record on disk. All other changes wait until the state is persisted.
         """
         deposed = []
         for key, partition in self._open.items():
@@ -375,15 +373,15 @@ class ReplicaManager:
                 and state is not None
                 and state.leader_epoch > partition.leader_epoch
             ):
-                partition.step_down()  # resigning would not do: it forgets the ISR changes attempted in this epoch
+                partition.step_down()  # `resign` alone would forget the ISR changes attempted in this epoch
                 logger.info("%r is led no more: epoch %d is over", partition, partition.leader_epoch)
                 deposed.append(key)
         self._tell_roles(deposed)
 
     def configure(self) -> None:
-        """Hand topics' newest configurations to their logs, also while the cluster state cannot be kept on this disk.
+        """Apply the newest topic configurations to the logs, even if the cluster state cannot be persisted.
 
-        They say what may be deleted, and the next start would learn the same.
+        The configurations determine what retention may delete, and the next start would apply the same values.
         """
         for topic in self._view.topics.values():
             served = self.by_key.get(topic.topic_id.bytes)
@@ -391,9 +389,9 @@ class ReplicaManager:
                 self._configure(served, topic, next(iter(served.partitions.values())))
 
     async def purge(self) -> None:
-        """Delete what the newest cluster state gives up, also while this disk cannot keep that state.
+        """Delete the logs that the newest cluster state no longer needs, even if that state cannot be persisted.
 
-        The next start may find an older state, by which it should have a copy: a note on the disk says that it does not.
+        The next start may load an older state that still assigns a deleted replica here. `FormerCopies` covers that case.
         """
         async with self._reconciling:
             purged = self._view.purged_ids
@@ -405,13 +403,13 @@ class ReplicaManager:
             await self._purge()
 
     async def _reconcile_once(self) -> bool:
-        """Take the roles of one cluster state; return whether there is a newer one, so that another pass is due."""
+        """Apply one cluster state. Return whether a newer state has arrived and needs another pass."""
         if self._view.version != self._persisted_version:
             await self._take_state()
         self._take_roles()
         missing = self._missing()
         while missing and self._opens_logs:
-            # What a client waits for must not wait for fifty logs that nobody uses: internal topics last, a few at a time.
+            # Internal topics are opened last and in small groups, so that clients do not wait for their many unused logs.
             users = list(
                 takewhile(lambda entry: entry[0].topic_name not in INTERNAL_TOPICS, missing[:_LOGS_PER_PASS])
             )
@@ -420,14 +418,14 @@ class ReplicaManager:
             del missing[: len(next_logs)]
             self._take_roles()
             if self._view.version != self._persisted_version:
-                return True  # each pass opens some: a stream of changes keeps no log from being opened
+                return True  # each pass opens some logs, so frequent changes cannot starve them
         if self._view.version != self._persisted_version:
             return True
         await self._purge()
         return False
 
     async def _take_state(self) -> None:
-        """Keep the newest cluster state on this disk, and take from it what this broker is to have."""
+        """Persist the newest cluster state and derive this broker's assignments from it."""
         version = self._view.version
         scope = _Scope(self.has_retired, self._view.format_version >= HIDDEN_PARTITIONS_VERSION)
         found = {name: self._find_topic_here(name, scope) for name in self._changed_names(scope)}
@@ -441,7 +439,7 @@ class ReplicaManager:
             self._former_copies.forget(begun_anew)
 
         await self._run_blocking(persist)
-        # What is applied is what was persisted: in a stream of changes the newest state would never be both.
+        # Apply the persisted state even if the view has moved on. Under frequent changes the newest is never persisted.
         self._persisted_version, self._scope = version, scope
         to_close: list[TopicIdPartition] = []
         for name, here in found.items():
@@ -477,7 +475,7 @@ class ReplicaManager:
             return dict.fromkeys(
                 (*self._view.topics, *self._topics_here, *(one.topic_name for one in hidden.values()))
             )
-        # The first that changed is the first to be opened.
+        # Topics are opened in the order in which they changed.
         names = [name for change in reversed(changes) for name in change.topics]
         if any(change.kind == CLUSTER_STATE for change in changes):
             names += (
@@ -524,19 +522,19 @@ class ReplicaManager:
         return missing
 
     def _take_roles(self) -> None:
-        """Give the partitions their roles that need another look, and tell everybody."""
+        """Apply the roles of the partitions that are due, and notify `on_roles`."""
         due, self._due = self._due, {}
         for key in due:
             partition, entry = self._open.get(key), self._wanted.get(key)
             if partition is None or entry is None:
-                continue  # whoever opens its log has it looked at again
+                continue  # `_add_partition` marks it as due again
             topic, index, state = entry
             newest = self._view.visible_or_hidden(topic.topic_id)
             if newest is not None and newest is not topic:
                 successor = newest.partition(index)
                 if successor is not None and successor.leader_epoch > state.leader_epoch:
                     self._due[key] = None
-                    continue  # this epoch is over: it must not begin here; the next pass has the newer one
+                    continue  # this epoch has already ended; the next pass applies the newer one
             self._apply(partition, topic, index, state)
         self._tell_roles(due)
 
@@ -556,7 +554,7 @@ class ReplicaManager:
             except (OSError, KafkaError, ValueError) as error:
                 return _Opened(topic, index, late, error)
             if self._has_bucket and config.tierable:
-                # Syncs the disk, which is nothing for the event loop; `_apply` tries again, and says why, if it fails.
+                # This syncs the disk, so it runs off the event loop. After a failure, `_apply` retries and logs the error.
                 with suppress(KafkaError):
                     log.start_tiering()
             return _Opened(topic, index, late, log)
@@ -566,7 +564,7 @@ class ReplicaManager:
             for topic, index, _ in missing:
                 if topic.deleting:
                     continue
-                # What is wrong with one of them, or with the disk, is said where each is opened.
+                # Configuration and disk errors are reported when each log is opened.
                 with suppress(ValueError):
                     config = LogConfig.from_topic_config(topic.config)
                     tiered = self._has_bucket and config.tierable
@@ -576,7 +574,7 @@ class ReplicaManager:
             return []
 
         with quick_switches():
-            # New logs have nothing to wait for any more: several threads would only keep the event loop from its turn.
+            # New logs open without waiting for the disk, so more threads would only compete with the event loop.
             results = cast("list[_Opened]", await self._open_blocking(create_and_open))
             made = {(one.topic.topic_id, one.partition) for one in results}
             results += cast(
@@ -591,7 +589,7 @@ class ReplicaManager:
             )
         for topic, index, late, log in results:
             if isinstance(log, Exception):
-                # One bad log must not take the others down; the partition answers KAFKA_STORAGE_ERROR.
+                # One bad log must not affect the others. Its partition returns KAFKA_STORAGE_ERROR.
                 delay_s = self._unopened.failed((topic.topic_id, index), str(log), self._clock.monotonic())
                 logger.error(
                     "cannot open the log of %s-%d, trying again in %d s: %s",
@@ -630,9 +628,9 @@ class ReplicaManager:
         self._due[key] = None
 
     def _judge_late(self, topic: TopicView, index: int, log: Log) -> None:
-        """Look at a log that could not be opened at first: the log generation was decided without it.
+        """Check a log that was opened only after the log generation had been decided.
 
-        If it lacks what was durable, and others may count on that, it stays out of service (`revive`).
+        If the log has lost synced records that other brokers may rely on, it stays out of service (see `revive`).
         """
         key = (topic.topic_id, index)
         if log.recovery.lost_synced and self._is_shared(key):
@@ -656,7 +654,7 @@ class ReplicaManager:
             _start_tiering(partition)
         key = (topic.topic_id, index)
         if state.leader_epoch < max(partition.leader_epoch, partition.log.last_epoch):
-            # Older than the log (design section 3.3): ignored, never acted on. A log that leads or follows on is unharmed.
+            # A state older than the log is ignored (design section 3.3). The partition keeps its current role.
             self._say_once(partition, f"the cluster state is older than its log: epoch {state.leader_epoch}")
         elif key in self._lost:
             partition.resign(state.leader, state.leader_epoch)
@@ -682,7 +680,7 @@ class ReplicaManager:
             state,
             effective_min_isr(part.min_insync_replicas, state),
             self._clock.monotonic(),
-            # Ours, from before a clean restart, and possibly stored since: they count until we know better.
+            # Attempts from before a clean restart may have been stored since, so they apply until they are superseded.
             [
                 attempt
                 for attempt in self._attempts.get((topic.topic_id, index), ())
@@ -701,8 +699,8 @@ class ReplicaManager:
             self._inheriting[topic.topic_id, index] = None
 
     def _follow(self, partition: Partition, state: PartitionState) -> None:
-        """Copy the partition if it has a leader elsewhere; otherwise stand by."""
-        # A leader that waits for an epoch of its own leads nothing and follows nobody: readers must look elsewhere.
+        """Follow the partition's leader, or leave the partition idle if no other broker leads it."""
+        # A leader that waits for a new epoch neither leads nor follows, so it must not serve consumers.
         leader_id = state.leader if state.leader != self._broker_id else -1
         if partition.is_leader or (leader_id, state.leader_epoch) != (
             partition.leader_id,
@@ -734,7 +732,7 @@ class ReplicaManager:
         )
 
     def _configure(self, served: TopicReplicas, topic: TopicView, partition: Partition) -> None:
-        """Hand the topic's configuration to a partition, and one that changed to all of them."""
+        """Apply the topic's configuration to a partition, or to all local partitions if it has changed."""
         if served.config == topic.config:
             if partition.log.config is not served.log_config:
                 partition.log.config = served.log_config
@@ -788,7 +786,7 @@ class ReplicaManager:
                 del topics[partition.topic]
 
     async def open_unopened(self) -> None:
-        """Try again to open, where it is time, and to delete what could not be. Raises OSError as `reconcile` does."""
+        """Retry opening the logs that are due, and retry failed deletions. Raises OSError as `reconcile` does."""
         if self._unopened.any_due(self._clock.monotonic()) or not self._has_purged:
             await self.reconcile()
 
@@ -801,22 +799,22 @@ class ReplicaManager:
         return next(filter(self.has_lost, self.failed()), None)
 
     def unopened(self) -> Iterator[tuple[str, int, str]]:
-        """Yield (topic, partition, reason) of what should be here and could not be opened."""
+        """Yield (topic, partition, reason) for each assigned log that could not be opened."""
         for key in self._unopened:
             topic = self._view.topic_by_id(key[0])
             if topic is not None:
                 yield topic.topic_name, key[1], self._unopened.reason(key)
 
     async def revive(self, partition: Partition, now_ms: int) -> bool:
-        """Take a partition back into service whose log failed; the log is cut at what was synced.
+        """Truncate a failed log to its synced end and return its partition to service.
 
-        Followers may have copied what is cut, so a leader with followers does not lead again in the same epoch: it steps
-        down (`IsrKeeper`), and whoever is elected next compares logs.
+        Followers may have copied the truncated records, so a leader with followers steps down (`IsrKeeper`). The replicas
+        then compare their logs in the next epoch.
 
-        Returns False if this broker vouched for what is cut, to brokers that count on it: the log then stays out of
-        service until another start, which needs another log generation.
+        Returns False if other brokers rely on the truncated records. The log then stays out of service until the broker
+        restarts with a new log generation.
         """
-        # Nobody gives the partition a role meanwhile: what it took then would be cut, acknowledged or not.
+        # The lock prevents role changes. Records appended in a new role would be truncated even if acknowledged.
         async with self._reconciling:
             if self._partition_of.get(partition.log) is not partition:
                 return True  # closed while this waited
@@ -830,7 +828,7 @@ class ReplicaManager:
         self._due[key] = None
         self._fetchers.unfollow(partition)
         partition.suspend_for_recovery()
-        # What was said before the first attempt counts: each of them may leave less.
+        # Keep the offset from before the first attempt, because each attempt may shorten the log.
         vouched = self._vouched.setdefault(key, partition.replicated_end)
         if key in self._lost or self.has_lost(partition):
             self._lost.add(key)
@@ -849,14 +847,14 @@ class ReplicaManager:
         return True
 
     def synced(self, logs: Iterable[Log]) -> None:
-        """Tell partitions that the synced ends of their logs moved."""
+        """Notify partitions that the synced ends of their logs have advanced."""
         for log in logs:
             partition = self._partition_of.get(log)
             if partition is not None:
                 partition.synced()
 
     def sync_failed(self, log: Log) -> bool:
-        """Settle who waits for a log whose sync failed; return whether it lost what others count on."""
+        """Fail the pending appends of a log whose sync failed. Return whether other brokers rely on the lost records."""
         partition = self._partition_of.get(log)
         if partition is None:
             return False
@@ -864,22 +862,22 @@ class ReplicaManager:
         return self.has_lost(partition)
 
     def has_lost(self, partition: Partition) -> bool:
-        """Whether a failed log will end, when it is reopened, below what this broker vouched for to others."""
+        """Return whether reopening a failed log would truncate records that this broker has reported to other brokers."""
         key = (UUID(bytes=partition.topic_id), partition.index)
         vouched = self._vouched.get(key, partition.replicated_end)
         return bool(partition.log.failed) and partition.log.synced_end < vouched and self._is_shared(key)
 
     def _is_shared(self, key: TopicIdPartition) -> bool:
-        """Whether other brokers have replicas of a partition, as far as is known."""
+        """Return whether the newest known state has other replicas of this partition."""
         state = self._newest_state(key)
         return state is not None and len(state.replicas) > 1
 
     async def _purge(self) -> None:
-        """Delete topics that `ClusterState` names as purged, and copies that others took over; no more (invariant 5)."""
+        """Delete only purged topics and replicas that other brokers have taken over (invariant 5)."""
         state = self._view.state
         purged_ids = state.purged_topic_ids if state is not None else ()
         purged = self._logs.held(purged_ids) if purged_ids else []
-        # Where nothing lies here but what is served, which is nearly everywhere and always, nobody has to look.
+        # Skip the scan in the common case that every log on disk is open.
         taken_over = list(self._taken_over()) if self._logs.copy_count > len(self._open) else []
         if not (purged or taken_over):
             self._has_purged = True
@@ -889,18 +887,18 @@ class ReplicaManager:
             left = [topic_id for topic_id in purged if not self._logs.purge(topic_id)]
             return self._give_up(taken_over) and not left
 
-        # What cannot be deleted now is no trouble of any partition that is served.
+        # A failed deletion does not affect the open partitions and is retried later.
         self._has_purged = bool(await self._run_blocking(purge_all))
 
     def _taken_over(self) -> Iterator[tuple[TopicIdPartition, TopicPartition, int]]:
-        """Yield what others took over, by its topic id and by its name, with the epoch in which this broker gives it up."""
+        """Yield the key, log name and current leader epoch of each replica that other brokers have taken over."""
         for name, topic_id, log_epoch in self._logs.copies():
             state = self._newest_state((topic_id, name[1]))
             if state is not None and may_delete(state, self._broker_id, log_epoch):
                 yield (topic_id, name[1]), name, state.leader_epoch
 
     def _give_up(self, taken_over: list[tuple[TopicIdPartition, TopicPartition, int]]) -> bool:
-        """Delete copies, once it is on the disk that they are gone; return whether nothing is left of them. Blocks."""
+        """Record the replicas in `FormerCopies`, then delete them. Return False if a retry is needed. Blocks."""
         names = [name for _, name, _ in taken_over]
         try:
             if not names or not self._former_copies.note({key: epoch for key, _, epoch in taken_over}):
@@ -919,10 +917,10 @@ class _TopicHere(NamedTuple):
     partitions: dict[TopicIdPartition, _Wanted]
 
     def changed_since(self, former: _TopicHere | None) -> Collection[TopicIdPartition]:
-        """Return the partitions that are new or in another state; all of them where the topic itself changed."""
+        """Return the partitions that are new or have changed, or all of them if the topic's settings have changed."""
         if former is None or _settings(former.topics) != _settings(self.topics):
             return self.partitions
-        # Equal states are nearly always the same value. One that is not gets a look too many.
+        # Equal states are nearly always the same object. Otherwise the partition is merely re-evaluated once more.
         return [
             key
             for key, (_, _, state) in self.partitions.items()
@@ -961,7 +959,7 @@ def _log_key(partition: Partition) -> TopicPartition:
 
 
 class _Opened(NamedTuple):
-    """The outcome for one log; `late`: it could not be opened when the broker started."""
+    """The result of opening one log. `late` means that it could not be opened at startup."""
 
     topic: TopicView
     partition: int
@@ -973,12 +971,12 @@ def _start_tiering(partition: Partition) -> None:
     try:
         partition.start_tiering()
     except KafkaError as error:
-        # Its log failed: it is looked at again when that is back in service.
+        # The log has failed. Tiering is retried when the log returns to service.
         logger.error("%r is not tiered yet: %s", partition, error)
 
 
 def _nothing(_: object) -> None:
-    """Stand in until somebody wants to know."""
+    """Do nothing. This is the default callback."""
 
 
 RETRY_FIRST_S: Final = 5.0
@@ -986,9 +984,9 @@ RETRY_MAX_S: Final = 60.0
 
 
 class UnopenedLogs:
-    """The logs that could not be opened, and when each is tried again: at most one entry for each replica.
+    """The retry schedule of logs that could not be opened, with at most one entry per replica.
 
-    Pure: `now` is seconds of a monotonic clock.
+    `now` is in seconds of a monotonic clock.
     """
 
     __slots__ = ("_logs",)
@@ -1007,27 +1005,27 @@ class UnopenedLogs:
         return self._logs[key].reason
 
     def failed(self, key: TopicIdPartition, reason: str, now: float) -> float:
-        """Take note of an attempt that failed; return the seconds until the next, twice as many each time."""
+        """Record a failed attempt and return the delay in seconds until the next. The delay doubles each time."""
         earlier = self._logs.get(key)
         delay_s = RETRY_FIRST_S if earlier is None else min(2 * earlier.delay_s, RETRY_MAX_S)
         self._logs[key] = _Unopened(reason, now + delay_s, delay_s)
         return delay_s
 
     def waits(self, key: TopicIdPartition, now: float) -> bool:
-        """Whether a log must not be tried yet."""
+        """Return whether the log's retry delay is still running."""
         found = self._logs.get(key)
         return found is not None and now < found.retry_at
 
     def any_due(self, now: float) -> bool:
-        """Whether one of them should be tried again."""
+        """Return whether any log is due for a retry."""
         return any(now >= one.retry_at for one in self._logs.values())
 
     def opened(self, key: TopicIdPartition) -> bool:
-        """Take note that a log is open; return whether it could not be opened before."""
+        """Remove a log from the schedule. Return whether an earlier attempt had failed."""
         return self._logs.pop(key, None) is not None
 
     def keep_only(self, wanted: Collection[TopicIdPartition]) -> None:
-        """Forget the logs that this broker needs no more."""
+        """Forget the logs that are no longer assigned to this broker."""
         for key in [key for key in self._logs if key not in wanted]:
             del self._logs[key]
 

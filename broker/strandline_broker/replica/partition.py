@@ -1,30 +1,30 @@
-"""One partition as this broker holds it: its role, its high watermark, and who waits for what.
+"""The local replica of one partition: its role, its high watermark and the requests that wait for it.
 
 The replica manager moves a partition between roles:
 
-    idle ──the store names a leader elsewhere──▶ following ──elected, this incarnation──▶ leading ──another epoch──▶ ...
+    idle ──another broker leads──▶ following ──this incarnation is elected──▶ leading ──new epoch──▶ ...
 
-Whatever its role, a partition answers questions about its offsets and lets readers see what is below the high watermark.
-A leader appends what clients send, and raises the high watermark to what every replica in sync has (`Leadership` knows
-how far each of them is). A follower appends what its leader has, cuts what it has not, and takes over its high watermark.
+In every role, a partition reports its offsets and serves records below the high watermark. A leader appends produced
+batches and advances the high watermark to the lowest log end in the ISR, which `Leadership` tracks. A follower appends
+the leader's batches, truncates records that the leader does not have, and adopts the leader's high watermark.
 
-What is acknowledged when (design section 3.4):
+A produce request is acknowledged as follows (design section 3.4):
 
 | acks | `flush: Fsync` | `flush: Replicated` |
 |------|----------------|---------------------|
-| 0 | never answered | never answered |
+| 0 | no response | no response |
 | 1 | the leader's synced end passes the record | the record is written |
 | all | the high watermark passes the record | the high watermark passes the record |
 
-With `Fsync` the log end that counts toward the high watermark is the *synced* end, so consumers see only synced bytes.
-Followers may fetch unsynced bytes, so that the two syncs overlap: a leader that crashes comes back in another epoch, in
-which they compare.
+With `Fsync`, the high watermark follows the *synced* end, so consumers see only synced records. Followers may fetch
+unsynced records so that their sync overlaps with the leader's. This is safe because a crashed leader returns in a new
+epoch, in which the replicas compare their logs.
 
-Older records of a tiered partition lie in the bucket, so look-ups by timestamp ask it first. While a leader has not
-loaded the manifest, what depends on it is refused with LEADER_NOT_AVAILABLE, which clients retry (design section 7.3).
+The older records of a tiered partition are in the bucket, so timestamp lookups search the bucket first. Until the leader
+has loaded the manifest, requests that need it fail with the retriable LEADER_NOT_AVAILABLE (design section 7.3).
 
-Everything here runs on the event loop's thread and blocks only to cut a log, or to move its start: appends go to the page
-cache, durability is the flusher's business.
+All code here runs on the event loop's thread and blocks only to truncate a log or to advance its start offset. Appends
+go to the page cache, and the flusher makes them durable.
 """
 
 from __future__ import annotations
@@ -58,25 +58,25 @@ logger = logging.getLogger(__name__)
 
 
 class FlushMode(Enum):
-    """When a write counts: `Fsync` after fdatasync, `Replicated` from page cache as Kafka does."""
+    """When a write is complete: after fdatasync with `Fsync`, or once in the page cache with `Replicated`, as in Kafka."""
 
     FSYNC = "Fsync"
     REPLICATED = "Replicated"
 
 
 class Recovery(Enum):
-    """What a leader has to do before anything else, where an election may have lost records that the bucket holds.
+    """What a new leader must restore from the bucket before it serves the partition.
 
-    So it is, too, where all there is lies in the bucket. The cluster store says so with `PartitionState.recovering` (design
-    sections 3.3 and 7.3), and the leader, whichever it is, takes it from there:
+    Recovery is needed when an election may have lost records that the bucket has, or when only the bucket has any records.
+    The cluster store marks this with `PartitionState.recovering` (design sections 3.3 and 7.3):
 
-        NONE ◀──recovered── LOG, OFFSETS ◀──elected while the store says `recovering`
+        NONE ◀──recovered── LOG, OFFSETS ◀──elected while `recovering` is set
 
-    When all in sync hold what was recovered, the store is told.
+    The leader clears the flag once all in-sync replicas have the recovered records.
 
-    LOG: nothing is served, and nothing taken, before the log agrees with the bucket and a manifest of this epoch is
-    confirmed there; neither clients nor followers find a leader. OFFSETS: groups wait until their committed offsets are
-    loaded from a snapshot in the bucket; the log itself, which is compacted and in no bucket, is led as usual.
+    LOG: the leader serves neither clients nor followers until its log agrees with the bucket and a manifest of this epoch
+    is confirmed there. OFFSETS: groups wait until their committed offsets are loaded from a snapshot in the bucket. The
+    log itself is compacted and not tiered, and is served as usual.
     """
 
     NONE = "none"
@@ -87,10 +87,10 @@ class Recovery(Enum):
 def recovery_of(
     state: PartitionState, *, has_bucket: bool, is_tiered: bool, has_group_offsets: bool
 ) -> Recovery:
-    """Return what the leader of `state` has to do first.
+    """Return the recovery that the leader of `state` must perform first.
 
-    `is_tiered`: the partition has, or should have, a part in the bucket. `has_group_offsets`: it is one of
-    `__consumer_offsets`. Where neither holds, or this broker has no bucket, there is nothing that could be recovered.
+    `is_tiered` means that the partition has or should have records in the bucket. `has_group_offsets` means that it
+    belongs to `__consumer_offsets`. Other partitions, and brokers without a bucket, have nothing to recover.
     """
     if not state.recovering or not has_bucket:
         return Recovery.NONE
@@ -113,7 +113,7 @@ _RETRIED_IN_ORDER = frozenset(
 class Partition:
     """A partition that has a replica on this broker.
 
-    `leader_epoch` is -1 until the cluster store names a leader. `leadership` is there exactly while this broker leads.
+    `leader_epoch` is -1 until the cluster store assigns a leader. `leadership` is set exactly while this broker leads.
 
     Attributes are public so that the hot paths can read them directly. Only this class assigns them, except for the byte
     counters.
@@ -171,7 +171,7 @@ class Partition:
         unfit_epoch: int = -1,
         on_store_update: Callable[[], None] | None = None,
     ) -> None:
-        """`high_watermark` is the last one that this broker knew. `hidden`: the topic is deleted but not yet purged.
+        """`high_watermark` is the last one known to this broker. `hidden` means that the topic is deleted but not purged.
 
         `on_store_update` is called when the leader has a change for the cluster store: see `request_store_update`.
         """
@@ -181,8 +181,7 @@ class Partition:
         self.index = index
         self.log = log
         self.tier = PartitionTier(log, self._tell_followers) if log.tier is not None else None
-        """The part in the bucket; None for a partition that is not tiered."""
-        # With `Fsync` only what is synced counts.
+        """The remote tier, or None if the partition is not tiered."""
         self._fsync = flush is FlushMode.FSYNC
         self.high_watermark = max(log.start_offset, min(high_watermark, log.synced_end))
         log.producers.settle_transactions(self.high_watermark)
@@ -194,37 +193,37 @@ class Partition:
         self.isr_size = 0
         self.min_isr = 1
         self.recovery = Recovery.NONE
-        """What this leader has to do before its partition has recovered."""
+        """The recovery that this leader has yet to perform."""
         # Transactions that are open below this offset may be unknown to their coordinators.
         self._inherited_end = 0
         self._on_store_update = on_store_update
         self.unfit_epoch = unfit_epoch
-        """Leader epoch in which this broker must not lead (again): its log lost bytes that followers may have."""
+        """Leader epoch in which this broker must not lead again, because its log lost bytes that followers may have."""
         self.leader_high_watermark = -1
-        """While following: what the leader said last of its high watermark; -1 before it said anything."""
+        """On a follower, the last high watermark that the leader reported; -1 before the first response."""
         self._on_synced: Callable[[], None] | None = None
 
         # Appends of the current read burst, which `commit` writes.
         self._staged: list[PendingAppend] = []
         self.pending_appends = PendingAppends()
         """Appends that are written and wait to be acknowledged."""
-        # Its queues, without the way through it: they are in the path of every batch.
+        # Aliases that save an attribute lookup for every batch.
         self._until_synced = self.pending_appends.until_synced
         self._until_committed = self.pending_appends.until_committed
-        # See `NEW_LEADER_MS`; -1 while the time has not begun.
+        # See `NEW_LEADER_MS`; -1 until the grace period starts.
         self._gap_grace_since_ms = -1
-        # In the order of their coming.
+        # The waiter dicts are used as ordered sets.
         self.fetch_waiters: dict[FetchWaiter, None] = {}
-        """Who waits for the high watermark."""
+        """Fetches that wait for the high watermark to advance."""
         self.stable_waiters: dict[FetchWaiter, None] = {}
-        """Who reads only what is committed, and waits for the last stable offset."""
-        # As of the time when the first of them came, or all were told.
+        """`read_committed` fetches that wait for the last stable offset to advance."""
+        # The values when the first of these fetches began to wait, or when they were last notified.
         self._stable_offset_told = self._size_at_stable_offset = 0
         self.replica_waiters: dict[ReplicaWaiter, tuple[str | bytes, int]] = {}
-        # Requests that delete records and wait for the low watermark; bounded by the connections that sent them.
+        # DeleteRecords requests that wait for the low watermark. The connection limits cap their number.
         self._deletions: dict[asyncio.Future[None], None] = {}
 
-        # Bytes of batches since the log was opened, for metrics: from producers, to consumers, and between replicas.
+        # Bytes since the log was opened, for metrics: from producers, to consumers, and between replicas.
         self.bytes_in = self.bytes_out = 0
         self.replicated_in = self.replicated_out = 0
 
@@ -242,13 +241,13 @@ class Partition:
         attempts: Iterable[PartitionState] = (),
         recovery: Recovery = Recovery.NONE,
     ) -> None:
-        """Lead from now on as `state` says, or take over what changed within the epoch. `now` is monotonic seconds.
+        """Become the leader in the epoch of `state`, or apply a change within that epoch. `now` is monotonic seconds.
 
-        `min_isr` is the effective minimum. `attempts` are ISR changes of unknown outcome from before a clean restart: they
-        count from the beginning, before the high watermark moves for the first time. `recovery` is what is to be done
-        before that; within an epoch it only ends. Raises
-        KafkaError(FENCED_LEADER_EPOCH) for an epoch below one that this log has seen, or one that it must not lead any
-        more (design section 3.3).
+        `min_isr` is the effective minimum. `attempts` are ISR changes of unknown outcome from before a clean restart, and
+        they apply before the high watermark first moves. Within an epoch, `recovery` can only change to NONE.
+
+        Raises KafkaError(FENCED_LEADER_EPOCH) if the log has seen a later epoch, or if this broker has stepped down in
+        this epoch (design section 3.3).
         """
         epoch = state.leader_epoch
         if epoch < self.leader_epoch or epoch < self.log.last_epoch or epoch <= self.unfit_epoch:
@@ -289,7 +288,7 @@ class Partition:
         self.advance_high_watermark()
 
     def recovered(self) -> None:
-        """Serve from now on: what was to be recovered in this epoch is."""
+        """Start serving, because the recovery of this epoch is complete."""
         leadership = self.leadership
         if leadership is None or self.recovery is Recovery.NONE:
             return
@@ -298,10 +297,10 @@ class Partition:
         self.advance_high_watermark()
 
     def end_transactions(self, below: int, aborted: Container[tuple[int, int]] | None, now_ms: int) -> None:
-        """Write the markers of transactions that begin below an offset, and that no coordinator ends any more.
+        """Write markers for the transactions that began before `below` and that no coordinator will complete.
 
-        `aborted` has producer id and first offset of those that were aborted; None for all. The markers stand before
-        anything that is taken in this epoch, and the partition has not recovered before all in sync hold them. Raises
+        `aborted` has the producer id and first offset of each transaction to abort; None aborts all. The markers precede
+        all records produced in this epoch, and recovery completes only when all in-sync replicas have them. Raises
         KafkaError(KAFKA_STORAGE_ERROR).
         """
         for entry in self._open_transactions(below):
@@ -352,12 +351,12 @@ class Partition:
 
     @property
     def has_recovered(self) -> bool:
-        """Whether the store, which has this partition as recovering, may be told that it has recovered."""
+        """Whether the leader may clear the partition's `recovering` flag in the cluster store."""
         leadership = self.leadership
         return self.recovery is Recovery.NONE and leadership is not None and leadership.may_end_recovering
 
     def resign(self, leader_id: int, leader_epoch: int) -> None:
-        """Stop leading; whoever waits is told to look for the new leader (-1: there is none)."""
+        """Stop leading, fail pending appends and wake fetches. `leader_id` is the new leader, or -1 if there is none."""
         self.is_leader = False
         self.leadership = None
         self.recovery = Recovery.NONE
@@ -406,9 +405,9 @@ class Partition:
             self.advance_high_watermark()
 
     def check_leader(self, current_leader_epoch: int = -1) -> None:
-        """Refuse a client that asks the wrong broker, or with another epoch in mind (KIP-320).
+        """Reject a request that was sent to the wrong broker or with another leader epoch (KIP-320).
 
-        A leader whose log has to be recovered first leads nobody yet. Raises KafkaError NOT_LEADER_OR_FOLLOWER,
+        A leader that is still recovering its log rejects all requests. Raises KafkaError NOT_LEADER_OR_FOLLOWER,
         FENCED_LEADER_EPOCH or UNKNOWN_LEADER_EPOCH.
         """
         if not self.is_leader or self.recovery is Recovery.LOG:
@@ -417,7 +416,7 @@ class Partition:
             self._refuse_epoch(current_leader_epoch)
 
     def check_reader(self, current_leader_epoch: int = -1) -> None:
-        """Refuse a consumer that this broker can serve neither as the leader nor as a follower (KIP-392).
+        """Reject a consumer that this broker can serve neither as the leader nor as a follower (KIP-392).
 
         Raises KafkaError as `check_leader` does.
         """
@@ -442,10 +441,10 @@ class Partition:
         checked: LogConfig | None = None,
         verification: Verification | None = None,
     ) -> bool:
-        """Validate one batch and give it its offsets; return whether it is the first staged since the last commit.
+        """Validate one batch and assign its offsets. Return whether it is the first batch staged since the last commit.
 
-        Fills `row` but for errors that only the write can bring. `checked`: see `Log.stage`. A batch of a transaction needs
-        the `verification` that `verify` returned before its coordinator was asked. Raises KafkaError, LongLookError.
+        Fills `row`, except for write errors. See `Log.stage` for `checked`. A transactional batch needs the `verification`
+        that `verify` returned before the coordinator was queried. Raises KafkaError, LongLookError.
         """
         if (
             not self.is_leader
@@ -473,7 +472,7 @@ class Partition:
         return len(self._staged) == 1
 
     def _refuse_append(self) -> NoReturn:
-        """Say why nothing is taken now. Raises KafkaError NOT_LEADER_OR_FOLLOWER, NOT_ENOUGH_REPLICAS."""
+        """Raise the KafkaError for a rejected append: NOT_LEADER_OR_FOLLOWER or NOT_ENOUGH_REPLICAS."""
         if not self.is_leader:
             raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
         self._gap_grace_since_ms = -1
@@ -490,11 +489,11 @@ class Partition:
     def verify(
         self, producer_id: int, producer_epoch: int, sequence: int = NO_SEQUENCE, *, bumps_epoch: bool = False
     ) -> Verification:
-        """Begin to ask a coordinator whether a transaction has this partition; `IS_OPEN` where nothing is to be asked.
+        """Start verifying that a transaction includes this partition. Return `IS_OPEN` if no verification is needed.
 
-        `stage` takes the first batch of a transaction only with what this returned *before* the question. If a marker came
-        meanwhile, it refuses. `bumps_epoch`: see `producers.Verification`. Raises KafkaError(NOT_ENOUGH_REPLICAS), which
-        producers retry, if the batch would continue an inherited transaction of an older producer epoch.
+        `stage` accepts the first batch of a transaction only with a result obtained *before* the coordinator was queried,
+        and only if no marker has arrived since. See `producers.Verification` for `bumps_epoch`. Raises the retriable
+        KafkaError(NOT_ENOUGH_REPLICAS) if the batch would continue an inherited transaction of an older producer epoch.
         """
         if self.log.producers.first_unstable_offset < self._inherited_end and any(
             entry.producer_id == producer_id and entry.epoch < producer_epoch
@@ -506,10 +505,10 @@ class Partition:
         return self.log.producers.verify(producer_id, producer_epoch, sequence, bumps_epoch=bumps_epoch)
 
     def write_marker(self, waiter: AppendWaiter, row: list[object], marker: Marker, now_ms: int) -> bool:
-        """End a producer's transaction in this partition; return whether it is the first staged since the last commit.
+        """Stage a transaction marker. Return whether it is the first batch staged since the last commit.
 
-        As with `stage`, `commit` writes it, and `waiter` hears when it is committed. Markers pass where a full disk keeps
-        producers out. One that is sent again is taken again, and does nothing. Raises KafkaError
+        As with `stage`, `commit` writes the marker, and `waiter` is notified when it is committed. Markers are exempt from
+        disk back-pressure. A duplicate marker is appended again and has no effect. Raises KafkaError
         INVALID_PRODUCER_EPOCH, TRANSACTION_COORDINATOR_FENCED, NOT_LEADER_OR_FOLLOWER, NOT_ENOUGH_REPLICAS,
         KAFKA_STORAGE_ERROR.
         """
@@ -526,9 +525,9 @@ class Partition:
             self._gap_grace_since_ms = -1
 
     def commit(self) -> bool:
-        """Write what was staged with one system call; return whether the log now wants a sync.
+        """Write the staged batches with one system call. Return whether the log now needs a sync.
 
-        A failed write settles every waiter of this burst with its error code and leaves the log as it was.
+        If the write fails, every waiter of this burst gets the error code and the log is unchanged.
         """
         staged = self._staged
         self._staged = []
@@ -539,7 +538,7 @@ class Partition:
             settle(staged, error.code)
             return False
         fsync = self._fsync
-        # A duplicate's original may be committed already: then nothing is left to wait for.
+        # The original of a duplicate batch may already be committed, in which case the duplicate does not wait.
         high_watermark = self.high_watermark
         durable_end = self.log.synced_end if fsync else self.log.end_offset
         for entry in staged:
@@ -562,7 +561,7 @@ class Partition:
         return False
 
     def synced(self) -> None:
-        """Take note that the log's synced end moved."""
+        """Acknowledge the appends that are now durable. Called when the log's synced end advances."""
         waiters = self._until_synced
         synced_end = self.log.synced_end
         while waiters and waiters[0][2] <= synced_end:
@@ -574,7 +573,7 @@ class Partition:
             self._on_synced()
 
     def sync_failed(self) -> None:
-        """Settle everybody who waits: after a failed fsync nothing unsynced may ever be acknowledged."""
+        """Fail all pending appends, because unsynced records must never be acknowledged after a failed fsync."""
         self.pending_appends.fail(ErrorCode.KAFKA_STORAGE_ERROR)
         if self._on_synced is not None:
             self._on_synced()
@@ -584,10 +583,10 @@ class Partition:
     def follower_fetched(
         self, broker_id: int, generation: int, log_end: int, log_start: int, now: float
     ) -> bool:
-        """Take note of a follower's fetch whose log agrees with ours; return whether the ISR may change by it.
+        """Record a fetch by a follower whose log matches the leader's. Return whether the ISR may need to change.
 
-        `log_end` is the end of its log, durable where `flush` asks for it. Raises KafkaError: NOT_LEADER_OR_FOLLOWER, or
-        UNKNOWN_LEADER_EPOCH for a broker that is no replica as far as is known here.
+        `log_end` is the follower's log end, which is synced if the flush mode requires it. Raises KafkaError
+        NOT_LEADER_OR_FOLLOWER, or UNKNOWN_LEADER_EPOCH if the broker is not a known replica.
         """
         leadership = self.leadership
         if leadership is None:
@@ -602,10 +601,10 @@ class Partition:
         return leadership.may_change_isr(follower, self.high_watermark)
 
     def advance_high_watermark(self) -> None:
-        """Raise the high watermark to what every in-sync replica has; never lower it.
+        """Advance the high watermark to the lowest log end of the in-sync replicas.
 
-        It stands still while the in-sync replicas are fewer than `min.insync.replicas` (design section 3.2), and while this
-        log may have to be dropped.
+        The high watermark stays unchanged while the ISR is smaller than `min.insync.replicas` (design section 3.2), and
+        while recovery may still discard this log.
         """
         leadership = self.leadership
         if leadership is None or leadership.frozen or self.recovery is Recovery.LOG:
@@ -652,14 +651,14 @@ class Partition:
         self.leader_high_watermark = high_watermark
 
     def append_from_leader(self, records: memoryview, now_ms: int) -> None:
-        """Append what the leader sent, as it is. Raises KafkaError as `Log.append_follower` does."""
+        """Append the leader's batches unchanged. Raises KafkaError as `Log.append_follower` does."""
         assert not self.is_leader, "only followers copy"
         self.log.now_ms = now_ms
         self.log.append_follower(records)
         self.replicated_in += len(records)
 
     def learn_from_leader(self, high_watermark: int, log_start: int) -> None:
-        """Take over the leader's high watermark and log start, as far as they lie within this log. Raises KafkaError."""
+        """Adopt the leader's high watermark and log start offset, capped at the end of this log. Raises KafkaError."""
         end = min(high_watermark, self.replicated_end)
         if self.log.producers.first_unstable_offset != ALL_SETTLED:
             self.log.producers.settle_transactions(max(end, self.high_watermark))
@@ -675,17 +674,17 @@ class Partition:
             self.raise_log_start(min(log_start, self.log.end_offset))
 
     def cut(self, offset: int) -> None:
-        """Drop everything from `offset` on that the leader does not have. Raises KafkaError(KAFKA_STORAGE_ERROR)."""
+        """Truncate the log to `offset`, where it diverges from the leader's. Raises KafkaError(KAFKA_STORAGE_ERROR)."""
         if offset < self.high_watermark:
             logger.warning("%r: cut at %d, below its high watermark %d", self, offset, self.high_watermark)
-        self.log.producers.settle_transactions(self.high_watermark)  # so that it need not look further back
+        self.log.producers.settle_transactions(self.high_watermark)  # limits how far truncation looks back
         self.log.truncate_to(offset)
         self.high_watermark = min(self.high_watermark, self.log.end_offset)
         self.log.producers.settle_transactions(self.high_watermark)
 
     @property
     def replicated_end(self) -> int:
-        """The end of what this replica may vouch for to its leader: the synced end with `Fsync` (design section 3.4)."""
+        """The log end that this replica may report to its leader: the synced end with `Fsync` (design section 3.4)."""
         return self.log.synced_end if self._fsync else self.log.end_offset
 
     @property
@@ -695,7 +694,7 @@ class Partition:
 
     @property
     def lag(self) -> int:
-        """Committed records that are not here: 0 for a leader, -1 while a follower has not heard of its leader."""
+        """Number of committed offsets missing here: 0 on a leader, -1 on a follower before its first response."""
         if self.is_leader:
             return 0
         return (
@@ -709,18 +708,18 @@ class Partition:
     def read(
         self, offset: int, max_bytes: int, *, min_one_batch: bool, committed: bool = False
     ) -> FileSlice | None:
-        """Return what consumers may see from `offset` on, or None if there is nothing yet.
+        """Return the records from `offset` on that consumers may see, or None if there are none yet.
 
-        `committed`: only below the last stable offset; `aborted_transactions` says what of it to leave out.
+        With `committed`, the read stops at the last stable offset. `aborted_transactions` lists the records to skip.
 
-        Raises KafkaError OFFSET_OUT_OF_RANGE, and NOT_LEADER_OR_FOLLOWER beyond what a follower has: only the leader knows
-        whether there is something. A client with old metadata would take a former leader's word for it, and begin anew.
+        Beyond the log end, a leader raises KafkaError(OFFSET_OUT_OF_RANGE) and a follower raises NOT_LEADER_OR_FOLLOWER.
+        Only the leader knows that the offset does not exist, and a client with stale metadata would reset its position.
         """
         high_watermark = self.high_watermark
         if offset == high_watermark:
             return None
         if offset > high_watermark:
-            # Between the high watermark and the log end there is nothing to see yet; beyond the end never was anything.
+            # Offsets between the high watermark and the log end are valid, but not yet visible.
             if offset > self.log.end_offset:
                 raise KafkaError(
                     ErrorCode.OFFSET_OUT_OF_RANGE if self.is_leader else ErrorCode.NOT_LEADER_OR_FOLLOWER
@@ -730,38 +729,38 @@ class Partition:
         return self.log.read(offset, max_bytes, end, min_one_batch=min_one_batch)
 
     def aborted_transactions(self, offset: int, records: FileSlice) -> list[tuple[int, int]]:
-        """Return (producer id, first offset) of each aborted transaction of which there may be records in what was read."""
+        """Return (producer id, first offset) of each aborted transaction that may overlap `records`."""
         if not self.log.has_aborted_transactions(offset):
             return []
         end = min(self.log.end_of(offset, records), self.last_stable_offset)
         return [(one.producer_id, one.first_offset) for one in self.log.aborted_transactions(offset, end)]
 
     def wait_for_stable(self, waiter: FetchWaiter) -> None:
-        """Have a reader of committed records told when the last stable offset moves."""
+        """Notify a `read_committed` fetch when the last stable offset advances."""
         if not self.stable_waiters:
             self._stable_offset_told = self.last_stable_offset
             self._size_at_stable_offset = self.log.size_bytes
         self.stable_waiters[waiter] = None
 
     def read_for_follower(self, offset: int, max_bytes: int, *, min_one_batch: bool) -> FileSlice | None:
-        """Return what a follower lacks from `offset` on, or None for nothing. Raises KafkaError(OFFSET_OUT_OF_RANGE)."""
+        """Return the records from `offset` to the log end, or None if empty. Raises KafkaError(OFFSET_OUT_OF_RANGE)."""
         return self.log.read(offset, max_bytes, self.log.end_offset, min_one_batch=min_one_batch)
 
     @property
     def last_stable_offset(self) -> int:
-        """Return the first offset that readers of committed records must not see yet.
+        """The first offset that `read_committed` consumers must not see yet.
 
-        It is that of the oldest transaction without a committed marker, but never below the log start. Without such a
-        transaction it is the high watermark.
+        This is the first offset of the oldest transaction without a committed marker, but at least the log start offset.
+        If there is no such transaction, it is the high watermark.
         """
         high_watermark = self.high_watermark
         unstable = self.log.producers.first_unstable_offset
         return high_watermark if unstable >= high_watermark else max(unstable, self.log_start_offset)
 
     def diverging_epoch(self, last_fetched_epoch: int, fetch_offset: int) -> tuple[int, int] | None:
-        """Return (epoch, end offset) where a reader's log parts from this one, or None if it does not (KIP-595).
+        """Return (epoch, end offset) at which the fetcher's log diverges from this one, or None (KIP-595).
 
-        Raises KafkaError(OFFSET_OUT_OF_RANGE) for an epoch that this log knows nothing of.
+        Raises KafkaError(OFFSET_OUT_OF_RANGE) if the epoch is unknown to this log.
         """
         epoch, end_offset = self.log.epoch_end_offset(last_fetched_epoch)
         if epoch < 0:
@@ -771,9 +770,9 @@ class Partition:
         return None
 
     async def offset_for_timestamp(self, timestamp: int, end: int) -> OffsetAt | None:
-        """Return the first record below `end` whose timestamp (ms) is not below `timestamp`, in whatever tier.
+        """Return the first record below `end`, in either tier, whose timestamp is at least `timestamp` (ms).
 
-        Raises KafkaError LEADER_NOT_AVAILABLE, KAFKA_STORAGE_ERROR where the bucket has to be read and cannot be.
+        Raises KafkaError LEADER_NOT_AVAILABLE or KAFKA_STORAGE_ERROR if the bucket is needed but cannot be read.
         """
         remote = await self._ask_bucket(
             end, lambda bucket, upper: bucket.offset_for_timestamp(timestamp, upper)
@@ -804,7 +803,7 @@ class Partition:
     async def _ask_bucket(
         self, end: int, ask: Callable[[RemoteLog, int], Awaitable[OffsetAt | None]]
     ) -> OffsetAt | None:
-        """Return what is found below `end` among the records that only the bucket holds. Raises KafkaError."""
+        """Run a lookup on the records below `end` that exist only in the bucket. Raises KafkaError."""
         if self.tier is None or self.tier.is_whole_here:
             return None
         while True:
@@ -815,13 +814,13 @@ class Partition:
                 raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, str(error)) from error
             if found is not None or self.log.start_offset == local_start:
                 return found
-            # Segments went meanwhile: what was here is in the bucket only.
+            # Local segments were deleted during the lookup, so their records must now be searched in the bucket.
 
     # -- offsets, epochs and producers ---------------------------------------------------------------------------------
 
     @property
     def log_start_offset(self) -> int:
-        """First offset that can be read, in whatever tier."""
+        """First offset that can be read from either tier."""
         return self.log.start_offset if self.tier is None else self.tier.log_start
 
     @property
@@ -831,7 +830,7 @@ class Partition:
 
     @property
     def earliest_offset(self) -> int:
-        """The log start as clients may be told, behind what the bucket lost. Raises KafkaError(LEADER_NOT_AVAILABLE)."""
+        """The log start offset for clients, after any records lost in the bucket. Raises LEADER_NOT_AVAILABLE."""
         if self.tier is None:
             return self.log.start_offset
         if not self.tier.is_whole_here:
@@ -840,12 +839,12 @@ class Partition:
 
     @property
     def highest_tiered_offset(self) -> int:
-        """Last offset in the bucket; -1 as long as nothing is. Raises KafkaError(LEADER_NOT_AVAILABLE)."""
+        """Last offset in the bucket, or -1 if there is none. Raises KafkaError(LEADER_NOT_AVAILABLE)."""
         return self.tier.loaded().end_offset - 1 if self.tier is not None else -1
 
     @property
     def earliest_pending_upload_offset(self) -> int:
-        """First offset that is not in the bucket; -1 where there is none. Raises KafkaError(LEADER_NOT_AVAILABLE)."""
+        """First offset that is not in the bucket, or -1 if not tiered. Raises KafkaError(LEADER_NOT_AVAILABLE)."""
         return max(self.tier.loaded().end_offset, self.tier.log_start) if self.tier is not None else -1
 
     @property
@@ -863,19 +862,19 @@ class Partition:
 
     @property
     def producers(self) -> Iterable[ProducerEntry]:
-        """What is remembered of the producers of this partition."""
+        """The producer state of this partition."""
         return self.log.producers
 
-    # -- where the log begins ------------------------------------------------------------------------------------------
+    # -- the log start offset ------------------------------------------------------------------------------------------
 
     def start_tiering(self) -> PartitionTier:
-        """Let a part of this partition lie in the bucket from now on. Raises KafkaError(KAFKA_STORAGE_ERROR)."""
+        """Enable tiered storage for this partition. Raises KafkaError(KAFKA_STORAGE_ERROR)."""
         if self.tier is None:
             self.tier = PartitionTier(self.log, self._tell_followers)
         return self.tier
 
     def raise_log_start(self, offset: int) -> None:
-        """Let the log begin at `offset`, no later than its end, in all its tiers; followers learn of it.
+        """Advance the log start offset in both tiers and notify followers. `offset` must not exceed the log end.
 
         Raises KafkaError(KAFKA_STORAGE_ERROR).
         """
@@ -886,9 +885,9 @@ class Partition:
         self._tell_followers()
 
     def start_over(self, offset: int, tail: TailState | None = None) -> None:
-        """Drop everything and begin at `offset`; `tail` is what came before, in the bucket.
+        """Discard the log and restart it at `offset`. `tail` is the state of the earlier records in the bucket.
 
-        As its leader says, or, for one that leads, as the manifest does from which it recovers: its epoch begins there.
+        A follower gets `offset` from its leader. A recovering leader gets it from the manifest and starts its epoch there.
         Raises KafkaError(KAFKA_STORAGE_ERROR).
         """
         logger.warning("%r: its log [%d, %d) is not what counts; starting over at %d", self,
@@ -902,8 +901,8 @@ class Partition:
     async def delete_records(self, before_offset: int) -> int:
         """Raise the log start to `before_offset` (-1: to the high watermark) and return the low watermark.
 
-        Waits until everybody who counts has the new log start: every replica in sync, as it says in its fetches, and for a
-        tiered partition the bucket first (design section 6). Raises KafkaError OFFSET_OUT_OF_RANGE, POLICY_VIOLATION,
+        Waits until every in-sync replica has reported the new log start offset in a fetch. A tiered partition first
+        records it in the bucket (design section 6). Raises KafkaError OFFSET_OUT_OF_RANGE, POLICY_VIOLATION,
         KAFKA_STORAGE_ERROR, NOT_LEADER_OR_FOLLOWER.
         """
         self.check_leader()
@@ -932,22 +931,22 @@ class Partition:
         return low
 
     def low_watermark(self) -> int:
-        """Return the lowest log start of the replicas in sync, -1 while one has not said; only the leader knows it."""
+        """Return the lowest log start offset in the ISR, or -1 on a follower or until all members have reported."""
         leadership = self.leadership
         if leadership is None:
             return -1
         return leadership.low_watermark(self.log_start_offset, leadership.state.isr_ids)
 
-    # -- telling those who wait ----------------------------------------------------------------------------------------
+    # -- notifying waiters ---------------------------------------------------------------------------------------------
 
     def _tell_followers(self) -> None:
-        """Tell followers, and let DeleteRecords look again."""
+        """Notify follower fetches and DeleteRecords requests that an offset has changed."""
         for follower, key in tuple(self.replica_waiters.items()):
             follower.high_watermark_moved(key)
         self._wake_deletions()
 
     def _wake_stable(self) -> None:
-        """Tell readers of committed records, if the last stable offset moved."""
+        """Notify `read_committed` fetches if the last stable offset has advanced."""
         stable_offset = self.last_stable_offset
         if not self.stable_waiters or stable_offset <= self._stable_offset_told:
             return
@@ -965,17 +964,17 @@ class Partition:
         self._wake_deletions()
 
     def _wake_deletions(self) -> None:
-        """Let requests that delete records look at the low watermark again."""
+        """Make DeleteRecords requests check the low watermark again."""
         for moved in self._deletions:
             if not moved.done():
                 moved.set_result(None)
 
 
 class Marker(NamedTuple):
-    """The end of a producer's transaction, as its coordinator decided.
+    """A coordinator's decision to commit or abort a producer's transaction.
 
-    `transaction_version` 2 raises the producer's epoch with each transaction, so its markers carry a newer one than the
-    records (KIP-890).
+    With `transaction_version` 2, each transaction bumps the producer epoch, so a marker has a higher epoch than the
+    transaction's records (KIP-890).
     """
 
     producer_id: int
@@ -988,15 +987,15 @@ class Marker(NamedTuple):
 class AppendWaiter(Protocol):
     """A produce request that waits for one of its partitions.
 
-    `patient`: it is not told when the ISR falls below its minimum after the write (NOT_ENOUGH_REPLICAS_AFTER_APPEND), it
-    waits until the record is committed or its leader is another one. Coordinators are: what they wrote, they believe.
+    A `patient` waiter does not fail with NOT_ENOUGH_REPLICAS_AFTER_APPEND when the ISR shrinks below its minimum. It waits
+    until the record is committed or the leader changes. Coordinators need this, because their state reflects their writes.
     """
 
     acks: int
     patient: bool
 
     def partition_done(self, row: list[object]) -> None:
-        """Take note that the partition behind `row` is settled; `row` holds its answer."""
+        """Handle the completion of one partition. `row` contains its result."""
         ...
 
 
@@ -1008,16 +1007,16 @@ ROW_APPEND_TIME = 3
 ROW_START_OFFSET = 4
 ROW_LEADER = 7
 PendingAppend = tuple[AppendWaiter, list[object], int]
-"""(waiter, its row, the offset that must be passed before it is acknowledged)"""
+"""(waiter, response row, end offset that must be reached before the acknowledgement)"""
 
 
 class PendingAppends:
-    """Appends of one partition that are written and not acknowledged, in the order of their offsets.
+    """The written but unacknowledged appends of one partition, in offset order.
 
-    They are bounded by the produce requests under way, which each connection limits, and by the batches of coordinators.
+    Their number is limited by the in-flight produce requests of each connection and by the coordinators' batches.
 
-    Each of them is in one queue: `until_synced` is for the leader's synced end, `until_committed` for the high watermark.
-    A queue stays the same object for good, so that whoever handles every request may hold on to it.
+    `until_synced` waits for the leader's synced end and `until_committed` for the high watermark. The queues are never
+    replaced, so the hot path may keep references to them.
     """
 
     __slots__ = ("until_committed", "until_synced")
@@ -1027,14 +1026,14 @@ class PendingAppends:
         self.until_committed: deque[PendingAppend] = deque()
 
     def fail(self, code: ErrorCode) -> None:
-        """Answer all of them with `code`."""
+        """Fail all pending appends with `code`."""
         entries = [*self.until_synced, *self.until_committed]
         self.until_synced.clear()
         self.until_committed.clear()
         settle(entries, code)
 
     def fail_impatient(self) -> None:
-        """Tell producers that the ISR fell below its minimum after their records were written; these may survive."""
+        """Fail producers' appends because the ISR has shrunk below its minimum. The records may still be committed."""
         queue = self.until_committed
         entries = [entry for entry in queue if not entry[0].patient]
         if entries:
@@ -1042,7 +1041,7 @@ class PendingAppends:
             settle(entries, ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND)
 
     def forget(self, waiter: AppendWaiter) -> list[list[object]]:
-        """Drop a waiter whose time is up and return the rows that were not settled."""
+        """Remove a waiter that has timed out and return its incomplete rows."""
         rows: list[list[object]] = []
         for queue in (self.until_synced, self.until_committed):
             rows.extend(entry[1] for entry in queue if entry[0] is waiter)
@@ -1056,7 +1055,7 @@ def _keep(queue: deque[PendingAppend], kept: list[PendingAppend]) -> None:
 
 
 def settle(entries: Iterable[PendingAppend], code: ErrorCode) -> None:
-    """Answer waiting appends with an error code: the outcome is unknown to them, and they may retry."""
+    """Fail appends with an error code. Their outcome is unknown to the clients, which may retry."""
     for waiter, row, _ in entries:
         row[ROW_ERROR] = code
         row[ROW_BASE_OFFSET] = -1
@@ -1068,17 +1067,17 @@ class FetchWaiter(Protocol):
     """A consumer's fetch request that waits for data."""
 
     def data_arrived(self, byte_count: int) -> None:
-        """Take note that about `byte_count` more bytes became visible, or that the partition changed its role."""
+        """Handle about `byte_count` newly visible bytes, or a change of the partition's role."""
         ...
 
 
 class ReplicaWaiter(Protocol):
-    """Somebody who copies partitions from here; it gave each of them a `key` to be told with."""
+    """A follower's fetch that waits for data. It registers with each partition under a `key`."""
 
     def data_arrived(self, key: tuple[str | bytes, int]) -> None:
-        """Take note that something was written to the partition, or that it changed its role."""
+        """Handle an append to the partition, or a change of its role."""
         ...
 
     def high_watermark_moved(self, key: tuple[str | bytes, int]) -> None:
-        """Take note that followers have something to learn, of this or the log start, although there is nothing to copy."""
+        """Handle a new high watermark or log start offset, which the follower needs even without new records."""
         ...

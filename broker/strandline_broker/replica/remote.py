@@ -1,7 +1,7 @@
-"""What a partition asks of its part in the bucket: the contracts, and the errors that they may raise.
+"""The interfaces through which a partition reads its remote tier, and their errors.
 
-What stands on `strandline_tiered` implements them, and tests put something simpler in its place. Who implements `RemoteLog`
-reads through chunks and caches of its own (design section 7.4); nothing blocks, everything may take as long as the bucket.
+The production implementations build on `strandline_tiered`, and tests substitute simpler ones. A `RemoteLog` does its own
+chunking and caching (design section 7.4). No method blocks the event loop, but each may be as slow as the bucket.
 """
 
 from __future__ import annotations
@@ -15,28 +15,28 @@ if TYPE_CHECKING:
 
 
 class RemoteError(Exception):
-    """Base of what a read from the bucket raises on purpose."""
+    """Base class of the expected errors of a read from the bucket."""
 
 
 class RemoteUnavailable(RemoteError):  # noqa: N818 - names what was found
-    """The bucket cannot be reached, is overloaded or too slow. Trying again may help."""
+    """The bucket is unreachable, overloaded or too slow. A retry may succeed."""
 
 
 class RemoteCorrupt(RemoteError):  # noqa: N818 - names what was found
-    """What the bucket holds is not what was put there. Trying again hardly helps."""
+    """An object in the bucket differs from what was uploaded. A retry is unlikely to succeed."""
 
 
 class RemoteGone(RemoteCorrupt):
-    """The bucket lacks an object that the manifest names: it is lost, or a later leader had no need of it.
+    """An object in the manifest is missing from the bucket, because it is lost or a later leader has deleted it.
 
-    Only a leader that does not know that it was replaced sees the latter; its successor can be asked.
+    Only a deposed leader encounters the second case, and its successor can serve the request.
     """
 
 
 class RemoteLost(RemoteGone):
-    """A listing of the bucket has confirmed it: the records are lost, and this leader has no successor.
+    """A bucket listing has confirmed that the records are lost and that this leader has no successor.
 
-    `is_first`: there is nothing below them that could be read, as where a lifecycle rule deleted the oldest objects.
+    `is_first` means that no earlier record is readable, for example because a lifecycle rule deleted the oldest objects.
     """
 
     def __init__(self, message: str, *, is_first: bool) -> None:
@@ -45,11 +45,11 @@ class RemoteLost(RemoteGone):
 
 
 class NotRemote(RemoteError):  # noqa: N818 - names what was found
-    """The manifest holds no such offset: it is below the log start by now, or was never uploaded."""
+    """The offset is not in the manifest, because it is below the log start offset or was never uploaded."""
 
 
 class OffsetAt(NamedTuple):
-    """A record found by time: its timestamp (ms), offset, and leader epoch (-1 where the log does not know it)."""
+    """The result of a timestamp lookup: timestamp (ms), offset and leader epoch (-1 if unknown)."""
 
     timestamp: int
     offset: int
@@ -57,24 +57,24 @@ class OffsetAt(NamedTuple):
 
 
 class RemoteLog(Protocol):
-    """One partition's records in the bucket, as the manifest of its leader has them: offsets [log start, `end_offset`)."""
+    """The records of one partition in the bucket, from the log start to `end_offset`, per the leader's manifest."""
 
     @property
     def end_offset(self) -> int:
-        """The manifest's end: the first offset that is not in the bucket. Never falls."""
+        """The first offset that is not in the bucket. It never decreases."""
         ...
 
     async def read(self, offset: int, max_bytes: int) -> bytes | memoryview:
-        """Return whole batches from the one that holds `offset` on, within `max_bytes` but at least one.
+        """Return whole batches, starting with the one that contains `offset`: up to `max_bytes`, but at least one.
 
-        They lie below `end_offset`; there may be more of them. The bytes are never changed afterwards. Raises RemoteError.
+        The result may stop before `end_offset` and is never modified afterwards. Raises RemoteError.
         """
         ...
 
     async def aborted_transactions(self, offset: int) -> Sequence[AbortedTransaction]:
-        """Return the aborted transactions that overlap what the object of `offset` holds from there on.
+        """Return the aborted transactions that overlap the range from `offset` to the end of its segment object.
 
-        Wherever they began, and wherever their markers lie. `read` returns records of one object. Raises RemoteError.
+        They may begin or end in other objects. This covers any `read`, which never spans objects. Raises RemoteError.
         """
         ...
 
@@ -88,7 +88,7 @@ class RemoteLog(Protocol):
 
 
 class TailState(NamedTuple):
-    """What a replica has to know of the records before the offset at which it begins."""
+    """The state that a replica needs about the records before its start offset."""
 
     epochs: Sequence[tuple[int, int]]
     """(leader epoch, start offset), ascending; all below that offset."""
@@ -97,7 +97,7 @@ class TailState(NamedTuple):
 
 
 class TierBootstrap(Protocol):
-    """Where a new replica learns what came before the offset at which its leader lets it begin (design section 7.3)."""
+    """Provides a new replica with the state at the start offset that its leader chose (design section 7.3)."""
 
     async def tail_state(self, segment_key: str, offset: int) -> TailState:
         """Return the state at `offset`, the end of the segment object `segment_key`. Raises RemoteError."""

@@ -1,12 +1,12 @@
-"""Limits of replication (KIP-73): bytes per second of the replicas that a topic's configuration names. Pure.
+"""Replication throttles (KIP-73): rate limits for the replicas that a topic's configuration lists.
 
-One `ReplicationThrottle` for each direction: what this broker sends as a leader, and what it copies as a follower. As in
-Apache Kafka the topic says which replicas, the broker says how fast, and nothing is held back but what is throttled and
-not in sync: a follower in the ISR never waits, though its bytes count. A rate below what producers write to the throttled
-partitions therefore never lets the others catch up.
+A broker has one `ReplicationThrottle` as a leader and one as a follower. As in Apache Kafka, the topic configuration
+selects the replicas and the broker configuration sets the rate. A follower in the ISR is never delayed, but its bytes count
+toward the limit. If the rate is below the produce rate of the throttled partitions, other replicas never catch up.
 
-Times are arguments, in seconds of one monotonic clock. Source: Apache Kafka, `ReplicationQuotaManager`,
-`ReplicaManager.shouldLeaderThrottle`; there a rate is measured over 11 windows of a second, here it is a token bucket.
+This module does no I/O. Times are arguments, in seconds of one monotonic clock. Source: Apache Kafka,
+`ReplicationQuotaManager` and `ReplicaManager.shouldLeaderThrottle`. Kafka measures the rate over 11 one-second windows,
+whereas this module uses a token bucket.
 """
 
 from __future__ import annotations
@@ -24,21 +24,21 @@ FOLLOWER_RATE = "follower.replication.throttled.rate"
 
 BURST_S = 1.0
 MAX_WAIT_S = 1.0
-"""Whoever is held back asks again after this: the rate may have been raised."""
+"""A throttled replica retries after at most this long, because the rate may have been raised."""
 _PARSED_LISTS = 1024
 _EVERY = "*"
 
 
 class TokenBucket:
-    """Bytes that may pass now, refilled at `rate` (bytes per second; None: no limit).
+    """A token bucket of bytes, refilled at `rate` bytes per second. A rate of None means no limit.
 
-    What passes is known only afterwards, so the bucket may go into debt; nothing passes before that is paid.
+    The size of a transfer is known only afterwards, so the bucket may go into debt. Transfers wait until it is repaid.
     """
 
     __slots__ = ("_burst_s", "_rate", "_refilled_at", "_tokens")
 
     def __init__(self, burst_s: float = BURST_S) -> None:
-        """`burst_s`: for how long unused bytes are kept."""
+        """Create a bucket that holds at most `burst_s` seconds' worth of tokens."""
         self._burst_s = burst_s
         self._rate: float | None = None
         self._tokens = 0.0
@@ -50,7 +50,7 @@ class TokenBucket:
         return self._rate
 
     def set_rate(self, rate: float | None, now: float) -> None:
-        """Change the limit. One that is new starts with a full bucket; a debt stays, and is paid at the new rate."""
+        """Change the rate. A new limit starts with a full bucket, and an existing debt is repaid at the new rate."""
         if rate == self._rate:
             return
         if self._rate is None or rate is None:
@@ -67,7 +67,7 @@ class TokenBucket:
         self._refilled_at = now
 
     def wait_s(self, now: float) -> float:
-        """Return after how many seconds something may pass: 0 for now, at most `MAX_WAIT_S`."""
+        """Return the seconds until the next transfer is allowed, at most `MAX_WAIT_S`."""
         if self._rate is None:
             return 0.0
         self._refill(now)
@@ -75,11 +75,11 @@ class TokenBucket:
             return 0.0
         if self._rate == 0:
             return MAX_WAIT_S
-        # One byte more than the debt: at zero nothing passes yet.
+        # Wait for one byte more than the debt, because an empty bucket allows no transfer.
         return min(MAX_WAIT_S, (1.0 - self._tokens) / self._rate)
 
     def spend(self, byte_count: int, now: float) -> None:
-        """Take note of bytes that passed."""
+        """Deduct transferred bytes."""
         if self._rate is not None:
             self._refill(now)
             self._tokens -= byte_count
@@ -93,19 +93,19 @@ class Replica(NamedTuple):
 
 
 class ThrottledReplicas(NamedTuple):
-    """What one of the two topic configurations says: all replicas of the topic, or these."""
+    """A parsed `*.replication.throttled.replicas` value: either every replica of the topic or the named ones."""
 
     every: bool
     named: frozenset[Replica]
 
     def has(self, partition: int, broker_id: int) -> bool:
-        """Say whether the replica of `partition` on that broker is named."""
+        """Return whether the replica of `partition` on `broker_id` is included."""
         return self.every or (partition, broker_id) in self.named
 
 
 @lru_cache(maxsize=_PARSED_LISTS)
 def parse_throttled_replicas(text: str) -> ThrottledReplicas:
-    """Return what `*` or `partition:broker,...` names; what the store holds around the admin API's checks names nobody."""
+    """Parse `*` or `partition:broker,...`. Invalid items, which can only have bypassed the admin API, are ignored."""
     named = set()
     for item in text.split(","):
         index, _, broker_id = item.strip().partition(":")
@@ -115,7 +115,7 @@ def parse_throttled_replicas(text: str) -> ThrottledReplicas:
 
 
 class ReplicationThrottle:
-    """One direction of one broker. `replicas_of` returns the topic configuration that names the throttled replicas."""
+    """A broker's throttle in one direction. `replicas_of` returns a topic's list of throttled replicas."""
 
     __slots__ = ("_broker_id", "_bucket", "_replicas_of", "held_back", "passed_bytes")
 
@@ -125,7 +125,7 @@ class ReplicationThrottle:
         self._bucket = TokenBucket()
         self.passed_bytes = 0
         self.held_back = 0
-        """Bytes of throttled replicas that passed, and times that one had to wait, for metrics."""
+        """Bytes transferred for throttled replicas, and the number of times that a replica was delayed, for metrics."""
 
     @property
     def rate(self) -> float | None:
@@ -144,7 +144,7 @@ class ReplicationThrottle:
         return bool(text) and parse_throttled_replicas(text).has(partition, self._broker_id)
 
     def wait_s(self, topic: str, partition: int, now: float) -> float:
-        """Return for how many seconds a replica that is not in sync has to wait; 0 for not at all."""
+        """Return how many seconds an out-of-sync replica must wait before it copies more."""
         if not self.names(topic, partition):
             return 0.0
         wait_s = self._bucket.wait_s(now)

@@ -1,9 +1,8 @@
-"""A tiered partition's second tier, as its replicas and its leader know it.
+"""The role-dependent state of a partition's remote tier.
 
-`Log.tier` holds the two offsets that every replica needs; here is what belongs to a role. A leader knows the bucket only
-through a manifest that it loaded after its claim (design section 7.3): until then `remote` is None, and whoever needs it
-is told to try again, never that the log begins at 0 or that an offset is out of range. A follower knows what its leader
-sent.
+`Log.tier` stores the two offsets that every replica needs. A leader learns the bucket's contents only from the manifest
+that it loads after its claim (design section 7.3). Until then `remote` is None, and requests that need it get a retriable
+error instead of a wrong log start offset or OFFSET_OUT_OF_RANGE. A follower relies on its leader's fetch responses.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ class Renewal(NamedTuple):
 
 
 class PartitionTier:
-    """The bucket's part of one partition. What only a leader knows is forgotten with its epoch."""
+    """The remote tier of one partition. The leader's fields are reset when its epoch ends."""
 
     __slots__ = (
         "_log",
@@ -46,7 +45,7 @@ class PartitionTier:
     )
 
     def __init__(self, log: Log, moved: Callable[[], None]) -> None:
-        """Let a log have a second tier; `moved` is called when there is news for followers, or for who deletes records.
+        """Enable tiering for `log`. `moved` notifies followers and DeleteRecords requests of a changed offset.
 
         Raises KafkaError(KAFKA_STORAGE_ERROR).
         """
@@ -54,21 +53,21 @@ class PartitionTier:
         self._log = log
         self._moved = moved
         self.remote: RemoteLog | None = None
-        """While leading: the bucket's part, once its manifest is loaded."""
+        """While leading: the records in the bucket, once the manifest is loaded."""
         self.segment_key = ""
         """While leading: key of the segment object that ends at `tiered_through`; empty where there is none."""
         self.wanted_log_start = 0
-        """While leading: where the log is to begin, once that is in the bucket."""
+        """While leading: the requested log start offset, which takes effect once it is recorded in the bucket."""
         self.lost_until = 0
-        """While leading: the bucket lacks every record below it, though no one deleted them here."""
+        """While leading: the offset below which the bucket has lost all records."""
         self.on_wanted: Callable[[], None] | None = None
-        """Called, while leading, when `wanted_log_start` rose."""
+        """While leading: called when `wanted_log_start` increases."""
         self.start: TierStart | None = None
-        """While leading: where followers begin that begin anew; None: they have to ask the bucket."""
+        """While leading: the start offset and state for new replicas. If None, they read the state from the bucket."""
         self.on_newcomer: Callable[[], bool] | None = None
-        """Called, while leading, when a follower begins anew; returns whether `start` is worked out."""
+        """While leading: called when a follower needs a new start offset. Returns whether `start` is ready."""
         self.renewal: Renewal | None = None
-        """While leading: the other epoch that it needs to go on in the bucket; `IsrKeeper` asks the store for it."""
+        """While leading: the new epoch that this leader needs for the bucket. `IsrKeeper` requests it from the store."""
 
     @property
     def _bounds(self) -> LogTier:
@@ -78,14 +77,14 @@ class PartitionTier:
 
     @property
     def log_start(self) -> int:
-        """First offset that can be read, in whatever tier."""
+        """First offset that can be read from either tier."""
         return self._bounds.log_start
 
     @property
     def readable_from(self) -> int:
-        """The log start for consumers: behind what the bucket lost, unless it is here.
+        """The log start offset for consumers, which skips records that are lost in the bucket and not on local disk.
 
-        Replicas never hear of it: nothing is deleted by it.
+        This offset is not sent to followers and never causes a deletion.
         """
         return max(self._bounds.log_start, min(self.lost_until, self._log.start_offset))
 
@@ -95,18 +94,18 @@ class PartitionTier:
         return self._bounds.tiered_through
 
     def holds(self, offset: int) -> bool:
-        """Whether an offset can be read in the bucket only."""
+        """Return whether `offset` is available only in the bucket."""
         return self._bounds.log_start <= offset < self._log.start_offset
 
     @property
     def is_whole_here(self) -> bool:
-        """Whether everything there is can be read here, whatever the bucket holds."""
+        """Whether the local log contains all records of the partition."""
         return self._bounds.log_start >= self._log.start_offset
 
     # -- roles ---------------------------------------------------------------------------------------------------------
 
     def forget_role(self) -> None:
-        """Forget what only the leader of an epoch knows: the epoch ended."""
+        """Reset the leader's fields, because the epoch has ended."""
         self.remote = None
         self.segment_key = ""
         self.wanted_log_start = 0
@@ -117,9 +116,9 @@ class PartitionTier:
         self.renewal = None
 
     def authorise(self, offset: int, segment_key: str) -> None:
-        """Let everything below `offset` be deleted on local disks: this leader wrote its manifest, and looked.
+        """Allow replicas to delete local records below `offset`, after this leader has written and checked its manifest.
 
-        `segment_key` names the segment object that ends there, from which new replicas learn what came before.
+        `segment_key` is the segment object that ends at `offset`. New replicas read their initial state from it.
         """
         assert self.remote is not None, "who did not load the manifest cannot have looked"
         assert offset <= self.remote.end_offset, "below the manifest's end"
@@ -130,7 +129,7 @@ class PartitionTier:
             self._moved()
 
     def learn(self, news: TierNews, requested_at_ms: int) -> None:
-        """Take over, as a follower, what the leader of this epoch authorised."""
+        """On a follower, apply the tiered offset and the record ages that the leader has sent."""
         self._bounds.raise_tiered_through(news.tiered_through)
         self._log.append_times.note_uploaded(news.tiered_through)
         if news.ages:
@@ -138,19 +137,19 @@ class PartitionTier:
 
     @property
     def news(self) -> TierNews:
-        """What followers are told."""
+        """The tier state to send to followers."""
         return TierNews(self.tiered_through, self._log.start_offset, self.segment_key)
 
     @property
     def beginning(self) -> TierNews:
-        """What followers are told that have to begin elsewhere."""
+        """The tier state to send to a follower that must restart its log."""
         return self.news._replace(start=self.start)
 
     def has_moved(self, fetch_offset: int, last_fetched_epoch: int, *, is_added: bool = False) -> bool:
-        """Whether a follower has to begin elsewhere: what it asks for is not here, or it need not copy all of it.
+        """Return whether a follower must restart its log, because its offset is not local or it can skip tiered records.
 
-        `is_added`: it becomes a replica by a reassignment. While it is worked out where it begins, raises
-        KafkaError(UNKNOWN_LEADER_EPOCH), upon which followers ask again soon.
+        `is_added` means that a reassignment is adding the follower. Until the start offset is ready, this raises
+        KafkaError(UNKNOWN_LEADER_EPOCH), which followers retry quickly.
         """
         if not self._begins_anew(fetch_offset, last_fetched_epoch, is_added=is_added):
             return False
@@ -166,10 +165,10 @@ class PartitionTier:
         return last_fetched_epoch < 0 or fetch_offset < start.offset
 
     def _begins_anew(self, fetch_offset: int, last_fetched_epoch: int, *, is_added: bool) -> bool:
-        """Whether a follower is to begin behind the bucket, as far as its fetch shows.
+        """Return whether this fetch suggests that the follower should start after the tiered records.
 
-        One without any epoch has never held a record, or was interrupted when it began. One that returns with an old log
-        keeps it if that is more than what it lacks: otherwise each restart would leave the volume without older records.
+        A follower without an epoch has never had a record, or was interrupted while starting. A returning follower keeps
+        its log if it has more than it lacks. Otherwise every restart would remove the older records from its volume.
         """
         log, end = self._log, self.tiered_through
         if fetch_offset < log.start_offset:
@@ -186,9 +185,9 @@ class PartitionTier:
     # -- the log start -------------------------------------------------------------------------------------------------
 
     def ask_log_start(self, offset: int) -> None:
-        """Want the log to begin at `offset`: it does so when every later leader will know.
+        """Request `offset` as the log start offset. It takes effect once the bucket records it for all later leaders.
 
-        A leader that was replaced without knowing would else delete what its successor goes on serving.
+        Otherwise a deposed leader could delete records that its successor still serves.
         """
         if offset > self.wanted_log_start:
             self.wanted_log_start = offset
@@ -196,7 +195,7 @@ class PartitionTier:
                 self.on_wanted()
 
     def raise_log_start(self, offset: int) -> None:
-        """Let the log begin at `offset` in both tiers, durably. Raises KafkaError(KAFKA_STORAGE_ERROR)."""
+        """Durably advance the log start offset of both tiers. Raises KafkaError(KAFKA_STORAGE_ERROR)."""
         try:
             moved = self._bounds.raise_log_start(offset)
         except OSError as error:
@@ -205,10 +204,10 @@ class PartitionTier:
             self._log.epochs.truncate_from_start(offset)
 
     def loaded(self) -> RemoteLog:
-        """Return the bucket's part. Raises KafkaError(LEADER_NOT_AVAILABLE), retriable, while it is not known.
+        """Return the remote log. Raises the retriable KafkaError(LEADER_NOT_AVAILABLE) until the manifest is loaded.
 
-        After OFFSET_NOT_AVAILABLE for the log start librdkafka's `query_watermark_offsets` takes the log end for it, and
-        says nothing: its request for the end, sent along, succeeded. This code it retries by itself.
+        librdkafka retries this code. With OFFSET_NOT_AVAILABLE, its `query_watermark_offsets` would silently report the
+        log end as the log start, because its concurrent request for the log end succeeds.
         """
         if self.remote is None:
             raise KafkaError(ErrorCode.LEADER_NOT_AVAILABLE, "the manifest in the bucket is not loaded yet")

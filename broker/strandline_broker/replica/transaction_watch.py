@@ -1,10 +1,10 @@
-"""Transactions that nobody ends, for people to learn of them.
+"""Detects hanging transactions so that they can be reported to administrators.
 
-An open transaction holds back the last stable offset of its partition: readers of committed records wait there, and from
-there on nothing is uploaded, so that a tiered log keeps everything. Coordinators abort what is open for longer than
-`transaction.max.timeout.ms`. What is open after that has a coordinator that is away, or that does not know of it any more.
+An open transaction holds back its partition's last stable offset. `read_committed` consumers wait there, and later records
+are not uploaded, so a tiered log keeps all of them. Coordinators abort transactions after `transaction.max.timeout.ms` at
+the latest. If a transaction stays open longer, its coordinator is unavailable or no longer knows it.
 
-The time counts from when this leader saw a transaction first: its timestamps are the client's to choose.
+The age is measured from when this leader first saw the transaction, because clients choose the record timestamps.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 WATCH_INTERVAL_S: Final = 30.0
 GRACE_S: Final = 60.0
-"""How much longer than any transaction may last one has to be open."""
+"""How long a transaction may exceed the maximum timeout before it is reported."""
 MAX_SHOWN: Final = 100
 
 
@@ -39,7 +39,7 @@ class HangingTransaction(NamedTuple):
 
     @property
     def advice(self) -> str:
-        """What it is, and what a person may do."""
+        """A description of the problem and its remedy."""
         return (
             f"the transaction of producer {self.producer_id} is open since offset {self.first_offset} of partition "
             f"{self.partition}, for longer than any may last. Readers of committed records wait for it, and newer records "
@@ -50,17 +50,17 @@ class HangingTransaction(NamedTuple):
 
 
 class TransactionWatch:
-    """Remembers since when transactions are open; `hanging` are those that should have ended, the oldest first."""
+    """Tracks the age of open transactions. `hanging` lists the overdue ones, oldest first."""
 
     def __init__(self, clock: Clock, max_timeout_ms: int) -> None:
         self._clock = clock
         self._after_s = max_timeout_ms / 1000 + GRACE_S
-        # By partition: the first offset of its oldest transaction, and when that was seen first.
+        # By partition: the first offset of the oldest open transaction, and when it was first seen.
         self._since: dict[tuple[bytes, int], tuple[int, float]] = {}
         self.hanging: tuple[HangingTransaction, ...] = ()
 
     def look(self, partitions: Iterable[Partition]) -> None:
-        """Take note of what is open now."""
+        """Update `hanging` from the currently open transactions."""
         now = self._clock.monotonic()
         former, self._since = self._since, {}
         hanging = []

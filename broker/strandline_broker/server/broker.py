@@ -1,21 +1,23 @@
-"""One broker from its configuration to its end: what is made, in which order, and how it stops.
+"""Assembles a broker from its components and defines the order of startup and shutdown.
 
-Start (each step needs the ones before it):
+Startup, in which each step depends on the earlier ones:
 
-    identity, logs recovered -> last known cluster state -> Kafka listeners -> Lease `starting`
-    -> view of the store, partitions opened and led as it says -> what else the process has to do, if nobody waits
+    check identity, recover logs -> load the saved cluster state -> open listeners -> Lease `starting`
+    -> sync with the store, open partitions and apply roles -> deferred preparation, unless a partition needs this broker
     -> Lease `running`
 
-Stop: Lease `draining` -> the controller moves leaderships where it can, leaders take the broker out of their ISRs ->
-listeners closed, open answers sent -> logs synced and closed clean -> Lease let go.
+Shutdown:
 
-`Broker` makes the parts and joins them. Three of them are only here, because they are about how parts work together:
+    Lease `draining` -> the controller moves leadership, and leaders remove the broker from their ISRs
+    -> close listeners and send outstanding responses -> sync and close logs -> release the Lease
 
-- `RequestHandlers` answer clients that write and read;
-- `Upkeep` does the rounds that nobody asks for: requests whose time is up, retention, checkpoints of offsets;
-- `CleaningService` runs the log cleaner, whose work a child process does where the disk is a real one.
+Three small components are defined here because they only connect other components:
 
-Nothing here needs a process of its own, so tests start several brokers in one loop.
+- `RequestHandlers` builds the Produce and Fetch handlers;
+- `Upkeep` runs the periodic jobs: request timeouts, retention and offset checkpoints;
+- `CleaningService` runs the log cleaner, which uses a child process when the disk is real.
+
+A `Broker` does not need its own process, so tests run several in one event loop.
 """
 
 from __future__ import annotations
@@ -98,14 +100,14 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 EXPIRY_INTERVAL_S: Final = 0.25
-"""Time between two looks for requests whose time is up."""
+"""Interval between checks for timed-out requests."""
 _PRODUCERS_INTERVAL_S: Final = 5.0
 _SWEPT_AT_ONCE: Final = 16
 _SYNC_PAUSE_S: Final = 0.05
 
 
 class Broker:
-    """Implements `api.context.BrokerApi`. Create, `start`, and in the end `stop`."""
+    """One broker, which implements `api.context.BrokerApi`. Call `start` after construction and `stop` at the end."""
 
     def __init__(
         self,
@@ -123,17 +125,16 @@ class Broker:
         bucket: ObjectStore | None = None,
         most_connections: int = INT_MAX,
     ) -> None:
-        """`boot_id` names this boot of the kernel, empty if unknown.
+        """`boot_id` identifies the current kernel boot, and is empty if unknown.
 
-        `bucket` is where sealed segments go; unset: where the configuration says, if it does.
+        `bucket` overrides the configured object store for sealed segments.
 
-        `peers` is where connections to other brokers come from; unset: sockets, where the configuration has a listener
-        between brokers. Who sets it authenticates brokers in its own way.
+        `peers` overrides the socket connections to other brokers. A caller that sets it must authenticate brokers itself.
 
-        `most_connections` bounds `max.connections`, which clients may change while this runs.
+        `most_connections` caps `max.connections`, which admin clients can change at runtime.
 
-        `on_lost` is called when this process must end: a successor runs under the same broker id, or a log lost what
-        others count on.
+        `on_lost` is called when the process must exit, because another process runs with the same broker id or because a
+        log has lost records that other brokers rely on.
         """
         self.config = config
         self.clock = clock
@@ -165,7 +166,7 @@ class Broker:
         self.flusher = Flusher(
             self._loop,
             self.disk_threads.syncs,
-            on_synced=lambda logs: self.replicas.synced(logs),  # noqa: PLW0108 - made later, of logs that ask for syncs
+            on_synced=lambda logs: self.replicas.synced(logs),  # noqa: PLW0108 - `replicas` is created in `start`
             on_failed=self._sync_failed,
         )
         self.logs.request_sync = self.flusher.request
@@ -189,7 +190,7 @@ class Broker:
 
     @property
     def cluster_id(self) -> str:
-        """Id of the cluster, as clients are told it."""
+        """The cluster id that is reported to clients."""
         return self._volume.identity.cluster_id
 
     @property
@@ -204,12 +205,12 @@ class Broker:
 
     @property
     def gate(self) -> CoordinatorGate:
-        """Who knows which partitions a transaction has, whichever broker coordinates it."""
+        """Checks with the responsible coordinator, on any broker, that a transaction includes a partition."""
         return self.coordinators.gate
 
     @property
     def own_ref(self) -> ReplicaRef:
-        """This broker as ISRs name it."""
+        """This broker's id and log generation, as they appear in ISRs."""
         return ReplicaRef(self.config.broker_id, self._volume.identity.generation)
 
     # -- start ---------------------------------------------------------------------------------------------------------
@@ -219,13 +220,13 @@ class Broker:
         prepare: Callable[[], asyncio.Future[None]] | None = None,
         lease_thread: LeaseThread | None = None,
     ) -> None:
-        """Come up as far as one can without a controller; returns when the Lease says `running`.
+        """Start the broker as far as is possible without a controller. Returns once the Lease is `running`.
 
-        `prepare` begins what this process has to do besides. It is waited for before this broker joins, while it already
-        copies, as long as no partition waits for it: leaders that took it into their ISRs would wait for one that is busy.
-        Whoever gave it learns by its future how it ended.
+        `prepare` starts the process's remaining startup work. The broker already replicates during that work, but delays
+        `running` so that leaders do not add a busy broker to their ISRs. It does not delay if a partition needs it. The
+        caller gets the outcome of the work from the future.
 
-        `lease_thread` renews the Lease while this event loop is busy; unset, as on virtual time, nobody does.
+        `lease_thread` renews the Lease while the event loop is busy. Tests on virtual time omit it.
 
         Raises IdentityError, OSError (disk, address in use), StoreError.
         """
@@ -234,7 +235,7 @@ class Broker:
             self._disk, config, self.rng, self.store, self.logs, self.disk_threads.run, self._boot_id
         )
         if (path := config.termination_message_file) is not None:
-            # Which life this is, where whoever sees the process end can read it.
+            # Lets the supervisor identify which incarnation has exited.
             await self.disk_threads.run(lambda: write_incarnation(path, self._volume.incarnation))
         await self._open_inter_broker()
         self._make_replication()
@@ -283,7 +284,7 @@ class Broker:
         self.ready = True
 
     async def _open_inter_broker(self) -> None:
-        """Make ready to connect to other brokers, and to know them."""
+        """Set up authentication for incoming and outgoing inter-broker connections."""
         if self._peers is not None:
             return
         self._inter_broker = await open_inter_broker(
@@ -453,7 +454,7 @@ class Broker:
             )
 
     def warm_up(self) -> None:
-        """Load what this broker needs when it is handed its first leaderships. Blocks; for a thread."""
+        """Load the code that the broker needs once it becomes a leader. This blocks, so run it in a thread."""
         groups.warm_up()
         if self._inter_broker is not None and len(self.view.leases) > 1:
             self._inter_broker.warm_up()
@@ -469,7 +470,7 @@ class Broker:
         await self._registration.announce_storage(writable, full=self.storage.health.full)
 
     async def _free_space(self) -> None:
-        """Delete what may go by the newest cluster state, although a full disk cannot keep that state."""
+        """Apply retention and purges from the newest cluster state, even though a full disk cannot persist that state."""
         self.replicas.configure()
         self.storage.release_reserve()
         self.logs.apply_retention(self.clock.now_ms(), self.replicas.high_watermark_of)
@@ -484,10 +485,10 @@ class Broker:
     async def _announce_unopened(self) -> None:
         await self._registration.announce_unopened(self.replicas.unusable_names())
 
-    # -- the end -------------------------------------------------------------------------------------------------------
+    # -- shutdown ------------------------------------------------------------------------------------------------------
 
     async def stop(self) -> None:
-        """Stop gracefully: answer what is open, sync and close the logs, let the Lease go."""
+        """Stop gracefully: hand over leadership, send outstanding responses, close the logs and release the Lease."""
         self.ready = False
         self.replicas.open_no_more()
         if self.keeper is not None:
@@ -545,19 +546,19 @@ class Broker:
         ]
 
     async def allocate_producer_id(self) -> int:
-        """Return a producer id that nobody was given before. Raises KafkaError."""
+        """Return a producer id that has never been used. Raises KafkaError."""
         return await self._producer_ids.allocate()
 
     def write_marker(self, partition: TxnPartition, marker: Marker, ticket: Ticket) -> None:
-        """End a transaction in a partition that this broker leads; `ticket` hears when that is committed, or why not."""
+        """Write a transaction marker to a partition that this broker leads. `ticket` receives the outcome."""
         self.coordinators.marker_writer.write(partition, marker, ticket)
 
     def _expire(self) -> None:
-        self.handlers.produce.expire()  # fetches end by timers of their own
+        self.handlers.produce.expire()  # fetches have their own timers
         self.coordinators.expire()
 
     def _roles_changed(self, keys: Collection[TopicIdPartition] | None = None) -> None:
-        """Tell everybody that these partitions may have other roles; None: any."""
+        """Notify all components that the roles of these partitions, or of any if None, may have changed."""
         self.coordinators.reconcile()
         self.replication.roles_changed(keys)
         self.handlers.held.roles_changed()
@@ -571,7 +572,7 @@ class Broker:
 
 
 class RequestHandlers:
-    """The handlers of Produce and Fetch; `Dispatcher` knows those of all other requests."""
+    """The Produce and Fetch handlers. `Dispatcher` finds the handlers of all other requests."""
 
     def __init__(
         self,
@@ -587,7 +588,7 @@ class RequestHandlers:
         clock: Clock,
         rng: random.Random,
     ) -> None:
-        """`of_followers` answers fetches of other brokers."""
+        """`of_followers` handles the fetches of other brokers."""
         loop = asyncio.get_running_loop()
         self.held = HeldRequests(replicas, loop)
         self.produce = ProduceHandler(
@@ -619,7 +620,7 @@ class RequestHandlers:
 
 
 class Upkeep:
-    """Regular rounds. `expire` answers requests whose time is up; `run_blocking` has a thread that may wait for a disk."""
+    """The periodic jobs. `expire` fails timed-out requests, and `run_blocking` runs a job in the disk thread."""
 
     def __init__(
         self,
@@ -640,7 +641,7 @@ class Upkeep:
         self._run_blocking = run_blocking
 
     def start(self, tasks: Tasks) -> None:
-        """Begin, until `tasks` are cancelled."""
+        """Schedule the jobs on `tasks`."""
         tasks.every(EXPIRY_INTERVAL_S, self._expire)
         tasks.every(_PRODUCERS_INTERVAL_S, self._bound_producers)
         tasks.every(self._retention_interval_s, self._sweep)
@@ -660,7 +661,7 @@ class Upkeep:
             unsynced = self._logs.sweep(self._clock.now_ms(), self._replicas.high_watermark_of, some)
             for log in unsynced:
                 log.sync_soon()
-            # Partitions that were made together roll together, and hold their files until they are synced.
+            # Partitions that were created together roll together, and keep their files open until they are synced.
             await asyncio.sleep(_SYNC_PAUSE_S if unsynced else 0)
 
     async def _checkpoint(self) -> None:
@@ -704,7 +705,7 @@ class CleaningService:
         self._task = asyncio.get_running_loop().create_task(self.cleaner.run())
 
     async def stop(self) -> None:
-        """End the running cleaning and wait for it; nothing touches a log afterwards."""
+        """Stop the cleaner and wait for it. It does not touch any log afterwards."""
         self.cleaner.stop()
         await self._task
         self._executor.shutdown()

@@ -1,8 +1,8 @@
-"""The coordinators of one broker, of groups and of transactions, and how they work together.
+"""Connects the group coordinator and the transaction coordinator of one broker.
 
-A transaction ends in the partitions that it wrote to, and in those of `__consumer_offsets` that have offsets of it. So the
-coordinator of transactions writes markers through that of groups, and that of groups asks the other one, on whatever broker
-it is, before it takes such offsets.
+A transaction's markers also go to the `__consumer_offsets` partitions that contain its offsets, so the transaction
+coordinator writes these markers through the group coordinator. Conversely, transactional offsets are accepted only after a
+check with the transaction's coordinator, which may run on another broker.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 
 class Coordinators:
-    """All of them; `gate` knows which partitions a transaction has."""
+    """The coordinators of one broker. `gate` verifies that a transaction includes a partition."""
 
     def __init__(
         self,
@@ -46,7 +46,7 @@ class Coordinators:
         rng: random.Random,
         run_blocking: Callable[[Callable[[], object]], Awaitable[object]],
     ) -> None:
-        """`connect` reaches another broker, by its id; `snapshots` has committed offsets from the bucket, if any."""
+        """`connect` connects to a broker by id. `snapshots` provides committed offsets from the bucket, if there is one."""
         loop = asyncio.get_running_loop()
         self.groups = GroupCoordinator(
             config.group_config(),
@@ -78,17 +78,17 @@ class Coordinators:
         self.orphans = OrphanAborter(config.broker_id, view, replicas, self.transactions, connect, clock)
 
     def reconcile(self) -> None:
-        """Take over what this broker leads now, and give up the rest; call it after every change of roles."""
+        """Load the partitions that this broker now leads and unload the others. Call this after every role change."""
         self.groups.reconcile()
         self.transactions.reconcile()
 
     def expire(self) -> None:
-        """Answer those who wait too long for a commit; call it a few times per second."""
+        """Fail the requests whose commit has timed out. Call this several times per second."""
         self.groups.expire()
         self.transactions.expire()
 
     async def close(self) -> None:
-        """Stop; everybody who waits is sent to look for another coordinator."""
+        """Stop the coordinators. Waiting clients get an error that makes them rediscover their coordinator."""
         await self.gate.close()
         await self.transactions.close()
         await self.groups.close()

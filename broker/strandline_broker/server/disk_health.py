@@ -1,15 +1,15 @@
-"""Whether this broker can write to its disk, and what follows: the others are to do without it while it cannot (ADR 0010).
+"""Tracks whether the disk is writable, so that other brokers can take over while it is not (ADR 0010).
 
-    writable ──a write failed──▶ not writable ──there is space, a trial write lasts, it has been long enough──▶ writable
+    writable ──a write fails──▶ not writable ──the hold time has passed, space is free, a trial write succeeds──▶ writable
 
-While it is not writable the Lease says so. The controller then moves its leaderships and leaders take it out of their ISRs,
-as if it were about to stop; nothing else changes, and what nobody else can lead it leads on. A disk that fills again soon
-after it was writable is believed later each time, up to `HOLD_MAX_S`: leaderships must not go to and fro.
+The Lease reports an unwritable disk. The controller then moves leadership away and leaders remove the broker from their
+ISRs, as if it were draining. The broker keeps leading the partitions that no other broker can lead. If the disk fails again
+soon after it recovered, the hold time doubles, up to `HOLD_MAX_S`, so that leadership does not flap.
 
-A write that failed because too many files are open says nothing of the disk. Others have the same limit, so it would be no
-help to lead less.
+A write that fails because too many files are open is not a disk failure. Other brokers have the same limit, so moving
+leadership would not help.
 
-Source: Kafka takes a log directory offline at the first failed write, until the broker starts again (KIP-112).
+Kafka instead takes a log directory offline at the first failed write, until the broker restarts (KIP-112).
 """
 
 from __future__ import annotations
@@ -33,13 +33,13 @@ logger = logging.getLogger(__name__)
 TRIAL_FILE: Final = "write-trial.tmp"
 RESERVE_FILE: Final = "space-reserve"
 RESERVE_BYTES: Final = 1 << 20
-"""Space for the small files that are written before something large is deleted: a full disk could not be emptied else."""
+"""Space reserved for the small files that are written before a deletion. Without it, a full disk could not be freed."""
 TRIAL_INTERVAL_S: Final = 1.0
 HOLD_FIRST_S: Final = 1.0
 HOLD_MAX_S: Final = 30.0
-# A failure so soon after the last one ended doubles the time that the disk is not believed.
+# A failure within this time after a recovery doubles the hold time.
 RELAPSE_S: Final = 30.0
-# So much must be free again, or a hundredth of a disk where that is less.
+# Free space required for recovery, or 1% of the disk if that is less.
 FREE_BYTES: Final = 16 << 20
 
 _TRIAL_BYTES = 4096
@@ -49,14 +49,14 @@ _PLAINLY_WRITING = (*_FULL, errno.EROFS)
 
 
 class DiskHealth:
-    """The state of one disk and when to believe it. Pure: `now` is seconds of a monotonic clock."""
+    """The health of one disk and its hold time after a failure. `now` is in seconds of a monotonic clock."""
 
     __slots__ = ("_hold_s", "_not_before", "_returned_at", "failures", "full", "writable")
 
     def __init__(self) -> None:
         self.writable = True
         self.full = False
-        """Whether it is not writable because there is no space."""
+        """Whether the disk is unwritable because it is full."""
         self.failures = 0
         """How often the disk stopped being writable."""
         self._hold_s = 0.0
@@ -64,7 +64,7 @@ class DiskHealth:
         self._returned_at = float("-inf")
 
     def failed(self, now: float, *, full: bool = False) -> bool:
-        """Take note of a write that failed, for lack of space if `full`; return whether that is news."""
+        """Record a failed write, caused by lack of space if `full`. Return whether the disk was writable until now."""
         if not self.writable:
             return False
         self.full = full
@@ -80,17 +80,17 @@ class DiskHealth:
         return max(TRIAL_INTERVAL_S, self._not_before - now)
 
     def succeeded(self, now: float) -> None:
-        """Take note of a trial that `next_trial_s` had asked for, and that the disk passed."""
+        """Record a successful trial write."""
         self.writable = True
         self.full = False
         self._returned_at = now
 
 
 class DiskHealthWatch:
-    """Keeps a `StorageHealth` and the Lease in line with the disk.
+    """Keeps a `DiskHealth` and the Lease up to date with the state of the disk.
 
-    `announce` stores in the Lease whether the disk is writable; it may take long while the store is away, and is
-    cancelled then: it must leave the news to the next renewal.
+    `announce` publishes in the Lease whether the disk is writable. It is cancelled if the store does not respond in time,
+    and the next Lease renewal must then carry the change.
     """
 
     def __init__(
@@ -102,7 +102,7 @@ class DiskHealthWatch:
         announce: Callable[[bool], Awaitable[None]],
         free_space: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
-        """`free_space` deletes what may be deleted; it is called again and again while the disk is full."""
+        """`free_space` deletes expendable data. It is called repeatedly while the disk is full."""
         self.health = DiskHealth()
         self._disk = disk
         self._clock = clock
@@ -113,7 +113,7 @@ class DiskHealthWatch:
         self._log = RateLimitedLog(logger, clock.monotonic)
 
     def write_failed(self, error: OSError) -> None:
-        """Take note of a write that failed, whatever it was for. Call it on the event loop's thread."""
+        """Report any failed write. Call this on the event loop's thread."""
         if lacks_descriptors(error):
             self._log.log(
                 logging.ERROR,
@@ -125,7 +125,7 @@ class DiskHealthWatch:
             self._not_writable.set()
 
     def out_of_space(self, error: OSError) -> None:
-        """Take note of a failure that may be one of reading, if it is plainly one of writing."""
+        """Report the error of a read or write. It counts only if its errno can come from writes alone."""
         if error.errno in _PLAINLY_WRITING:
             self.write_failed(error)
 
@@ -149,7 +149,7 @@ class DiskHealthWatch:
             await self._tell(writable=True)
 
     async def free_space(self) -> None:
-        """Have deleted what may be deleted, if the disk is full. Call it also when the cluster state has changed."""
+        """Delete expendable data if the disk is full. Also call this when the cluster state has changed."""
         if self.health.full and self._free_space is not None:
             try:
                 await self._free_space()
@@ -157,7 +157,7 @@ class DiskHealthWatch:
                 logger.info("not all that may be deleted is: %s", error)
 
     def release_reserve(self) -> None:
-        """Let go of the space that is kept for small files; use it in this turn of the event loop, before others do."""
+        """Delete the reserve file. Use the space in the same loop iteration, before other writes consume it."""
         try:
             self._disk.remove(RESERVE_FILE)
         except OSError as error:
@@ -185,7 +185,7 @@ class DiskHealthWatch:
             )
 
     def _try_to_write(self) -> None:
-        """Write a little as logs do, and take it away again. Raises DiskError, also while too little space is free."""
+        """Write, sync and delete a small file. Raises OSError if that fails or too little space is free."""
         free = self._disk.free_bytes()
         wanted = min(FREE_BYTES, self._disk.total_bytes() // 100)
         if free < wanted:

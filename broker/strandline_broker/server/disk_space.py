@@ -1,10 +1,10 @@
-"""What keeps this broker's disk from running full while it has a bucket: a look every second, and prompt local retention.
+"""Keeps the disk of a tiered broker from filling up, by measuring it every second and applying local retention promptly.
 
-What is in the bucket for good goes first, before producers are slowed down.
+Segments that are safely in the bucket are deleted first. If that is not enough, producers are throttled or rejected
+(`replica.disk_pressure`), and each change of level is logged.
 
-How full the disk is decides what producers are told (`replica.disk_pressure`), and is said once when that begins or ceases
-to matter. Without a bucket nothing that waits would make room, so there producers write until the disk is full (ADR 0010),
-and none of this runs.
+This module does not run without a bucket, because waiting would free no space. Producers then write until the disk is
+full (ADR 0010).
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ logger = logging.getLogger(__name__)
 
 LOOK_INTERVAL_S: Final = 1.0
 ROOM_INTERVAL_S: Final = 5.0
-"""Time between two attempts to make room."""
+"""Minimum interval between attempts to free space."""
 
 _SAID: Final = {
     Pressure.FREE: "there is room again, producers may write as they like",
@@ -38,7 +38,7 @@ _SAID: Final = {
 
 
 class DiskSpace:
-    """Measures the disk and makes room. `run_blocking` has a thread that may wait for a disk; it raises OSError."""
+    """Measures the disk and frees space. `run_blocking` runs a job in the disk thread and may raise OSError."""
 
     def __init__(
         self,
@@ -69,7 +69,7 @@ class DiskSpace:
             await asyncio.sleep(LOOK_INTERVAL_S)
 
     async def look(self) -> None:
-        """Measure, and say what changed. A disk that cannot be measured leaves everything as it was."""
+        """Measure the disk, log a change of level and free space if needed. A failed measurement changes nothing."""
         try:
             measured = await self._run_blocking(lambda: (self._disk.free_bytes(), self._disk.total_bytes()))
         except OSError as error:
@@ -91,10 +91,10 @@ class DiskSpace:
         await self._make_room()
 
     async def _make_room(self) -> None:
-        """Give up what is in the bucket before producers are slowed down, whatever local retention would keep."""
+        """Delete uploaded segments before producers are throttled, even if local retention would keep them."""
         now = self._clock.monotonic()
         wanted = self.pressure.wanted_bytes
         if wanted > 0 and now >= self._room_after:
-            # What was deleted is measured only when the files are gone, which a thread sees to.
+            # A thread removes the files, so the freed space appears only in a later measurement.
             self._room_after = now + ROOM_INTERVAL_S
             await self.retention.make_room(wanted)

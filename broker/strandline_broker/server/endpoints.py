@@ -1,13 +1,12 @@
-"""Where clients and brokers reach this broker: its listeners, opened and guarded, and what others are told of them.
+"""Opens the broker's listeners with their authentication, and determines the advertised addresses and rack.
 
-Others know some of it better than this broker: its rack, and the addresses by which clients outside reach it. In
-Kubernetes the operator learns both from the pod's node and from Services, and writes them into an annotation that the pod
-sees as a file (`placement_file`, ADR 0008): JSON such as
+A broker cannot discover its rack or its external addresses. In Kubernetes, the operator derives them from the pod's node
+and from Services. It writes them to an annotation that is mounted as a JSON file (`placement_file`, ADR 0008):
 
     {"rack": "zone-1", "advertised": {"EXTERNAL": {"host": "203.0.113.7", "port": 31234}}}
 
-Listeners wait for that file a little at start; what it changes later is announced by `follow`, addresses and rack
-together. What it does not name stays as configured. A file that is missing, empty or wrong changes nothing.
+At startup the broker waits briefly for this file. `follow` announces later changes, with addresses and rack in one update.
+Values that the file omits stay as configured. A missing, empty or invalid file changes nothing.
 """
 
 from __future__ import annotations
@@ -48,14 +47,14 @@ _MAX_PORT = 65535
 
 
 class Advertised(NamedTuple):
-    """What others are told: the address of each listener by its name, and the rack, None for none."""
+    """The advertised address of each listener, by name, and the rack if there is one."""
 
     listeners: dict[str, Endpoint]
     rack: str | None
 
 
 class Endpoints:
-    """The open listeners of one broker, which `server` closes."""
+    """The open listeners of one broker. The `Server` closes them."""
 
     def __init__(
         self, config: BrokerConfig, server: Server, placement: PlacementFile, sasl: SaslService | None
@@ -81,11 +80,11 @@ class Endpoints:
         threads: Threads,
         run_blocking: Callable[[Callable[[], object]], Awaitable[object]],
     ) -> Endpoints:
-        """Learn the broker's place, then open every listener; `tasks` follow the users.
+        """Wait for the placement file, then open all listeners. Credentials are refreshed on `tasks`.
 
-        `inter_broker` gets the connections of the listener between brokers; without it they are let in as they come.
-        `objection` is for `SaslService.open`. Raises OSError, with a text for the user: an address in use, users or
-        certificates that cannot be used.
+        `inter_broker` authenticates connections to the inter-broker listener. Without it, they are accepted unchecked.
+        `objection` is passed to `SaslService.open`. Raises OSError with a message for the user if an address is in use,
+        or if users or certificates cannot be loaded.
         """
         placement = PlacementFile(config.placement_file, run_blocking)
         await placement.wait(config.placement_wait_ms / 1000)
@@ -117,13 +116,13 @@ class Endpoints:
         return cls(config, server, placement, sasl)
 
     def advertised(self) -> Advertised:
-        """Return what others are to be told now."""
+        """Return the addresses and rack to advertise now."""
         placement = self._placement.current
         listeners = placement.advertise(self._config.resolve_listeners(), self._server.address)
         return Advertised(listeners, placement.rack or self._config.rack)
 
     def follow(self, tasks: Tasks, announce: Callable[[Advertised], Awaitable[None]]) -> None:
-        """Have `announce` called with whatever the placement file changes, until `tasks` are cancelled."""
+        """Call `announce` whenever the placement file changes, until `tasks` is cancelled."""
 
         async def follow_placement() -> None:
             if await self._placement.check():
@@ -133,7 +132,7 @@ class Endpoints:
             tasks.every(CHECK_INTERVAL_S, follow_placement)
 
     def close(self) -> None:
-        """End the authentication that waits; call it when the connections are closed."""
+        """Cancel pending authentications. Call this after the connections are closed."""
         if self._sasl is not None:
             self._sasl.close()
 
@@ -143,7 +142,7 @@ def _guard_of(listener: ResolvedListener, sasl: SaslService | None) -> Guard | N
 
 
 def _end_sessions(server: Server, listeners: frozenset[str], users: frozenset[str]) -> None:
-    """Close the connections of users that are no more."""
+    """Close the connections of removed users."""
     for connection in server.connections:
         user = connection.principal.removeprefix("User:")
         if connection.listener.name in listeners and user in users:
@@ -152,7 +151,7 @@ def _end_sessions(server: Server, listeners: frozenset[str], users: frozenset[st
 
 @dataclass(frozen=True, slots=True)
 class Placement:
-    """The content of the file. `rack` None and listeners that are missing mean: as configured."""
+    """The contents of the placement file. An omitted rack or listener keeps its configured value."""
 
     rack: str | None = None
     advertised: Mapping[str, Endpoint] = field(default_factory=dict)
@@ -160,7 +159,7 @@ class Placement:
     def advertise(
         self, listeners: Iterable[ResolvedListener], bound: Callable[[str], tuple[str, int]]
     ) -> dict[str, Endpoint]:
-        """Return what others are told of each listener; `bound` says where it listens."""
+        """Return the advertised address of each listener. `bound` returns the address on which a listener listens."""
         configured = {
             one.name: Endpoint(one.advertised_host, one.advertised_port or bound(one.name)[1])
             for one in listeners
@@ -169,7 +168,7 @@ class Placement:
 
 
 def parse_placement(text: str) -> Placement:
-    """Return what the file says. Raises ValueError with a text for the log."""
+    """Parse the placement file. Raises ValueError with a message for the log."""
     try:
         document = json.loads(text)
         rack = document.get("rack")
@@ -188,7 +187,7 @@ def parse_placement(text: str) -> Placement:
 
 
 class PlacementFile:
-    """The newest usable content of the file; `current` is empty until there is one."""
+    """Tracks the latest valid contents of the placement file. `current` is empty until the first successful read."""
 
     def __init__(
         self, path: str | None, run_blocking: Callable[[Callable[[], object]], Awaitable[object]]
@@ -200,7 +199,7 @@ class PlacementFile:
         self.current = Placement()
 
     async def wait(self, timeout_s: float) -> None:
-        """Return once there is a placement, or after the time: an operator that is away must not keep a broker down."""
+        """Wait up to `timeout_s` for a placement. An unavailable operator must not keep a broker from starting."""
         for waited in range(1 + round(timeout_s / _WAIT_INTERVAL_S) if self._path is not None else 0):
             if waited:
                 await asyncio.sleep(_WAIT_INTERVAL_S)
@@ -216,7 +215,7 @@ class PlacementFile:
         text = str(await self._blocking(self._read)).strip()
         if text in ("", self._text):
             return False
-        self._text = text  # also when it cannot be used: it is logged once
+        self._text = text  # even if invalid, so that the error is logged only once
         try:
             self.current = parse_placement(text)
         except ValueError as error:
@@ -231,4 +230,4 @@ class PlacementFile:
             with self._path.open("rb") as file:
                 return file.read(_MAX_FILE_BYTES).decode(errors="replace")
         except OSError:
-            return ""  # not mounted yet, or being replaced: the next look finds it
+            return ""  # not mounted yet, or being replaced; the next check retries

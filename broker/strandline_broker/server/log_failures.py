@@ -1,15 +1,15 @@
-"""Logs that failed while the broker runs, or could not be opened: taken into service, or the end of this process.
+"""Returns failed or unopened logs to service, or stops the process if a log has lost records.
 
-A log that is reopened is cut at its synced end. With `flush: Fsync` nobody was told of more. With `flush: Replicated`
-others may count on the rest: this broker stands for it in the ISR, and could be elected for it. It must not, under a name
-that promises it, so:
+Reopening a log truncates it to its synced end. With `flush: Fsync`, nothing beyond that was reported to other brokers. With
+`flush: Replicated`, this broker may be in the ISR, and be elected, on the strength of the truncated records. It must not
+continue under the same log generation in that case:
 
-    log failed ──▶ ends where it said it would ──▶ reopened, in service
-              └──▶ ends below that ──▶ out of service ──▶ new log generation on disk ──▶ the process ends (exit code 1)
+    log failed ──▶ keeps all reported records ──▶ reopened, in service
+              └──▶ loses some ──▶ out of service ──▶ new log generation on disk ──▶ the process exits with code 1
 
-Its supervisor starts it again, its Lease then names the new generation, and the controller takes the old one out of every
-ISR (design section 3.2). While the generation cannot be recorded the process goes on without that log: it would come back
-under the old name.
+After the supervisor restarts the broker, its Lease announces the new generation, and the controller removes the old one
+from every ISR (design section 3.2). If the new generation cannot be written, the process continues without that log,
+because a restart would reuse the old generation.
 """
 
 from __future__ import annotations
@@ -31,10 +31,10 @@ RETRY_INTERVAL_S = 5.0
 
 
 class LogFailures:
-    """Retries logs that failed. `end` ends this process, and gets the reason; `renew_generation` raises DiskError.
+    """Retries failed logs. `end` stops the process with a reason, and `renew_generation` may raise DiskError.
 
-    `before_retry` lets coordinators give up what they loaded from logs that failed, `after_retry` is told that partitions
-    may be back in service.
+    `before_retry` lets coordinators unload state that came from failed logs. `after_retry` is called when partitions may
+    have returned to service.
     """
 
     def __init__(
@@ -57,13 +57,13 @@ class LogFailures:
         self._retrying = asyncio.Lock()
 
     def start(self, tasks: Tasks) -> None:
-        """Look after failed logs again and again, until `tasks` are cancelled."""
+        """Retry failed logs periodically, until `tasks` is cancelled."""
         tasks.every(RETRY_INTERVAL_S, self.retry)
 
     async def retry(self) -> None:
-        """Look after every log that failed; what was not synced is gone from those that are taken into service again.
+        """Retry every failed or unopened log. A reopened log loses its unsynced records.
 
-        Call it at once when a log has lost something, or when the disk can be written to again.
+        Call this immediately when a log has lost records or the disk has become writable again.
         """
         self._before_retry()
         async with self._retrying:
@@ -82,7 +82,7 @@ class LogFailures:
             self._after_retry()
 
     async def before_stop(self) -> None:
-        """Record what was lost and is not recorded yet: the next start would know nothing of it."""
+        """Renew the log generation for any unrecorded loss, which the next start could not detect."""
         async with self._retrying:
             lost = self._replicas.lost()
             if lost is not None and not self._ended:

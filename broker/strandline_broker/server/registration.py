@@ -1,12 +1,12 @@
-"""How this broker joins the others, and what it tells them of itself: its Lease, from `starting` to its release.
+"""Registers the broker in the cluster and maintains its Lease, from `starting` until its release.
 
-A broker that comes up waits for three things, in this order: what the cluster is now, its own Lease, and in the end
-itself, where nobody needs it yet. While the store is away a broker serves from what it knew last (invariant 3): nothing
-here waits longer for the store than `STALE_AFTER_S` before partitions are served, unless nothing is known at all.
+A starting broker waits for the current cluster state, then for its Lease, and finally for its own preparation unless a
+partition needs it. While the store is unavailable, the broker serves from its saved state (invariant 3). No step therefore
+delays serving by more than `STALE_AFTER_S`, unless there is no saved state.
 
-Afterwards parts of the broker announce their news through its `Registration`: that waits while the store is away, and the
-next renewal carries what was cancelled meanwhile. Once a successor holds the Lease there is nothing left to say:
-`on_lost` was told, and ends this process.
+Other components publish their status through `Registration`. These calls wait while the store is unavailable, and the next
+renewal carries any update that was cancelled. Once a successor holds the Lease, updates are dropped and `on_lost` stops the
+process.
 """
 
 from __future__ import annotations
@@ -43,21 +43,21 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 STALE_AFTER_S: Final = 2.0
-"""How long a start waits for the cluster store when the last known cluster state would do."""
+"""How long startup waits for the cluster store if it can fall back to the saved cluster state."""
 AWAY_AFTER_FAILURES: Final = 16
-"""So many failed lists, some for each kind of object within a quarter of a second, say the same of a store that refuses."""
+"""After this many failed list requests, a few per kind of object, startup treats the store as unavailable."""
 
 RETIRE_AGAIN_S: Final = 1.0
-"""Time until a broker that was about to retire looks again after something was placed on it, or the store went away."""
+"""Delay before retirement is retried because a partition was assigned here or the store was unavailable."""
 LAST_WORDS_S: Final = 2.0
-"""How long a stop waits for the store to take that it has begun, and that it has ended."""
+"""How long shutdown waits for each of its two Lease updates."""
 
 
 async def hear_of_cluster(view: ClusterView, *, knows_cluster: bool) -> None:
-    """Learn what the cluster is now, before any client can ask; `knows_cluster`: the view has its last known state.
+    """Wait for the current cluster state before clients connect. `knows_cluster` means that a saved state is loaded.
 
-    Without a saved state one would tell them that their topics do not exist, and with one who led when it was saved:
-    that is only good enough while the store does not answer.
+    Without any state, the broker would report that topics do not exist. A saved state may have outdated leaders, so it
+    is used only if the store does not respond.
     """
     if not knows_cluster:
         await view.wait_fresh()
@@ -94,10 +94,10 @@ async def hear_of_rules(view: ClusterView) -> None:
 async def take_lease(
     keeper: LeaseKeeper, view: ClusterView, take_roles: Callable[[], Awaitable[None]]
 ) -> None:
-    """Take the Lease, and only then lead and follow; unless the store is away: brokers serve without it (invariant 3).
+    """Acquire the Lease and then apply the roles. If the store is unavailable, apply the roles first (invariant 3).
 
-    A leader would else find the Lease of the last life, take a follower for one that runs, and take it into an ISR that
-    the controller takes it out of a moment later. Returns when both are done. Raises Invalid, and what `take_roles` does.
+    Otherwise a leader could see the previous incarnation's Lease and add this broker to an ISR, from which the controller
+    would remove it again. Returns when both steps are done. Raises Invalid, and the exceptions of `take_roles`.
     """
     acquiring = asyncio.get_running_loop().create_task(keeper.acquire())
     try:
@@ -111,7 +111,7 @@ async def take_lease(
 async def while_nobody_waits(
     preparing: asyncio.Future[None], view: ClusterView, is_awaited: Callable[[], bool]
 ) -> None:
-    """Wait for `preparing`, whatever comes of it, until a change of the view makes `is_awaited` true."""
+    """Wait until `preparing` finishes with any outcome, or until a change of the view makes `is_awaited` true."""
     awaited = asyncio.get_running_loop().create_task(view.wait_until(lambda _: is_awaited()))
     try:
         await asyncio.wait((preparing, awaited), return_when=asyncio.FIRST_COMPLETED)
@@ -135,9 +135,9 @@ class Registration:
         retired: int = 0,
         certificate: str = "",
     ) -> None:
-        """`retired` is the round in which this broker retired as far as it knows; the Lease in the store knows better.
+        """`retired` is the last known round in which this broker retired. The Lease in the store overrides it.
 
-        `certificate` is by what other brokers know this one, empty if it does not encrypt.
+        `certificate` identifies this broker to other brokers, and is empty without inter-broker TLS.
         """
         self._on_lost = on_lost
         self.keeper = LeaseKeeper(
@@ -165,17 +165,17 @@ class Registration:
         )
 
     async def announce_endpoints(self, advertised: Advertised) -> None:
-        """Say where this broker can be reached from now on."""
+        """Publish the advertised addresses and the rack."""
         with contextlib.suppress(LeaseLost):
             await self.keeper.update(listeners=advertised.listeners, rack=advertised.rack)
 
     async def announce_storage(self, writable: bool, *, full: bool = False) -> None:
-        """Say whether this broker can write to its disk, and whether that is for lack of space."""
+        """Publish whether the disk is writable and whether it is full."""
         with contextlib.suppress(LeaseLost):
             await self.keeper.update(writable=writable, full=full)
 
     async def announce_unopened(self, partitions: Iterable[tuple[str, int]]) -> None:
-        """Say which partitions this broker should lead and cannot, because it cannot open their logs."""
+        """Publish the partitions that this broker should lead but whose logs it cannot open."""
         text = format_partitions(partitions)
         if text != self.keeper.lease.unopened:
             with contextlib.suppress(LeaseLost):
@@ -188,10 +188,10 @@ class Registration:
                 await self.keeper.update(stuck_transactions=summary)
 
     async def retire(self, view: ClusterView, replicas: ReplicaManager) -> None:
-        """Retire whenever this broker leaves the cluster and nothing names it any more; runs until cancelled.
+        """Retire whenever this broker is leaving the cluster and has no partitions left. Runs until cancelled.
 
-        Others may have placed something here that the view does not show yet, so a new list is read first. The broker takes
-        no role any more before it says so: the controller may remove whoever has said it.
+        The PartitionSets are listed again first, because the view may miss a recent assignment. The broker stops accepting
+        roles before it announces its retirement, because the controller may then remove it at any time.
         """
         while True:
             await view.wait_until(lambda _: replicas.retirement_round() > 0)
@@ -203,17 +203,17 @@ class Registration:
                 await self.keeper.update(retired=leaving_round)
 
     async def announce_http(self, host: str, port: int) -> None:
-        """Say where the HTTP port is. Raises LeaseLost."""
+        """Publish the address of the HTTP port. Raises LeaseLost."""
         await self.keeper.update(http=Endpoint(host, port))
 
     async def drain(self) -> None:
-        """Say that a stop has begun, if the store takes it in time."""
+        """Mark the Lease as `draining`, if the store responds in time."""
         with contextlib.suppress(LeaseLost, Unavailable, TimeoutError):
             async with asyncio.timeout(LAST_WORDS_S):
                 await self.keeper.set_state(BrokerPhase.DRAINING)
 
     async def release(self) -> None:
-        """Let the Lease go, if the store takes it in time."""
+        """Release the Lease, if the store responds in time."""
         with contextlib.suppress(LeaseLost, Unavailable, TimeoutError):
             async with asyncio.timeout(LAST_WORDS_S):
                 await self.keeper.release()

@@ -1,7 +1,7 @@
-"""How one broker follows others and is followed: replicas, fetchers, the keeper of its ISRs, handing over before a stop.
+"""Assembles a broker's replication: the replica manager, the fetchers, the ISR keeper and the throttles.
 
-`Replication` makes these parts from the configuration and from what the volume remembers, such as ISR changes whose outcome
-was open at the last stop. In the end it waits until others lead what this broker led, as far as they can.
+`Replication` builds them from the configuration and from persisted state, such as ISR changes whose outcome was unknown at
+the last stop. During shutdown it waits until other brokers have taken over this broker's partitions where they can.
 """
 
 from __future__ import annotations
@@ -42,16 +42,16 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-# Followers are few: one session each, and some that a restart left behind.
+# Each follower needs one session, and restarts leave a few stale ones.
 _REPLICA_SESSIONS = 200
 
 
 def is_awaited(view: ClusterCache, own: int) -> bool:
-    """Whether anything waits for a broker while it starts, as far as a view shows.
+    """Return whether the cluster needs this starting broker urgently, according to the view.
 
-    A partition does that cannot be led, or not be written to with `acks=all`, without it. If it has no replicas yet,
-    whoever wants to place the first ones of a new cluster does. A broker that joins an older one takes partitions from
-    others, who would wait for it if it took them before it is prepared.
+    It does if a partition has no leader or rejects `acks=all` without this broker. A broker without replicas is urgent only
+    in a new cluster, whose first replicas wait to be placed. In an existing cluster it would take over partitions from
+    other brokers, which should not happen before it is prepared.
     """
     live = live_brokers(view)
     replicas = [
@@ -66,14 +66,14 @@ def is_awaited(view: ClusterCache, own: int) -> bool:
 
 
 class Throttles(NamedTuple):
-    """What clients limit replication to, in either direction; `server.view_follower` sets the rates."""
+    """The configured replication throttles of both directions. `server.view_follower` sets their rates."""
 
     leader: ReplicationThrottle
     follower: ReplicationThrottle
 
     @classmethod
     def make(cls, broker_id: int, view: ClusterCache) -> Throttles:
-        """Return throttles without a limit that look the throttled replicas up in the view."""
+        """Return unlimited throttles that read the lists of throttled replicas from the view."""
 
         def replicas_of(name: str) -> Callable[[str], str]:
             def look_up(topic: str) -> str:
@@ -89,12 +89,12 @@ class Throttles(NamedTuple):
 
 
 def make_copying(throttles: Throttles, view: ClusterCache) -> Copying:
-    """Return the automatic limits, for what no throttle names."""
+    """Return the adaptive limits for replicas that have no configured throttle."""
 
     def of_follower(partition: Partition, broker_id: int) -> Standing:
         leadership = partition.leadership
         if leadership is None:
-            return Standing.IN_SYNC  # it has just ceased to lead
+            return Standing.IN_SYNC  # this broker has just stopped leading
         return standing(leadership.state, partition.min_isr, broker_id)
 
     def own(partition: Partition, broker_id: int) -> Standing:
@@ -119,7 +119,7 @@ def _make_fetchers(
     rng: random.Random,
     bootstrap: TierBootstrap | None,
 ) -> Fetchers:
-    """Return this broker's fetchers; without `peers` they copy nothing, without `bootstrap` only whole logs."""
+    """Return this broker's fetchers. They need `peers` to fetch at all, and `bootstrap` to read from the bucket."""
     listener = next((one.name for one in config.resolve_listeners() if one.internal), None)
     if config.replica_fetch_min_bytes > 1:
         logger.warning(
@@ -146,7 +146,7 @@ def _make_fetchers(
 
 
 def _load_attempts(disk: Disk) -> Mapping[TopicIdPartition, list[PartitionState]] | None:
-    """Return the ISR changes whose outcome was open at the last stop, None if that cannot be told. Raises DiskError."""
+    """Return the ISR changes that were pending at the last stop, or None if the file is corrupt. Raises DiskError."""
     try:
         return decode_attempts(disk.read_bytes(ATTEMPTS_FILE))
     except FileNotFoundError:
@@ -170,7 +170,7 @@ def _make_replicas(
     open_blocking: Callable[[Callable[[], object]], Awaitable[object]],
     has_bucket: bool,
 ) -> ReplicaManager:
-    """Return this broker's replicas, none open; without `attempts` no epoch is resumed."""
+    """Return the replica manager. If `attempts` is None, no leader epoch is resumed."""
     return ReplicaManager(
         broker_id=config.broker_id,
         incarnation=volume.incarnation,
@@ -191,7 +191,7 @@ def _make_replicas(
 
 
 class Replication:
-    """All that replicates here; made once the volume is open and it is known how others are reached."""
+    """The replication components of one broker. Create it after the volume is open and `peers` is known."""
 
     def __init__(
         self,
@@ -209,11 +209,11 @@ class Replication:
         run_blocking: Callable[[Callable[[], object]], Awaitable[object]],
         open_blocking: Callable[[Callable[[], object]], Awaitable[object]],
     ) -> None:
-        """Without `peers` nothing is copied; without `bootstrap`, that is a bucket, whole logs only. Raises DiskError."""
+        """`peers` is None without an inter-broker listener, and `bootstrap` is None without a bucket. Raises DiskError."""
         self._config = config
         self._view = view
         self._roles_changed = asyncio.Event()
-        # Whom the ISRs were decided with last.
+        # The live brokers at the last role change. If they differ, all ISRs are checked.
         self._live: Mapping[int, BrokerIdentity] = {}
         self.throttles = Throttles.make(config.broker_id, view)
         self.copying = make_copying(self.throttles, view)
@@ -264,7 +264,7 @@ class Replication:
         )
 
     def roles_changed(self, keys: Collection[TopicIdPartition] | None = None) -> None:
-        """Take note that these partitions may have changed their roles; None: any."""
+        """Handle a possible role change of these partitions, or of any if None."""
         self._roles_changed.set()
         live = live_brokers(self._view)
         self.keeper.wake(keys if live == self._live else None)
@@ -276,15 +276,15 @@ class Replication:
         self.keeper.wake([(UUID(bytes=one.topic_id), one.index) for one in found if one is not None])
 
     def is_awaited(self) -> bool:
-        """Whether anything waits for this broker while it starts."""
+        """Return whether the cluster needs this starting broker urgently."""
         return is_awaited(self._view, self._config.broker_id)
 
     async def hand_over(self) -> None:
-        """Wait, while this broker drains, until nothing needs it that could do without; no longer than configured.
+        """Wait, for at most `shutdown_timeout_ms`, until other brokers have taken over from this draining broker.
 
-        Others lead what they could lead, and leaders have taken this broker out of the ISRs that are large enough: until
-        then it goes on copying, so that no `acks=all` request waits for a broker that has stopped. While the store is away
-        neither could happen, and nothing is waited for.
+        Leadership must have moved where possible, and leaders must have removed this broker from the ISRs that can spare
+        it. The broker keeps replicating until then, so that no `acks=all` request waits for a stopped broker. It does not
+        wait while the store is unavailable, because neither change can happen.
         """
         try:
             async with asyncio.timeout(self._config.shutdown_timeout_ms / 1000):
@@ -298,7 +298,7 @@ class Replication:
             )
 
     def _still_needed(self) -> tuple[int, int]:
-        """Return how many partitions somebody else could lead, and how many ISRs could do without this broker."""
+        """Return how many led partitions another broker could lead, and how many ISRs could spare this broker."""
         own = self._config.broker_id
         live = live_brokers(self._view)
         ready = {broker_id for broker_id, broker in live.items() if broker_id != own and not broker.draining}

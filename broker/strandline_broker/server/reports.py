@@ -1,7 +1,7 @@
-"""The figures of a broker as others read them: JSON bodies of the HTTP port, and the answer to DescribeLogDirs.
+"""A broker's statistics: the JSON bodies of the HTTP API and the DescribeLogDirs response.
 
-`/v1/partitions` shows each partition with its rates, `/v1/tiers` the bytes of each topic, on volumes and in the bucket,
-`/v1/storage` how full the disk is. Times are arguments, and only `describe` touches the disk.
+`/v1/partitions` reports each partition with its rates, `/v1/tiers` the size of each topic on volumes and in the bucket,
+and `/v1/storage` the disk usage. Times are arguments, and only `describe` touches the disk.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 _UNKNOWN = -1
 MAX_TOPIC_TROUBLES = 5
-"""Troubles that are told of one topic."""
+"""Maximum number of problems reported per topic."""
 
 _Counts = tuple[int, int, int, int]
 _Sample = tuple[float, dict[Partition, _Counts]]
@@ -52,7 +52,7 @@ async def describe(
         space[:] = disk.total_bytes(), disk.free_bytes()
 
     try:
-        await blocking(measure)  # a disk that hangs must not take the event loop with it
+        await blocking(measure)  # a hanging disk must not block the event loop
     except OSError as error:
         logger.error("%s cannot be described: %s", directory, error)
         return LogDir(directory, ErrorCode.KAFKA_STORAGE_ERROR, _UNKNOWN, _UNKNOWN, ())
@@ -84,13 +84,13 @@ def _counts(partition: Partition) -> _Counts:
 
 
 _SAMPLE_PAUSE_S = 0.002
-"""Between two samples, for each partition."""
+"""Minimum interval between samples, per partition."""
 
 
 class RateSampler:
     """Bytes per second of each partition, over the last one to two sampling intervals.
 
-    `sample` is called at a steady interval; memory is bounded by the partitions that exist.
+    Call `sample` at a fixed interval. Memory use is proportional to the number of partitions.
     """
 
     def __init__(self) -> None:
@@ -98,18 +98,18 @@ class RateSampler:
         self._newer: _Sample | None = None
 
     def sample(self, partitions: Iterable[Partition], now: float) -> None:
-        """Remember the counters, unless they are so many that it is too soon; `now` in seconds of a monotonic clock."""
+        """Record the counters, unless the last sample is too recent for this many partitions. `now` is monotonic."""
         if self._newer is not None and now - self._newer[0] < len(self._newer[1]) * _SAMPLE_PAUSE_S:
             return
         counters = {partition: _counts(partition) for partition in partitions}
         self._older, self._newer = self._newer, (now, counters)
 
     def rates(self, partition: Partition, now: float) -> Rates:
-        """Return what moves; nothing before the first sample."""
+        """Return the partition's rates, which are zero before the first sample."""
         sample = self._older or self._newer
         if sample is None or now <= sample[0]:
             return Rates(0.0, 0.0, 0.0, 0.0)
-        then = sample[1].get(partition, (0, 0, 0, 0))  # the counters of one that was opened since began anew
+        then = sample[1].get(partition, (0, 0, 0, 0))  # a newly opened partition starts at zero
         seconds = now - sample[0]
         return Rates(
             *((count - before) / seconds for count, before in zip(_counts(partition), then, strict=True))
@@ -117,7 +117,7 @@ class RateSampler:
 
 
 class FollowerReport(NamedTuple):
-    """A follower as its leader knows it; offsets and lag in records, -1 before its first fetch in this epoch."""
+    """A follower's progress as seen by its leader. Offset and lag are -1 before its first fetch in this epoch."""
 
     broker_id: int
     log_end: int
@@ -126,7 +126,7 @@ class FollowerReport(NamedTuple):
 
 
 def followers_of(partition: Partition) -> Iterator[FollowerReport]:
-    """Yield the other replicas of a partition that is led here, in the order of its replicas; nobody's otherwise."""
+    """Yield the followers of a partition in replica order, or nothing if this broker does not lead it."""
     leadership = partition.leadership
     if leadership is None:
         return
@@ -147,13 +147,12 @@ def report(
     tiering: Tiering | None = None,
     copying: Copying | None = None,
 ) -> list[dict[str, Any]]:
-    """Return one JSON object per partition, by topic and number.
+    """Return one JSON object per partition, sorted by topic and index.
 
-    Offsets are those of the next record; sizes in bytes; lags in records, -1 for unknown: a follower's behind its leader's
-    high watermark, in `followers` behind the leader's log end. `role` is leader, follower (another broker leads), offline
-    (nobody does) or failed (the log cannot be used, `problem` says why). Only a leader shows ISR and followers, whether its
-    partition is `recovering` (design section 3.3), and, as `tier`, what is in the bucket.
-    `copyLimitBytesPerSecond` is there while a replica that is not in sync copies.
+    End offsets are exclusive, sizes are in bytes, and lags are in offsets or -1 if unknown. A follower's `lag` is relative
+    to the leader's high watermark, and the lags in `followers` are relative to the leader's log end. `role` is leader,
+    follower, offline (no leader) or failed (`problem` gives the reason). Only a leader reports the ISR, the followers,
+    `recovering` (design section 3.3) and `tier`. `copyLimitBytesPerSecond` is present while a replica is catching up.
     """
     rows = []
     for partition in sorted(partitions, key=lambda p: (p.topic, p.index)):
@@ -208,7 +207,7 @@ def _leadership(partition: Partition) -> dict[str, Any]:
 
 
 def _tier(partition: Partition, tiering: Tiering | None) -> dict[str, Any]:
-    """Return what is shown of a tiered partition; bytes and milliseconds, -1 while the manifest is not loaded."""
+    """Return the fields of a tiered partition. Sizes and offsets are -1 until the manifest is loaded."""
     assert partition.tier is not None
     shown: dict[str, Any] = {
         "localLogStartOffset": partition.local_log_start_offset,
@@ -239,10 +238,9 @@ def _role(partition: Partition) -> str:
 
 @dataclass(slots=True)
 class TopicTier:
-    """What of a topic is led here: bytes in the bucket, bytes that are not there yet, and how old these are.
+    """Totals over a topic's led partitions: the bytes in the bucket, and the size and age of the data not yet uploaded.
 
-    They are of `partitions`, and not of those that are `not_loaded`: their part of the bucket is not known yet. The age
-    includes both.
+    The sizes exclude the `not_loaded` partitions, whose manifests are not loaded yet. The age includes them.
     """
 
     partitions: int = 0
@@ -270,7 +268,7 @@ class TopicTier:
         self.unprotected_bytes += figures.unprotected_bytes
 
     def row(self) -> dict[str, Any]:
-        """Return what `/v1/tiers` shows."""
+        """Return the topic's fields for `/v1/tiers`."""
         return {
             "partitions": self.partitions,
             "partitionsNotLoaded": self.not_loaded,
@@ -283,9 +281,9 @@ class TopicTier:
 
 
 class TierReport:
-    """The body of `/v1/tiers`: the bytes of what is led here, by topic; `untiered` has the topics without a bucket.
+    """The body of `/v1/tiers`: the size of the led partitions by topic. `untiered` lists topics that are not tiered.
 
-    The operator sums it up over brokers, so topics are named by their ids: a name may be that of another one meanwhile.
+    The operator sums these reports across brokers. They include topic ids because a name may have been reused meanwhile.
     """
 
     def __init__(
@@ -295,7 +293,7 @@ class TierReport:
         room_bytes: int | None = None,
         hanging: Iterable[HangingTransaction] = (),
     ) -> None:
-        """`room_bytes`: what the volume takes before producers are slowed down, where that is known."""
+        """`room_bytes` is how much the volume can accept before producers are throttled, if known."""
         self._hanging: dict[tuple[str, UUID], list[dict[str, Any]]] = {}
         for one in hanging:
             row = {
@@ -314,7 +312,7 @@ class TierReport:
         self._untiered: dict[tuple[str, UUID], tuple[int, int]] = {}
 
     def add(self, partitions: Iterable[Partition]) -> None:
-        """Count those that are led here."""
+        """Add the partitions that this broker leads."""
         for partition in partitions:
             if not partition.is_leader:
                 continue
@@ -326,7 +324,7 @@ class TierReport:
                 self._tiered.setdefault(key, TopicTier()).add(figures)
 
     def body(self) -> dict[str, Any]:
-        """Return what was counted, topics in order."""
+        """Return the report, with topics sorted by name."""
         untiered: dict[tuple[str, UUID], dict[str, Any]] = {
             key: {"partitions": count, "sizeBytes": size} for key, (count, size) in self._untiered.items()
         }
@@ -350,7 +348,7 @@ def _by_name(rows: dict[tuple[str, UUID], dict[str, Any]]) -> list[dict[str, Any
 
 
 def storage_report(broker_id: int, health: DiskHealth, watch: DiskSpace) -> dict[str, Any]:
-    """Return the body of `/v1/storage`: sizes in bytes, -1 where they are not known; the limit null for none."""
+    """Return the body of `/v1/storage`. Sizes are in bytes or -1 if unknown, and the rate is null if unlimited."""
     pressure = watch.pressure
     return {
         "broker": broker_id,

@@ -1,12 +1,11 @@
-"""Brings a broker in line with the cluster state, again and again: its dynamic settings, the roles of its partitions.
+"""Applies each change of the cluster state to the broker's dynamic settings and partition roles.
 
-A `ViewFollower` is made before the view is fed, so that no change is missed, and run once the first roles are taken.
+Create the `ViewFollower` before the view starts, so that it misses no change, and run it once the first roles are applied.
 
-A cluster state that cannot be kept on this disk is not used, or a restart would know less than this broker has acted on. It
-then only leads no more what others lead, until the disk is writable or so much time has gone that it is worth another try.
+A cluster state that cannot be persisted is not applied, because a restart would load an older state than the broker has
+acted on. Until the disk is writable or a retry is due, the broker only gives up partitions that have a later leader epoch.
 
-`DynamicConfig` has the settings that a running broker takes over when a Kafka client changes them; `cluster.broker_config`
-lists them.
+`DynamicConfig` applies the settings that admin clients can change at runtime, which `cluster.broker_config` lists.
 """
 
 from __future__ import annotations
@@ -57,7 +56,7 @@ class ViewFollower:
         view.on_change(self._on_change)
 
     def look_again(self) -> None:
-        """Have the view looked at although nothing may have changed in it; call it when the disk is writable again."""
+        """Trigger a round even if the view is unchanged. Call this when the disk becomes writable again."""
         self._changed.set()
 
     async def run(self) -> None:
@@ -69,11 +68,11 @@ class ViewFollower:
             try:
                 await self._replicas.reconcile()
             except OSError as error:
-                # The state is not used then; a disk that works again takes it with the next round.
+                # The state was not applied. A later round retries it.
                 logger.error("the cluster state cannot be kept on disk: %s", error)
                 self._storage.write_failed(error)
                 if self._storage.health.writable:
-                    # Too many files are open. That passes, and no disk has to recover before the next attempt.
+                    # Too many files are open. This is transient, so the retry does not wait for the disk to recover.
                     self._replicas.resign_deposed()
                     await asyncio.sleep(DESCRIPTORS_INTERVAL_S)
                 with contextlib.suppress(TimeoutError):
@@ -89,13 +88,13 @@ class ViewFollower:
             await self._changed.wait()
 
     def _on_change(self, change: Change) -> None:
-        # Not for renewals of Leases, of which every broker sees those of all others: they change no role.
+        # Ignore Lease renewals, which are frequent and never change a role.
         if change.substantial:
             self._changed.set()
 
 
 class DynamicConfig:
-    """Applies what `ClusterState.brokerConfigs` says to the parts of one broker; what is not set is as configured."""
+    """Applies `ClusterState.brokerConfigs` to one broker. Settings that are absent keep their configured values."""
 
     def __init__(
         self,
@@ -107,7 +106,7 @@ class DynamicConfig:
         *,
         most_connections: int = INT_MAX,
     ) -> None:
-        """`most_connections` is what the process can bear, whatever clients set."""
+        """`most_connections` is the process's upper limit for `max.connections`."""
         self._most_connections = most_connections
         self._broker_id = config.broker_id
         self._configured = {
@@ -122,7 +121,7 @@ class DynamicConfig:
         self._applied: dict[str, str] = {}
 
     def apply(self, state: ClusterState | None) -> None:
-        """Bring the broker in line with `state`; cheap when nothing changed."""
+        """Apply the settings in `state`. This is cheap if they are unchanged."""
         wanted = for_broker(state, self._broker_id)
         if wanted == self._applied:
             return
@@ -132,7 +131,7 @@ class DynamicConfig:
         connections = min(values["max.connections"], self._most_connections)
         from_one_address = values["max.connections.per.ip"]
         if "max.connections" in wanted and "max.connections.per.ip" not in wanted:
-            # As at the start of a broker: fewer connections must not all go to one client.
+            # As at startup, one address must not be able to use all connections.
             from_one_address = min(from_one_address, max(1, connections // 2))
         self._server.limits = dataclasses.replace(
             self._server.limits,

@@ -1,18 +1,17 @@
-"""What one broker knows of its own volume: whose it is, how its last life ended, and the last known cluster state.
+"""The broker's volume: its identity, how the last incarnation stopped, and the saved cluster state.
 
-The order at start is what makes identity safe (design invariant 8): identity is checked before anything else on the
-volume is touched, logs are recovered before the log generation is decided, and the generation is on disk before anybody
-hears of it. A volume of another cluster or broker is refused; an empty volume gets a new volume id and a new generation,
-whoever asks.
+The startup order keeps the identity safe (design invariant 8). The identity is checked before anything else on the volume
+is touched, logs are recovered before the log generation is decided, and the generation is persisted before it is announced.
+A volume of another cluster or broker is rejected. An empty volume always gets a new volume id and a new generation.
 
-The **log generation** names one history of this volume (design section 3.2). It changes when acknowledged bytes may be
-gone: a new or wiped volume, a log that ends below a recorded synced point, and with `flush: Replicated` any end that was
-neither clean nor provably within the same kernel boot.
+The **log generation** identifies one history of this volume (design section 3.2). It changes when acknowledged records may
+be lost: on a new or wiped volume, when a log ends below its recorded synced offset, and with `flush: Replicated` after an
+unclean stop, unless the kernel has provably not rebooted.
 
 The volume also records its **bucket**, because its logs continue there. A broker does not start without that bucket, nor
 with another one unless the bucket was moved there.
 
-`meta.json` holds the identity: one JSON object, `version` 1, replaced atomically.
+`meta.json` stores the identity as one JSON object with `version` 1, and is replaced atomically.
 """
 
 from __future__ import annotations
@@ -58,7 +57,7 @@ _APPENDED_MIN_BYTES = 1 << 16
 
 
 class Volume:
-    """An opened volume. `resumable_incarnation` is the last one if it ended in a clean stop with this generation."""
+    """An open volume. `resumable_incarnation` is the previous incarnation if it stopped cleanly in this generation."""
 
     __slots__ = (
         "_appended_bytes",
@@ -76,8 +75,8 @@ class Volume:
         self.identity = identity
         self.incarnation = incarnation
         self.resumable_incarnation = resumable
-        # Of the cluster state on the disk: the version that the view had, -1 for none of this start; the size of what was
-        # written whole, and of what was appended since.
+        # The view version in the state file (-1 until this incarnation writes it), the size of the last full snapshot, and
+        # the size of the changes appended since.
         self._saved_version = -1
         self._whole_bytes = self._appended_bytes = 0
         self._cluster = ""
@@ -134,9 +133,9 @@ class Volume:
             replace(self.identity, generation=stored.generation).save(self._disk)
 
     def save_view(self, view: ClusterCache) -> Callable[[], None]:
-        """Return the job that keeps the cluster state as it is now, for a start without the store. It raises DiskError.
+        """Return a job that persists the current cluster state for a start without the store. The job raises DiskError.
 
-        What changed is appended to the file, which is written anew when that would make it more than twice as long.
+        Changes are appended to the file. It is rewritten once the appended changes are larger than the snapshot.
         """
         version, self._cluster = view.version, view.cluster_name
         changes = view.changed_since(self._saved_version) if self._saved_version >= 0 else None
@@ -147,7 +146,9 @@ class Volume:
             appended = self._appended_bytes + len(image)
 
         def save() -> None:
-            self._saved_version = -1  # after a failure nobody knows what the file ends with
+            self._saved_version = (
+                -1
+            )  # after a failure the end of the file is unknown, so it must be rewritten
             if appended:
                 self._append(image)
             else:
@@ -166,7 +167,7 @@ class Volume:
             file.close()
 
     def load_view(self, view: ClusterView) -> bool:
-        """Fill the view with the last known cluster state; return whether there was one. What cannot be read is none."""
+        """Load the saved cluster state into the view. Return False if the file is missing or malformed."""
         try:
             view.from_bytes(self._disk.read_bytes(STATE_FILE))
         except FileNotFoundError:
@@ -177,7 +178,7 @@ class Volume:
         return True
 
     def renew_generation(self, rng: random.Random) -> None:
-        """Give this volume another log generation, for its next start: this life keeps its own. Raises DiskError."""
+        """Persist a new log generation for the next start. This incarnation keeps the old one. Raises DiskError."""
         renewed = replace(self.identity, generation=new_id(rng))
         renewed.save(self._disk)
         logger.warning("this volume lost acknowledged records: log generation %d", renewed.generation)
@@ -185,7 +186,7 @@ class Volume:
     def mark_clean_stop(self) -> None:
         """Record that this incarnation ended in a clean stop, so that the next one may resume its epochs."""
         if self._appended_bytes:
-            # In one piece older versions can read it, too: whichever is started next knows as much as this one.
+            # Older versions cannot read appended changes, so rewrite the file as one snapshot in case of a downgrade.
             kept = ClusterCache(self._cluster)
             kept.from_bytes(self._disk.read_bytes(STATE_FILE))
             self._disk.write_atomic(STATE_FILE, kept.to_bytes())
@@ -229,10 +230,10 @@ async def _check_bucket(identity: Identity, config: BrokerConfig) -> None:
 
 
 def write_incarnation(path: str, incarnation: str) -> None:
-    """Write which life of the broker runs, as `incarnation=<id>`, for a supervisor that sees it end.
+    """Write `incarnation=<id>` to `path` for the supervisor of this process.
 
-    Kubernetes shows the file as the container's termination message: an end is then known to be this life's, though the
-    next one may already hold the Lease. A file that cannot be written costs failover time, nothing else.
+    Kubernetes shows the file as the container's termination message. An exit can then be attributed to this incarnation
+    even if its successor already holds the Lease. A failure to write the file only slows down failover.
     """
     try:
         Path(path).write_text(f"incarnation={incarnation}\n", encoding="ascii")
@@ -241,7 +242,7 @@ def write_incarnation(path: str, incarnation: str) -> None:
 
 
 def _take_clean_stop(disk: Disk, generation: int) -> str | None:
-    """Return the incarnation that ended cleanly, and remove the mark for good before anything is written."""
+    """Return the incarnation that stopped cleanly, if any, and durably remove the marker before any log is written."""
     try:
         mark = orjson.loads(disk.read_bytes(CLEAN_STOP_FILE))
     except FileNotFoundError:
@@ -256,7 +257,7 @@ def _take_clean_stop(disk: Disk, generation: int) -> str | None:
 
 
 async def _cluster_id(store: ClusterStore, cluster: str) -> str:
-    """Return the id that the cluster has for good, whatever became of its Cluster object. Waits until there is one."""
+    """Return the permanent cluster id, which outlives the Cluster object. Waits until the id exists."""
     waited = False
     while True:
         try:
@@ -273,7 +274,7 @@ async def _cluster_id(store: ClusterStore, cluster: str) -> str:
 
 
 def read_boot_id() -> str:
-    """Return an id of this boot of the kernel, empty where there is none."""
+    """Return the id of the current kernel boot, or an empty string if it is unavailable."""
     try:
         return _BOOT_ID.read_text(encoding="ascii").strip()
     except OSError:
@@ -282,10 +283,10 @@ def read_boot_id() -> str:
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """What `meta.json` says.
+    """The contents of `meta.json`.
 
-    `generation` is in [1, 2**53); `boot_id` is the kernel boot of the last start, "" if unknown. `replicated` says
-    whether the last start had `flush: Replicated`. `bucket` and `endpoint_url` are None until a bucket has been used.
+    `generation` is in [1, 2**53). `boot_id` is the kernel boot of the last start, or "" if unknown. `replicated` is
+    whether the last start used `flush: Replicated`. `bucket` and `endpoint_url` are None until a bucket has been used.
     """
 
     cluster_id: str
@@ -345,7 +346,7 @@ class Identity:
 
         `clean`: the last stop was clean. `lost_synced`: a log was recovered below a recorded synced point.
         `replicated`: `flush: Replicated` for this start. It also stands in for the last start's mode, which earlier
-        versions did not record. The caller saves the result before it takes part in anything.
+        versions did not record. The caller must save the result before the broker joins the cluster.
         """
         same_boot = bool(boot_id) and boot_id == self.boot_id
         renewed = replace(self, boot_id=boot_id, replicated=replicated)
@@ -355,7 +356,7 @@ class Identity:
 
 
 def load(disk: Disk) -> Identity | None:
-    """Return what `meta.json` says, None if there is none. Raises IdentityError if it cannot be read."""
+    """Return the identity in `meta.json`, or None if the file is missing. Raises IdentityError if it is invalid."""
     try:
         data = json.loads(disk.read_bytes(META_FILE))
         if data["version"] != VERSION:
