@@ -1,16 +1,16 @@
-# Every target sets up what it needs: Python 3.11+ and make are enough for `run`, `test`, `lint`.
-# What needs more says so in the last column of `make help`.
+# Every target installs its own Python dependencies. `run`, `test` and `lint` need only Python 3.11+ and make. `make help`
+# lists other requirements in brackets.
 
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
-# Brokers, and replicas of every topic, in `conformance` and `foreign`.
+# Number of brokers and replication factor for `conformance` and `foreign`.
 FACTOR ?= 1
-# Made when .venv has the product alone, and when it has the tools for tests, too.
+# Stamp files for a .venv with only the product, and for a .venv that also has the test tools.
 PRODUCT := $(VENV)/.product
 STAMP := $(VENV)/.installed
 
-# Many container images set it. Each of the hundreds of brokers that tests start would then compile its source anew.
+# Many container images set this variable. Every broker that a test starts would then recompile its source.
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
@@ -19,7 +19,7 @@ unexport PYTHONDONTWRITEBYTECODE
 help: ## show this page
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z0-9-]+:.*## / {printf "  %-17s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
-# Install this folder with the extras of $(1). Each package is named when pip comes to it; errors are shown as they are.
+# Install this directory with the extras in $(1). Prints each package's name as pip reaches it, and any errors.
 define install
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "Strandline needs Python 3.11 or newer; set PYTHON=...")'
 	@echo 'making $(VENV) with Strandline and what it needs; the first time takes a minute'
@@ -57,7 +57,7 @@ kind-check:
 kind-down: ## delete the cluster of `make kind` with all its records [docker, kind]
 	@$(PYTHON) -m e2e.kind down
 
-# Tests at a time.
+# Number of parallel test workers.
 WORKERS ?= auto
 # Tests with real processes wait for about half of their time, so two of them share a core.
 WAITING_WORKERS = $(if $(filter auto,$(WORKERS)),$$((2 * $$(nproc))),$(WORKERS))

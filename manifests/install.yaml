@@ -3678,7 +3678,7 @@ data:
 
 ---
 # Source: strandline/templates/rbac.yaml
-# What lies outside of namespaces: nodes have the labels that racks are taken from, and the addresses behind node ports.
+# Cluster-scoped permissions. Nodes provide rack labels and the addresses of node ports.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -3713,7 +3713,7 @@ rules:
 - apiGroups: [strandline.io]
   resources: [users/status]
   verbs: [get, patch]
-- apiGroups: [""] # of its own only: passwords and credentials of users; a dry run tells whether there is any other
+- apiGroups: [""] # for the operator's own credential Secrets; other Secrets are checked for existence with a dry run
   resources: [secrets]
   verbs: [create, get, patch]
 - apiGroups: [strandline.io]
@@ -3779,7 +3779,7 @@ subjects:
     namespace: strandline-system
 ---
 # Source: strandline/templates/rbac.yaml
-# The Lease of the one active operator.
+# Permissions for the operator's leader election Lease.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:

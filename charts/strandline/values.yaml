@@ -4,14 +4,14 @@ image:
   tag: ""
   digest: ""
   pullPolicy: IfNotPresent
-# Names of Secrets in the namespace of each Cluster, and of the operator.
+# Names of image pull Secrets. They must exist in the operator's namespace and in each Cluster's namespace.
 imagePullSecrets: []
 
-# The only namespace whose Clusters are served; empty means all. With a namespace the operator has rights in that one alone
-# (and may read Nodes, for racks and node ports).
+# The only namespace to watch; empty means all. If set, the operator has permissions only in that namespace, plus read
+# access to Nodes for racks and node ports.
 watchNamespace: ""
-# With a watchNamespace: other namespaces whose Users its Clusters may take (spec.allowedNamespaces). The operator has rights on
-# Users and Secrets there.
+# With watchNamespace: other namespaces whose Users may join its Clusters (spec.allowedNamespaces). The operator gets
+# permissions on Users and Secrets there.
 userNamespaces: []
 
 # DNS domain of Services in this Kubernetes cluster.
@@ -42,21 +42,22 @@ brokers:
     requests:
       cpu: 100m
       memory: 256Mi
-  # A NetworkPolicy for each Cluster: only brokers reach the port between brokers, the others as its spec.networkPolicy says.
+  # Create a NetworkPolicy for each Cluster. Only brokers can reach the inter-broker port, and the Cluster's
+  # spec.networkPolicy controls the other ports.
   networkPolicy: true
-  # Whether clients may log in by a password (authentication scram-sha-512). The operator then may read and change Secrets,
-  # and does so with its own. It also reads a listener's CA certificate for Users. Without this value it can only create Secrets.
+  # Allow password authentication (scram-sha-512). This permits the operator to read and update Secrets. It does so for
+  # its own Secrets, and reads a listener's CA certificate for Users. If false, the operator can only create Secrets.
   passwords: true
-  # Labels of nodes that Clusters may take racks from (spec.rack.topologyKey); `*` at the end stands for anything. Their values
-  # are shown to people who may not read nodes.
+  # Node labels that Clusters may use as racks (spec.rack.topologyKey). A trailing `*` matches any suffix. The label
+  # values become visible to users who cannot read Nodes.
   rackKeys: [topology.kubernetes.io/*, kubernetes.io/hostname]
-  # So many Clusters restart brokers at the same time when these values change, or when they follow the operator's version.
+  # How many Clusters restart their brokers concurrently when these values change or when they follow an operator upgrade.
   clustersAtOnce: 1
-  # Give each new volume to the brokers' user by an init container that runs as root: only for storage that ignores fsGroup,
-  # such as hostPath volumes.
+  # Change the owner of each volume with an init container that runs as root. Enable this only for storage that ignores
+  # fsGroup, such as hostPath volumes.
   volumePermissions: false
-  # What a Cluster's spec.pod may request beyond the restricted Pod Security Standard. Each value lets every user who can edit
-  # a Cluster take over a node, or brings that closer. Unset means no.
+  # What a Cluster's spec.pod may request beyond the restricted Pod Security Standard. Each of these values can help any
+  # user who may edit a Cluster to take over a node. All are disabled by default.
   podTemplate:
     allowHostPath: false
     # Also privilege escalation, host ports, unconfined profiles, SELinux types, unsafe sysctls and mount propagation.
@@ -69,13 +70,14 @@ brokers:
 monitoring:
   # A ConfigMap with a dashboard, which Grafana's sidecar finds by its label `grafana_dashboard`.
   dashboard: true
-  # Let the Prometheus Operator scrape operators and brokers, and alert as docs/operations.md describes. Both need its CRDs.
+  # Create a PodMonitor for operators and brokers, and the alerts in docs/operations.md. Both need the Prometheus
+  # Operator.
   podMonitor: false
   alerts: false
-  # More labels for these two, by which your Prometheus selects them, such as `release: kube-prometheus-stack`.
+  # Extra labels by which your Prometheus selects these two objects, such as `release: kube-prometheus-stack`.
   labels: {}
 
-# A Cluster to begin with, in the release's namespace.
+# An optional example Cluster in the release's namespace.
 exampleCluster:
   enabled: false
   name: demo

@@ -1,14 +1,14 @@
-# Clients outside the Kubernetes cluster come by the nodes' own ports. Each broker has a Service of its own and advertises the
-# address of the node on which it runs (ExternalIP where there is one, else InternalIP) with the port that Kubernetes chose:
+# External clients connect through node ports. Each broker has its own Service, and advertises its node's address
+# (ExternalIP, or else InternalIP) with the port that Kubernetes assigned:
 #
 #   kubectl apply -f manifests/examples/external-access.yaml
 #   kubectl get cluster outside -o jsonpath='{.status.listeners[?(@.name=="OUTSIDE")].bootstrap}'
 #
-# Where nodes have no address that clients reach, name one: advertisedHost: broker-%d.example.org (%d is the broker's id).
-# LoadBalancer instead of NodePort gives each broker an address of its own.
+# If clients cannot reach the node addresses, set advertisedHost: broker-%d.example.org (%d is the broker id). Type
+# LoadBalancer gives each broker its own address instead.
 #
-# These listeners ask for no login: whoever reaches their ports may read, write, create and delete topics. Let only those
-# reach them whom you trust, by a firewall, or by spec.networkPolicy where the network enforces it; or add `authentication`.
+# These listeners have no authentication, so any client that reaches them can read, write, create and delete topics. Add
+# `authentication`, or restrict access with a firewall or with spec.networkPolicy if your network enforces it.
 apiVersion: strandline.io/v1alpha1
 kind: Cluster
 metadata:
@@ -16,12 +16,12 @@ metadata:
 spec:
   replicas: 3
   listeners:
-    - name: PLAIN # for clients inside
+    - name: PLAIN # for clients inside the Kubernetes cluster
       port: 9092
     - name: OUTSIDE
       port: 9094
       type: NodePort
-      # A Secret of type kubernetes.io/tls, whose certificate names what is advertised. Without tls all can be read on the way.
+      # A kubernetes.io/tls Secret whose certificate covers the advertised hosts. Without it, traffic is unencrypted.
       # tls:
       #   secretName: outside-tls
 ---

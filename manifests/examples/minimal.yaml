@@ -1,4 +1,4 @@
-# One broker for trying things out: no second copy of anything.
+# A single broker for experiments. Records are not replicated.
 #
 #   kubectl apply -f manifests/examples/minimal.yaml
 apiVersion: strandline.io/v1alpha1

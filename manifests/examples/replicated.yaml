@@ -1,5 +1,5 @@
-# Three brokers in three zones. Every record is on two of them before it is acknowledged (acks=all), so that one may fail
-# at any time. `kubectl apply -f manifests/examples/replicated.yaml`
+# Three brokers in three zones. With acks=all, each record is on at least two brokers before it is acknowledged, so one
+# broker can fail at any time. `kubectl apply -f manifests/examples/replicated.yaml`
 apiVersion: strandline.io/v1alpha1
 kind: Cluster
 metadata:
@@ -10,7 +10,7 @@ spec:
     topologyKey: topology.kubernetes.io/zone # replicas are spread over its values
   storage:
     size: 100Gi
-    # className: fast                # unset: the default class; choose one that may grow (allowVolumeExpansion)
+    # className: fast                # unset means the default class; choose one with allowVolumeExpansion
   kafkaAdmin: CreatedByKafka # Kafka clients may change only the topics that they created themselves
   config:
     min.insync.replicas: "2"
@@ -27,7 +27,7 @@ spec:
   config:
     retention.ms: 7d
 ---
-# One record per key for ever: the newest.
+# A compacted topic keeps the latest record of each key forever.
 apiVersion: strandline.io/v1alpha1
 kind: Topic
 metadata:

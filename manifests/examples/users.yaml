@@ -1,4 +1,4 @@
-# A cluster that asks for a password, a topic, and a user who may read and write it. What a client needs is in the Secret
+# A cluster with password authentication, a topic, and a user who may read and write it. The client settings are in the Secret
 # `checkout`: kubectl get secret checkout -o jsonpath='{.data.client\.properties}' | base64 -d
 apiVersion: strandline.io/v1alpha1
 kind: Cluster
@@ -29,7 +29,7 @@ spec:
     name: guarded
   authentication:
     type: scram-sha-512
-  authorization: # obeyed where the Cluster has an authorization, too
+  authorization: # enforced only if the Cluster has spec.authorization
     type: simple
     acls:
       - resource: {type: topic, name: purchases}

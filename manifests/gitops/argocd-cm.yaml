@@ -1,12 +1,12 @@
-# Teaches Argo CD when Clusters, Topics and Users are healthy; without it a sync is done when they are merely applied.
+# Argo CD health checks for Clusters, Topics and Users. Without them, a sync completes as soon as they are applied.
 #
 #   kubectl patch configmap argocd-cm --namespace argocd --type merge --patch-file manifests/gitops/argocd-cm.yaml
 #
-# The text is health.lua, three times. Argo CD reads it within seconds, without a restart.
+# Each check is a copy of health.lua. Argo CD loads the change within seconds, without a restart.
 data:
   resource.customizations.health.strandline.io_Cluster: |
-    -- Health of Clusters, Topics and Users for Argo CD: from the conditions that the operator writes.
-    -- Argo CD runs it with the resource in `obj` (Lua 5.1 without libraries but string, table, math).
+    -- Argo CD health check for Clusters, Topics and Users, based on their status conditions.
+    -- Argo CD passes the resource as `obj` (Lua 5.1 with only the string, table and math libraries).
     local health = {status = "Progressing", message = "waiting for the operator"}
     local status = obj.status
     if obj.metadata.deletionTimestamp ~= nil then
@@ -22,11 +22,11 @@ data:
     end
     local ready, reconciling, stalled = found["Ready"], found["Reconciling"], found["Stalled"]
     if stalled ~= nil and stalled.status == "True" then
-      -- It stays so until somebody changes something.
+      -- This state persists until a user intervenes.
       health.status = "Degraded"
       health.message = stalled.message
     elseif ready ~= nil and ready.status == "True" then
-      -- Also while brokers restart one by one or partitions move: clients are served.
+      -- Clients are also served during rolling restarts and partition moves.
       health.status = "Healthy"
       health.message = ready.message
     elseif ready ~= nil and ready.status == "False" and (reconciling == nil or reconciling.status ~= "True") then
@@ -37,8 +37,8 @@ data:
     end
     return health
   resource.customizations.health.strandline.io_Topic: |
-    -- Health of Clusters, Topics and Users for Argo CD: from the conditions that the operator writes.
-    -- Argo CD runs it with the resource in `obj` (Lua 5.1 without libraries but string, table, math).
+    -- Argo CD health check for Clusters, Topics and Users, based on their status conditions.
+    -- Argo CD passes the resource as `obj` (Lua 5.1 with only the string, table and math libraries).
     local health = {status = "Progressing", message = "waiting for the operator"}
     local status = obj.status
     if obj.metadata.deletionTimestamp ~= nil then
@@ -54,11 +54,11 @@ data:
     end
     local ready, reconciling, stalled = found["Ready"], found["Reconciling"], found["Stalled"]
     if stalled ~= nil and stalled.status == "True" then
-      -- It stays so until somebody changes something.
+      -- This state persists until a user intervenes.
       health.status = "Degraded"
       health.message = stalled.message
     elseif ready ~= nil and ready.status == "True" then
-      -- Also while brokers restart one by one or partitions move: clients are served.
+      -- Clients are also served during rolling restarts and partition moves.
       health.status = "Healthy"
       health.message = ready.message
     elseif ready ~= nil and ready.status == "False" and (reconciling == nil or reconciling.status ~= "True") then
@@ -69,8 +69,8 @@ data:
     end
     return health
   resource.customizations.health.strandline.io_User: |
-    -- Health of Clusters, Topics and Users for Argo CD: from the conditions that the operator writes.
-    -- Argo CD runs it with the resource in `obj` (Lua 5.1 without libraries but string, table, math).
+    -- Argo CD health check for Clusters, Topics and Users, based on their status conditions.
+    -- Argo CD passes the resource as `obj` (Lua 5.1 with only the string, table and math libraries).
     local health = {status = "Progressing", message = "waiting for the operator"}
     local status = obj.status
     if obj.metadata.deletionTimestamp ~= nil then
@@ -86,11 +86,11 @@ data:
     end
     local ready, reconciling, stalled = found["Ready"], found["Reconciling"], found["Stalled"]
     if stalled ~= nil and stalled.status == "True" then
-      -- It stays so until somebody changes something.
+      -- This state persists until a user intervenes.
       health.status = "Degraded"
       health.message = stalled.message
     elseif ready ~= nil and ready.status == "True" then
-      -- Also while brokers restart one by one or partitions move: clients are served.
+      -- Clients are also served during rolling restarts and partition moves.
       health.status = "Healthy"
       health.message = ready.message
     elseif ready ~= nil and ready.status == "False" and (reconciling == nil or reconciling.status ~= "True") then

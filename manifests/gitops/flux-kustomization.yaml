@@ -1,7 +1,7 @@
-# Flux reads Ready, Reconciling, Stalled and observedGeneration by itself: `wait: true` is all that is needed.
+# Flux understands Ready, Reconciling, Stalled and observedGeneration, so `wait: true` is sufficient.
 #
-# Then a change is done when every broker runs it, because Reconciling holds during a rolling update. `healthCheckExprs`
-# (Flux 2.5 or newer) call a Cluster healthy as soon as clients are served; without them leave the last part out.
+# A change then completes when every broker runs it, because Reconciling is true during a rolling update. The optional
+# `healthCheckExprs` (Flux 2.5 or newer) report a Cluster as healthy as soon as it serves clients.
 apiVersion: kustomize.toolkit.fluxcd.io/v1
 kind: Kustomization
 metadata:
@@ -10,7 +10,7 @@ metadata:
 spec:
   interval: 10m
   timeout: 15m
-  prune: true # volumes and partitions are marked against it; a pruned Topic keeps its records (deletionPolicy: Retain)
+  prune: true # volumes and partitions are exempt; a pruned Topic keeps its records (deletionPolicy: Retain)
   wait: true
   path: ./kafka
   targetNamespace: shop

@@ -1,5 +1,5 @@
--- Health of Clusters, Topics and Users for Argo CD: from the conditions that the operator writes.
--- Argo CD runs it with the resource in `obj` (Lua 5.1 without libraries but string, table, math).
+-- Argo CD health check for Clusters, Topics and Users, based on their status conditions.
+-- Argo CD passes the resource as `obj` (Lua 5.1 with only the string, table and math libraries).
 local health = {status = "Progressing", message = "waiting for the operator"}
 local status = obj.status
 if obj.metadata.deletionTimestamp ~= nil then
@@ -15,11 +15,11 @@ for _, condition in ipairs(status.conditions) do
 end
 local ready, reconciling, stalled = found["Ready"], found["Reconciling"], found["Stalled"]
 if stalled ~= nil and stalled.status == "True" then
-  -- It stays so until somebody changes something.
+  -- This state persists until a user intervenes.
   health.status = "Degraded"
   health.message = stalled.message
 elseif ready ~= nil and ready.status == "True" then
-  -- Also while brokers restart one by one or partitions move: clients are served.
+  -- Clients are also served during rolling restarts and partition moves.
   health.status = "Healthy"
   health.message = ready.message
 elseif ready ~= nil and ready.status == "False" and (reconciling == nil or reconciling.status ~= "True") then

@@ -1,4 +1,4 @@
-# Alert rules for Prometheus: `rule_files` takes this file as it is, and the chart makes a PrometheusRule of it.
+# Prometheus alert rules. Use this file directly in `rule_files`, or let the chart wrap it in a PrometheusRule.
 groups:
   - name: strandline
     rules:

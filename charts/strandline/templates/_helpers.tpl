@@ -40,7 +40,7 @@ podAntiAffinity:
     {{- end }}
 {{- end }}
 
-{{/* What the operator does for Users, in whichever namespace they are. */}}
+{{/* The operator's permissions for Users, in any namespace that has them. */}}
 {{- define "strandline.userRules" -}}
 - apiGroups: [strandline.io]
   resources: [users]
@@ -48,13 +48,13 @@ podAntiAffinity:
 - apiGroups: [strandline.io]
   resources: [users/status]
   verbs: [get, patch]
-- apiGroups: [""] # of its own only: passwords and credentials of users; a dry run tells whether there is any other
+- apiGroups: [""] # for the operator's own credential Secrets; other Secrets are checked for existence with a dry run
   resources: [secrets]
   verbs: [create{{ if dig "passwords" true (.Values.brokers | default dict) }}, get, patch{{ end }}]
 {{- end }}
 
-{{/* What the operator may do in the namespaces whose Clusters it serves. What brokers may do is among it: nobody can grant
-what he has not. */}}
+{{/* The operator's permissions in the namespaces that it watches. They include the brokers' permissions, because RBAC lets
+a subject grant only the permissions that it holds. */}}
 {{- define "strandline.namespaceRules" -}}
 - apiGroups: [strandline.io]
   resources: [clusters]

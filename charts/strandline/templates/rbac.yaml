@@ -35,7 +35,7 @@ subjects:
 {{- end }}
 {{- if .Values.watchNamespace }}
 {{- range .Values.userNamespaces }}
-# For Users beside their applications, of Clusters that allow it.
+# Permissions for Users in application namespaces.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -62,7 +62,7 @@ subjects:
 ---
 {{- end }}
 {{- end }}
-# What lies outside of namespaces: nodes have the labels that racks are taken from, and the addresses behind node ports.
+# Cluster-scoped permissions. Nodes provide rack labels and the addresses of node ports.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -99,7 +99,7 @@ subjects:
     name: {{ $name }}
     namespace: {{ .Release.Namespace }}
 ---
-# The Lease of the one active operator.
+# Permissions for the operator's leader election Lease.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:

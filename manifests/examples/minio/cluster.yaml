@@ -5,10 +5,10 @@ metadata:
 spec:
   replicas: 3
   storage:
-    size: 10Gi # what is not in the bucket yet, and what is read most
+    size: 10Gi # holds recent records and those that are not uploaded yet
   tiering:
     bucket: records
-    endpointUrl: http://s3:9000 # leave it out for AWS
+    endpointUrl: http://s3:9000 # omit for AWS
     region: us-east-1
     credentialsSecret:
       name: records-credentials
@@ -23,8 +23,8 @@ spec:
   partitions: 6
   replicas: 3
   config:
-    retention.ms: "-1" # for ever, in the bucket
+    retention.ms: "-1" # keep records in the bucket forever
     local.retention.ms: "86400000" # a day on the brokers' volumes
-    # For trying it out: a segment goes to the bucket when it is a minute old. Leave it out, and it does when it is full, or
-    # ten minutes old: fewer and larger objects cost less.
+    # For this demo, segments are uploaded after one minute. By default they are uploaded when full or after ten minutes,
+    # because fewer and larger objects cost less.
     segment.ms: "60000"

@@ -5,11 +5,11 @@
 #     --from-literal AWS_ACCESS_KEY_ID=strandline --from-literal AWS_SECRET_ACCESS_KEY="$(openssl rand -hex 20)"
 #   kubectl apply --namespace minio-example -k manifests/examples/minio
 #
-# Server and brokers share that Secret, and wait for it. Records that you write to the topic `history` are in the bucket after
-# about a minute: STORED of `kubectl get topics --watch --namespace minio-example` grows.
+# The S3 server and the brokers share that Secret and wait for it. Records in the topic `history` reach the bucket after
+# about a minute. Watch the STORED column of `kubectl get topics --watch --namespace minio-example`.
 #
-# Any S3-compatible server does. For one that exists already, apply cluster.yaml alone, with its bucket, endpointUrl, region
-# and a Secret of your own.
+# Any S3-compatible server works. To use an existing one, apply only cluster.yaml, with your own bucket, endpointUrl,
+# region and Secret.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -1,4 +1,4 @@
-# One S3 server with one volume: enough to try things out, and lost with its volume. Its Secret is made by hand, see
+# A single S3 server for experiments. Its data is lost if its volume is lost. Create its Secret as described in
 # kustomization.yaml.
 apiVersion: v1
 kind: Service
@@ -74,7 +74,7 @@ spec:
           requests:
             storage: 20Gi
 ---
-# Makes the bucket, with the client that is in the server's image.
+# Creates the bucket with the client in the server's image.
 apiVersion: batch/v1
 kind: Job
 metadata:

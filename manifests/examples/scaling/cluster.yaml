@@ -1,18 +1,18 @@
-# Five brokers on three machines: one core serves a broker's requests, so several of them use a large machine.
+# Five brokers on three nodes. A broker serves requests on one core, so a large node can run several brokers.
 #
 #   kubectl apply -f manifests/examples/scaling/cluster.yaml
 #   kubectl scale cluster growing --replicas=3         # empties brokers 3 and 4, then removes them
-#   kubectl describe cluster growing                   # says what moves, and what it waits for
+#   kubectl describe cluster growing                   # shows progress and what it is waiting for
 #
-# No two copies of a partition share a machine as long as there are others.
+# Replicas of a partition are placed on different nodes where possible.
 apiVersion: strandline.io/v1alpha1
 kind: Cluster
 metadata:
   name: growing
 spec:
-  replicas: 5 # leave it out where an autoscaler writes it
-  podSpread: Preferred # Required: a broker waits for a machine rather than crowd one
-  rebalance: Automatic # Manual: new brokers get nothing that exists, until a Rebalance says so
+  replicas: 5 # omit if an autoscaler manages it
+  podSpread: Preferred # with Required, a pod stays pending rather than making the nodes uneven
+  rebalance: Automatic # with Manual, existing partitions move to new brokers only through a Rebalance
   storage:
     size: 10Gi
   config:

@@ -1,9 +1,9 @@
-# What would fewer brokers mean? This moves nothing; its status has the plan:
+# Previews a scale-down without moving anything. The plan appears in the status:
 #
 #   kubectl apply -f manifests/examples/scaling/preview.yaml
 #   kubectl get rebalance without-3-and-4 --output wide
 #
-# `mode: Run` carries the plan out. The brokers stay: only the Cluster's `replicas` removes them.
+# `mode: Run` executes the plan. The brokers keep running until you lower the Cluster's `replicas`.
 apiVersion: strandline.io/v1alpha1
 kind: Rebalance
 metadata:

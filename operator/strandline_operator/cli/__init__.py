@@ -1,7 +1,7 @@
-"""The `strandline` command: the composition root, which alone may import everything.
+"""The `strandline` command. It is the composition root, so it may import every other package.
 
-Each command lives in a module of its own that is imported when it is called: `strandline broker` must not pay for what
-only `strandline dev` needs. Exit codes: 0 done, 1 failed with a message on standard error, 2 wrong usage.
+Each command's module is imported on first use, so that `strandline broker` does not load the dependencies of
+`strandline dev`. Exit codes: 0 for success, 1 for a failure with a message on standard error, 2 for a usage error.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ import click
 
 from strandline_operator.cli.words import LazyCommands
 
-# Command -> (module below this package that has a function of the command's name, help for the overview). Those without
-# help are there for habits that other tools form.
+# Command name -> (module that defines a function of that name, summary for `--help`). Commands without a summary are
+# hidden aliases for users of other tools.
 COMMANDS = {
     "dev": ("dev.command", "Run a cluster on this machine, without Kubernetes."),
     "broker": ("broker", "Run one broker."),
@@ -59,7 +59,7 @@ class _Root(LazyCommands):
         except click.ClickException as error:
             from strandline_operator.cli.output import safe
 
-            # Names and messages of others may be in it.
+            # The message may contain untrusted names and broker messages.
             error.message = safe(error.message)  # type: ignore[misc]
             raise
 

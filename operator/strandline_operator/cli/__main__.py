@@ -1,4 +1,4 @@
-"""`python -m strandline_operator.cli`: how the supervisor starts its brokers."""
+"""Entry point for `python -m strandline_operator.cli`, which the supervisor uses to start brokers."""
 
 from __future__ import annotations
 

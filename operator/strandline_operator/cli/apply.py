@@ -1,17 +1,16 @@
-"""Manifests into the store of a `strandline dev` cluster, by `strandline apply` or from a folder that `dev` follows.
+"""Writes manifests to the store of a `strandline dev` cluster, on request or by watching a directory.
 
-`apply_plan` decides what each manifest changes. `strandline diff` shows that, and `strandline apply` writes it only when
-every manifest is accepted.
+`apply_plan` decides what each manifest changes. `strandline diff` prints the changes, and `strandline apply` writes
+them only if every manifest is accepted.
 
-`FolderSync` applies a folder and follows it (`strandline dev --manifests`): GitOps without Kubernetes. It looks at
-files every second, at those of a large folder less often, and reads again only what changed in size or time. What
-cannot be parsed or is refused is reported once and changes nothing.
+`FolderSync` implements `strandline dev --manifests`, which is GitOps without Kubernetes. It polls the directory every
+second (less often if the directory is large) and rereads only changed files. An invalid or rejected manifest is
+reported once and changes nothing.
 
-Pruning: when this process saw an object in the folder and it is gone in two looks in a row, the object is deleted, as
-Argo CD or Flux with pruning would; its deletionPolicy decides about the records. Four things never delete: a folder
-that is away, a folder with a file that cannot be read or parsed (what it holds is unknown), a file that is there but
-holds nothing, and files that vanished while nobody looked (a later start only reports such objects: absence is no
-order to delete).
+Like Argo CD and Flux, it prunes: an object that this process has applied is deleted after it is missing in two
+consecutive polls. The object's deletionPolicy decides what happens to the records. Nothing is pruned if the directory
+is missing, if any file is unreadable or invalid, or if the object's file exists but is empty. Files that were removed
+while the process was not running are only reported.
 """
 
 from __future__ import annotations
@@ -52,23 +51,22 @@ from strandline_operator.validation.schema import ManifestError, Problem
 _REPLICAS = "replicas"
 
 POLL_INTERVAL_S = 1.0
-# Between two looks, so many times as long as one takes.
+# The pause between polls is at least this multiple of the time that a poll takes.
 REST_FACTOR = 20
 LOOKS_BEFORE_PRUNING = 2
 # Kind and name of an object.
 Key = tuple[str, str]
 Planned = tuple[Document, ObjectChange]
-# Name, time, size and inode of each file of a folder.
+# Path, modification time, size and inode of each file in a directory.
 Signature = tuple[tuple[str, int, int, int], ...]
 
-# Manifests that are applied together.
+# Number of manifests that are written concurrently.
 _AT_ONCE = 64
-# Instead of a file: standard input.
 _STDIN = "-"
 
 
 def _manifest_options(command: Callable[..., None]) -> Callable[..., None]:
-    """Add the options that say what is applied, and to which cluster."""
+    """Add the options that select the manifests and the cluster."""
     for option in (
         click.argument("others", nargs=-1, metavar=""),
         click.option(
@@ -100,7 +98,7 @@ def _manifest_options(command: Callable[..., None]) -> Callable[..., None]:
     is_flag=False,
     flag_value="server",
     default="none",
-    # The words that kubectl takes.
+    # The same values as in kubectl.
     type=click.Choice(["none", "server", "client"]),
     metavar="",
     help="Say what would be done, and do nothing.",
@@ -127,11 +125,11 @@ def diff(names: Sequence[str], data_dir: Path, others: Sequence[str], force: boo
 
 
 def _documents(names: Sequence[str], others: Sequence[str]) -> list[Document]:
-    """Return all manifests of files and folders. Raises ClickException if any is invalid, or there is none."""
+    """Load the manifests of files and directories. Raises ClickException if any is invalid or there are none."""
     if others or not names:
         wanted = " ".join(f"-f {name}" for name in (*names, *others)[:3]) or "-f FILE"
         raise click.UsageError(f"each file needs its own -f, as in {wanted}; or name their folder")
-    # Each once, as `-f . -f orders.yaml` means it.
+    # Arguments may repeat or overlap, as in `-f . -f orders.yaml`.
     content = combined([_load(name) for name in dict.fromkeys(names)])
     if content.problems:
         raise click.ClickException("\n".join(map(str, content.problems)))
@@ -156,7 +154,7 @@ def _load(name: str) -> FolderContent:
 
 
 async def _show_changes(data_dir: Path, documents: Sequence[Document], *, force: bool) -> bool:
-    """Print what would change; say whether anything would."""
+    """Print the changes, and return whether there are any."""
     async with open_store(data_dir) as store:
         planner = await ApplyPlanner.read(store, documents, force=force)
         planned, rejections = await _plan_checked(planner, documents)
@@ -228,7 +226,7 @@ async def _plan_each(planner: ApplyPlanner, documents: Sequence[Document]) -> tu
 async def _write_each(
     planner: ApplyPlanner, planned: Sequence[Planned]
 ) -> AsyncIterator[tuple[Document, ObjectChange | ManifestError | StoreError]]:
-    """Yield the result of each change, in order. Several are written at once, so that they share a sync of the disk."""
+    """Yield the result of each change, in order. Changes are written concurrently, so that they share an fsync."""
 
     async def write(document: Document, change: ObjectChange) -> ObjectChange | ManifestError | StoreError:
         try:
@@ -263,11 +261,11 @@ async def _followed_file(store: SqliteStore, document: Document) -> str:
 
 
 class FolderSync:
-    """Brings the store in line with one folder. `say` gets one line per event.
+    """Keeps the store in sync with a directory of manifests, and reports each event as a line of text.
 
-    The number of brokers that a Cluster's manifest has is applied when it changes; at the first look, too, unless
-    `keep_replicas`: then the command line has another. `config` are the command line's defaults for topics, which take
-    precedence over those of a Cluster's manifest.
+    A Cluster manifest's `replicas` is applied on the first poll and whenever it changes. `keep_replicas` skips it on
+    the first poll, because the command line has set the number. `config` has the command line's topic defaults, which
+    override those of the manifest.
     """
 
     def __init__(
@@ -287,23 +285,23 @@ class FolderSync:
         self._signature: Signature | None = None
         self._known: Known = {}
         self._look_s = 0.0
-        # What was applied from here, to see changes.
+        # The last applied version of each object, for detecting changes.
         self._applied: dict[Key, Document] = {}
         self._missing: dict[Key, int] = {}
         self._said: set[str] = set()
 
     async def follow(self) -> None:
-        """Look again every second until cancelled."""
+        """Poll the directory until cancelled."""
         while True:
             await asyncio.sleep(max(POLL_INTERVAL_S, REST_FACTOR * self._look_s))
             try:
                 await self.sync()
             except StoreError as error:
                 self._say_once(f"the cluster store is away: {error}")
-                self._signature = None  # whatever was missed is applied later
+                self._signature = None  # Forces a full sync on the next poll.
 
     async def sync(self) -> list[str]:
-        """Look once. Returns the names of the Topics that are in the store and declared in the folder."""
+        """Poll once. Returns the names of the Topics that are declared in the directory and exist in the store."""
         begun = time.monotonic()
         signature = await asyncio.to_thread(_signature_of, self._path)
         self._look_s = time.monotonic() - begun
@@ -312,11 +310,11 @@ class FolderSync:
             return []
         if signature == self._signature and not self._missing:
             return []
-        # In a thread, for the controller must not wait for thousands of files.
+        # Parsing thousands of files would block the controller, which shares this event loop.
         try:
             content = await asyncio.to_thread(load_path, self._path, self._known)
         except FileNotFoundError:
-            return []  # it went away just now
+            return []  # The directory was removed during this poll.
         if self._signature is None:
             for line in content.skipped():
                 self._say(line)
@@ -359,7 +357,7 @@ class FolderSync:
         for document, change in planned:
             for warning in change.warnings:
                 self._say(f"warning: {_label(document)}: {warning}")
-            # The manifest is applied all the same, as on Kubernetes, because it may also enable authorization.
+            # As on Kubernetes, the manifest is still applied, because it may also enable authorization.
             if problem := planner.scale_down_problem(change):
                 self._say(f"warning: {_label(document)}: no broker is removed yet, because {problem}")
         async for document, result in _write_each(planner, planned):
@@ -371,7 +369,7 @@ class FolderSync:
                 yield document, result
 
     def _marked(self, document: Document) -> Document:
-        """Return a document as it is to be applied."""
+        """Return the document with its source annotation and the command line's overrides."""
         marked = _with_source(document)
         if document.key[0] == CLUSTER and self._config:
             spec = marked.object["spec"]
@@ -430,7 +428,7 @@ class FolderSync:
 
 
 def _with_source(document: Document) -> Document:
-    """Return the document with a note of where it came from, by which a later start knows it."""
+    """Annotate the document with its file name, so that a later start can recognize the object."""
     metadata = document.object["metadata"]
     annotations = {**(metadata.get("annotations") or {}), ANNOTATION_SOURCE: document.file}
     return replace(document, object={**document.object, "metadata": {**metadata, "annotations": annotations}})
@@ -441,7 +439,7 @@ def _topic_names(content: FolderContent) -> set[str]:
 
 
 async def _delete(store: SqliteStore, kind: str, name: str, *, still_declared: Container[str]) -> bool:
-    """Delete an object. A Topic that was only renamed keeps its records: `still_declared` has the folder's topic names."""
+    """Delete an object. If its topic is in `still_declared`, the Topic was only renamed and the records are kept."""
     try:
         obj = await store.get(kind, name)
         uid = obj["metadata"]["uid"]
@@ -455,14 +453,14 @@ async def _delete(store: SqliteStore, kind: str, name: str, *, still_declared: C
 
 
 def _signature_of(path: Path) -> Signature | None:
-    """Return what tells whether anything changed, or None when the folder is away."""
+    """Return a value that changes when any manifest file changes, or None if the directory is missing."""
     if not path.is_dir():
         return None
     found = []
     try:
         files = manifest_files(path)
     except ManifestError as error:
-        return ((str(error), 0, 0, 0),)  # `load_path` says the same
+        return ((str(error), 0, 0, 0),)  # `load_path` reports this error.
     except FileNotFoundError:
         return None
     for file in files:

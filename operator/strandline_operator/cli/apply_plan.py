@@ -52,7 +52,7 @@ _CHANGED = (AlreadyExists, Conflict, NotFound)
 
 
 class Applied(StrEnum):
-    """What became of an object."""
+    """The outcome of applying a manifest."""
 
     CREATED = "created"
     CONFIGURED = "configured"
@@ -60,7 +60,7 @@ class Applied(StrEnum):
 
 
 def localize(manifest: Object, cluster: str) -> Object:
-    """Return the manifest as it is stored here: for the one Cluster that there is, by its name."""
+    """Return the manifest without a namespace, and with the name of the store's only Cluster."""
     local = copy.deepcopy(manifest)
     local["metadata"].pop("namespace", None)
     if local["kind"] == CLUSTER:
@@ -72,9 +72,9 @@ def localize(manifest: Object, cluster: str) -> Object:
 
 @dataclass(frozen=True, slots=True)
 class ObjectChange:
-    """What a manifest makes of an object. `old` is None where there is none yet.
+    """The change that a manifest makes to an object. `old` is None if the object does not exist yet.
 
-    `warnings` say what the change gives up, and are shown before it is made.
+    `warnings` describe the data or protection that the change removes. They are printed before the change is written.
     """
 
     old: Object | None
@@ -84,13 +84,13 @@ class ObjectChange:
 
     @property
     def outcome(self) -> Applied:
-        """What becomes of the object."""
+        """Whether the object is created, configured or unchanged."""
         if self.old is None:
             return Applied.CREATED
         return Applied.CONFIGURED if self.operations else Applied.UNCHANGED
 
     def lines(self) -> list[str]:
-        """Return each field that changes, as it was and as it will be."""
+        """Return a diff with the old and new value of each changed field."""
         name = f"{self.new['kind'].lower()}/{self.new['metadata']['name']}"
         before, after = _fields(self.old or {}), _fields(self.new)
         lines = ["--- /dev/null" if self.old is None else f"--- {name}", f"+++ {name}"]
@@ -105,7 +105,7 @@ class ObjectChange:
 
 
 def _fields(obj: Object) -> dict[str, str]:
-    """Return the fields that manifests have, by path, with their values as JSON."""
+    """Flatten spec, labels and annotations into a map from field path to JSON value."""
     found: dict[str, str] = {}
     metadata = obj.get("metadata") or {}
     waiting: list[tuple[str, Any]] = [("spec", obj.get("spec"))]
@@ -157,7 +157,7 @@ class ApplyPlanner:
             raise ManifestError([problem.at(document.file) for problem in error.problems]) from None
 
     async def write(self, document: Document, planned: ObjectChange) -> ObjectChange:
-        """Make a planned change; plan it again if the object has changed since. Raises as `plan` does."""
+        """Write a planned change, and plan it again if the object has changed meanwhile. Raises the errors of `plan`."""
         unused = [planned]
 
         async def attempt() -> ObjectChange:
@@ -286,7 +286,7 @@ def _change(old: Object | None, wanted: Object) -> ObjectChange:
 
 
 def _difference(old: Object, wanted: Object) -> list[Operation]:
-    """Return the patch: spec as declared; labels and annotations added, those of others left alone."""
+    """Return a patch that replaces the spec and adds the declared labels and annotations. Others are preserved."""
     operations: list[Operation] = []
     if old["spec"] != wanted["spec"]:
         operations.append({"op": "replace", "path": "/spec", "value": wanted["spec"]})

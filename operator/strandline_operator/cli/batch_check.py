@@ -1,4 +1,4 @@
-"""Follows the batches of a segment's log, piece by piece: what `--deep` adds to the checks of `strandline tier`."""
+"""Streaming validation of a segment's record batches, for the `--deep` option of `strandline tier`."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from strandline_tiered.manifest import Entry
 
 
 class BatchCheck:
-    """See `LogCheck`. Each batch has the right checksum, is of the segment, and follows the one before.
+    """A `LogCheck` that verifies each batch's checksum, offsets and leader epoch.
 
-    Offsets may be left out, which compaction does, and never come twice. One piece and one batch are held.
+    Offsets may have gaps, because of compaction, but must not repeat. At most one chunk and one batch are in memory.
     """
 
     def __init__(self, entry: Entry) -> None:
@@ -36,7 +36,7 @@ class BatchCheck:
         self._rest = bytes(view[at:])
 
     def _check_header(self, view: memoryview, at: int) -> int:
-        """Judge the header of the next batch, once or again when more of it has come; return the batch's size."""
+        """Validate the next batch's header and return the batch size. Runs again if the batch is still incomplete."""
         header = read_header(view, at)
         entry, where = self._entry, f"the batch at {self._position}"
         if header.magic != MAGIC or header.size < HEADER_SIZE or header.last_offset_delta < 0:

@@ -1,4 +1,4 @@
-"""`strandline broker`: one broker process. Imports nothing that only other commands need."""
+"""`strandline broker`: runs one broker process, without importing the dependencies of other commands."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import sys
 
 import click
 
-# Set by a supervisor to its own pid: the broker then ends when the supervisor does, however that ended.
+# A supervisor sets this to its own pid. The broker then stops when the supervisor exits, even if it was killed.
 SUPERVISOR_VARIABLE = "_STRANDLINE_SUPERVISOR"
 _PR_SET_PDEATHSIG = 1
 
@@ -38,7 +38,7 @@ def broker(file: str | None, assignments: tuple[str, ...]) -> None:
     code = run(config)
     sys.stdout.flush()
     sys.stderr.flush()
-    # All is closed. Python would take its memory apart piece by piece, for many partitions that takes seconds.
+    # Everything is closed. Skip the interpreter's cleanup, which takes seconds with many partitions.
     os._exit(code)
 
 

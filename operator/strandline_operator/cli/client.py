@@ -1,7 +1,7 @@
-"""The cluster that a command reads and writes as a Kafka client: its address, its login, and what its errors mean.
+"""Connects commands to a cluster as Kafka clients, and translates client errors into messages.
 
-`cluster_options` gives a command the options that choose the cluster, and one argument `target`. The client library is
-librdkafka (confluent-kafka). It is imported when a client is made: most commands do without it.
+`cluster_options` adds the options that select a cluster and passes them to the command as `target`. The client library
+is librdkafka (confluent-kafka). It is imported lazily, because many commands do not need it.
 """
 
 from __future__ import annotations
@@ -30,12 +30,12 @@ Command = Callable[..., Any]
 T = TypeVar("T")
 
 TIMEOUT_S = 30.0
-"""For one answer of the cluster."""
+"""Timeout for one request."""
 PATIENCE_S = 60
-"""For the next record of a partition that is not at its end."""
+"""Timeout for the next record of a partition that has more records."""
 _CONNECT_S = 15.0
 _FIRST_PROBE_S = 0.5
-# While a shell completes a word.
+# Timeout during shell completion.
 _TAB_S = 1.0
 _MAX_NAMES = 1000
 _SERVERS = "bootstrap.servers"
@@ -50,14 +50,14 @@ _NEXT_STEPS = {
 
 
 class Option(click.Option):
-    """An option that also answers to names that people know from other tools; `--help` shows its own alone."""
+    """An option with aliases that other tools use. `--help` does not list the aliases."""
 
     def __init__(self, *args: Any, aliases: Iterable[str] = (), **settings: Any) -> None:
         super().__init__(*args, **settings)
         self.aliases = tuple(aliases)
 
     def add_to_parser(self, parser: Any, ctx: click.Context) -> None:
-        """Let the parser know all names."""
+        """Register the option's names and its aliases."""
         shown = self.opts
         self.opts = [*shown, *self.aliases]
         try:
@@ -67,15 +67,15 @@ class Option(click.Option):
 
 
 def names_argument(kind: str, *, required: bool = False) -> Callable[[Command], Command]:
-    """Add the arguments NAME..., which may also be given as `--topic` or `--group`. The command gets them as `names`.
+    """Add the NAME... arguments, which may also be given as `--topic` or `--group`, and pass them as `names`.
 
-    A name may have its kind before it, as `-o name` prints it: `topic/orders`.
+    A name may be prefixed with its kind, as in the output of `-o name`: `topic/orders`.
     """
 
     def add(command: Command) -> Command:
         @functools.wraps(command)
         def run(*args: Any, words: Sequence[str], more: Sequence[str], **options: Any) -> Any:
-            # Kafka's scripts take several topics with commas between them. A group may have one in its name.
+            # Kafka's scripts accept a comma-separated list of topics. Group names may contain commas.
             given = [
                 *words,
                 *(name for text in more for name in (text.split(",") if kind == "topic" else [text])),
@@ -86,7 +86,7 @@ def names_argument(kind: str, *, required: bool = False) -> Callable[[Command], 
             return command(*args, names=tuple(dict.fromkeys(names)), **options)
 
         complete = names_of(f"{kind}s")
-        # -b names a server.
+        # -b is an alias of --server.
         flags = [f"--{kind}"] if kind == "broker" else [f"-{kind[0]}", f"--{kind}"]
         run = click.option(*flags, "more", multiple=True, hidden=True, shell_complete=complete)(run)
         metavar = "NAME..." if required else "[NAME]..."
@@ -96,7 +96,7 @@ def names_argument(kind: str, *, required: bool = False) -> Callable[[Command], 
 
 
 def topic_argument(command: Command) -> Command:
-    """Add the argument TOPIC, which may also be given as `--topic`. The command gets it as `topic`."""
+    """Add the TOPIC argument, which may also be given as `--topic`, and pass it as `topic`."""
 
     @functools.wraps(command)
     def run(*args: Any, words: tuple[str, ...], topic: str | None, **options: Any) -> Any:
@@ -111,7 +111,7 @@ def topic_argument(command: Command) -> Command:
 
 
 def cluster_options(command: Command) -> Command:
-    """Add the options that choose a cluster; the command gets them as `target`."""
+    """Add the options that select a cluster, and pass them as `target`."""
 
     @functools.wraps(command)
     def run(*args: Any, **options: Any) -> Any:
@@ -129,7 +129,7 @@ def cluster_options(command: Command) -> Command:
     return run
 
 
-# The parameters of these options.
+# The parameter names of `_CLUSTER_OPTIONS`.
 _CHOICE = ("server", "data_dir", "client_settings", "properties")
 _CLUSTER_OPTIONS = (
     click.option(
@@ -170,22 +170,22 @@ _CLUSTER_OPTIONS = (
 
 
 class NoAnswerError(click.ClickException):
-    """A broker that the command needs does not answer."""
+    """A broker that the command needs did not respond."""
 
 
 class _Silent:
-    """Takes the log of librdkafka: what matters of it comes as an error, too."""
+    """Discards librdkafka's log. Relevant failures also reach the error callback."""
 
     def log(self, *_: object, **__: object) -> None:
         """Drop a line."""
 
 
 def target_of(ctx: click.Context) -> Target:
-    """Return the cluster that the options of a command choose. Raises ClickException."""
+    """Return the cluster that a command's options select. Raises ClickException."""
     server, data_dir, assignments, properties = map(ctx.params.get, _CHOICE)
     settings, optional = client_settings.load(properties, assignments or ())
     own = settings.pop(_SERVERS, None)
-    # What is typed wins over what a file says, and that over the environment.
+    # The command line overrides the properties file, which overrides the environment.
     sources = {name: ctx.get_parameter_source(name) for name in ("server", "data_dir")}
     typed = click.core.ParameterSource.COMMANDLINE
     if sources["server"] is not typed:
@@ -201,11 +201,11 @@ class Target:
     data_dir: Path
     settings: Mapping[str, str]
     patience_s: float = _CONNECT_S
-    """How long the first answer may take."""
+    """Timeout for the first response."""
     failures: deque[KafkaError] = field(default_factory=lambda: deque(maxlen=20))
-    """What the clients said about their connections, newest last."""
+    """Connection errors that the clients reported, oldest first."""
     clients: list[Any] = field(default_factory=list)
-    """All that were made: one that is forgotten ends, with its requests."""
+    """References to all clients, because garbage collection of a client would abort its requests."""
     optional: frozenset[str] = frozenset()
     """Settings that are skipped if librdkafka rejects them."""
 
@@ -216,7 +216,7 @@ class Target:
 
     @functools.cached_property
     def addresses(self) -> str:
-        """The brokers' addresses. Raises ClickException when the cluster of the folder does not run."""
+        """The bootstrap addresses. Raises ClickException if the cluster in `data_dir` is not running."""
         if self.server:
             return self.server
         import asyncio
@@ -225,7 +225,7 @@ class Target:
 
     @property
     def folder(self) -> Path:
-        """The folder of the cluster. Raises ClickException when it holds none."""
+        """The data directory. Raises ClickException if it contains no cluster."""
         if not DataDir(self.data_dir).store_file.exists():
             raise click.ClickException(
                 f"there is no cluster in {self.data_dir}; start one with: strandline dev --data-dir {self.data_dir}, or "
@@ -234,7 +234,7 @@ class Target:
         return self.data_dir
 
     def unreachable(self) -> str:
-        """Return what to do about brokers that answer elsewhere than they say; an empty string if there are none."""
+        """Return advice if a connection to an advertised address failed, or else an empty string."""
         for client in self.clients:
             client.poll(0)
         for failure in reversed(self.failures):
@@ -245,7 +245,7 @@ class Target:
         return ""
 
     def admin(self) -> AdminClient:
-        """Return a client for topics and groups that has reached the cluster."""
+        """Return a connected admin client."""
         admin = self._create_admin()
         # Neither probe names a topic, so neither needs a permission. The first has a small response, but librdkafka
         # sends it only to the controller, which may be down. Any broker responds to the second.
@@ -265,11 +265,11 @@ class Target:
     def _create_admin(self) -> AdminClient:
         from confluent_kafka.admin import AdminClient
 
-        # An admin client is a producer inside, and an idempotent one would need permission to write.
+        # librdkafka's admin client is a producer, and an idempotent producer would need write permission.
         return self._create(AdminClient, {**self.settings, "enable.idempotence": False})
 
     def producer(self, topic: str, settings: Mapping[str, Any]) -> Producer:
-        """Return a producer for `topic` that has reached the cluster; the settings of the user win."""
+        """Return a connected producer for `topic`. The user's settings override `settings`."""
         from confluent_kafka import Producer
 
         producer = self._create(Producer, {**settings, **self.settings})
@@ -279,9 +279,9 @@ class Target:
 
     @contextlib.contextmanager
     def consumer(self, settings: Mapping[str, Any], group: str | None = None) -> Iterator[Consumer]:
-        """Yield a consumer, and close it afterwards. `settings` win over those of the user.
+        """Yield a consumer, and close it afterwards. `settings` override the user's settings.
 
-        It does not wait for a connection, so call `admin` first.
+        This does not wait for a connection, so call `admin` first.
         """
         from confluent_kafka import Consumer
 
@@ -325,7 +325,7 @@ class Target:
                     return probe(timeout_s)
                 except KafkaException as error:
                     client.poll(0)
-                    # None of these goes away by waiting.
+                    # Retrying does not help with these errors.
                     final = {KafkaError._AUTHENTICATION, KafkaError._SSL}
                     # If only the advertised addresses fail, librdkafka returns to the bootstrap address.
                     if not (bootstrap_only and self.unreachable()):
@@ -378,7 +378,7 @@ async def _stored_addresses(data_dir: Path) -> str:
 
 
 def answer(future: Future[T]) -> T:
-    """Wait for what an AdminClient was asked. Raises ClickException."""
+    """Return the result of an admin request. Raises ClickException."""
     from confluent_kafka import KafkaException
 
     try:
@@ -390,7 +390,7 @@ def answer(future: Future[T]) -> T:
 
 
 def failed(message: str, error: KafkaError) -> click.ClickException:
-    """Return the exception for an error of the client library."""
+    """Convert a librdkafka error to the exception that the command raises."""
     from confluent_kafka import KafkaError as Kafka
 
     silence = (Kafka._TIMED_OUT, Kafka._MSG_TIMED_OUT, Kafka._TRANSPORT, Kafka.REQUEST_TIMED_OUT)
@@ -398,7 +398,7 @@ def failed(message: str, error: KafkaError) -> click.ClickException:
 
 
 def is_error(future: Future[Any], *codes: int) -> bool:
-    """Wait for an answer, and say whether it is one of these errors."""
+    """Wait for a request, and return whether it failed with one of the error codes."""
     from confluent_kafka import KafkaException
 
     try:
@@ -409,7 +409,7 @@ def is_error(future: Future[Any], *codes: int) -> bool:
 
 
 def explain(error: KafkaError) -> str:
-    """Return what an error of the cluster means, and the next step if there is one."""
+    """Return the text of a Kafka error, with the next step if there is one."""
     text = error.str().removeprefix("Broker: ").removeprefix("Local: ").rstrip(".")
     step = _NEXT_STEPS.get(error.name())
     return f"{text}; {step}" if step else text
@@ -455,7 +455,7 @@ def permitted_topics(admin: AdminClient, names: Collection[str], operation: str)
 
 
 def find_topic(admin: AdminClient, name: str) -> Any:
-    """Return the TopicDescription of a topic; asking does not create it. Raises ClickException."""
+    """Return the TopicDescription of a topic, without auto-creating the topic. Raises ClickException."""
     from confluent_kafka import KafkaError, KafkaException, TopicCollection
 
     try:
@@ -477,13 +477,13 @@ def no_topic(client: AdminClient | Producer, name: str) -> click.ClickException:
     )
 
 
-# -- names for a shell that completes them ----------------------------------------------------------------------------
+# -- shell completion ---------------------------------------------------------------------------------------------------
 
 
 def names_of(kind: str) -> Callable[[click.Context, click.Parameter, str], list[str]]:
-    """Return what completes the names of `topics`, `groups` or `brokers`.
+    """Return a shell completion callback for the names of `topics`, `groups` or `brokers`.
 
-    Somebody waits with a finger on the tab key: a cluster that does not answer at once has no names, and nothing is said.
+    The user is waiting at the prompt, so a slow or unreachable cluster yields no names and no error.
     """
 
     def complete(ctx: click.Context, _: click.Parameter, incomplete: str) -> list[str]:
@@ -495,9 +495,9 @@ def names_of(kind: str) -> Callable[[click.Context, click.Parameter, str], list[
                 import asyncio
 
                 found = asyncio.run(_stored_names(target.folder, kind))
-        except Exception:  # noqa: BLE001 - whatever is wrong, the line that somebody types must stay as it is
+        except Exception:  # noqa: BLE001 - an error message would corrupt the user's command line
             return []
-        # The cluster's own topics are for those who ask for them.
+        # Internal topics are offered only after the user has typed a prefix.
         fitting = {name for name in found if name.startswith(incomplete) and (incomplete or name[:2] != "__")}
         return sorted(fitting)[:_MAX_NAMES]
 

@@ -131,7 +131,7 @@ def _read(path: Path) -> dict[str, str]:
 
 
 def _translate(values: dict[str, str]) -> None:
-    """Replace Java's settings with librdkafka's. Raises ValueError for a security setting that cannot be honoured."""
+    """Replace Java's settings with librdkafka's. Raises ValueError for an unsupported security setting."""
     protocol = values.get("security.protocol", "PLAINTEXT").upper()
     for name, value in list(values.items()):
         layer = name.partition(".")[0].upper()

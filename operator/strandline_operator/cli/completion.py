@@ -1,6 +1,6 @@
-"""`strandline completion`: what a shell needs to complete commands, options, and the names of what the cluster has.
+"""`strandline completion`: prints the shell script that completes commands, options and resource names.
 
-The shell calls `strandline` for each word; `client.names_of` looks for the names.
+The script calls `strandline` for each completion, and `client.names_of` looks up the names.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-r"""`strandline consume`: records as lines, for people and, with `--json`, for programs.
+r"""`strandline consume`: prints records as lines of text or JSON.
 
-Records are strangers' text: control characters never reach a terminal, and bytes that are no text are shown there as
-`\xff`. To a file or a pipe goes what the record holds, byte for byte.
+Records are untrusted input. On a terminal, control characters and invalid UTF-8 are escaped, as in `\xff`. A file or a
+pipe receives the exact bytes.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 COLUMNS = ("partition", "offset", "time", "key", "headers")
 _POLL_S = 0.2
 _NAMED_PARTITIONS = 5
-# Stands for the partitions that a group has not given out yet.
+# Placeholder partition until the group's first assignment arrives.
 _UNKNOWN = -1
 
 
@@ -51,12 +51,12 @@ class _Columns(click.ParamType[tuple[str, ...]]):
     def convert(
         self, value: Any, param: click.Parameter | None, ctx: click.Context | None
     ) -> tuple[str, ...]:
-        """Read a list such as `key,offset`."""
+        """Parse a list such as `key,offset`."""
         from strandline_operator.validation.schema import did_you_mean
 
         if isinstance(value, tuple):
             return value
-        # The value is there without being asked for.
+        # The value is always printed.
         words = [word for part in value.split(",") if (word := part.strip().lower()) != "value"]
         if words == ["all"]:
             return COLUMNS
@@ -150,7 +150,7 @@ def consume(
     if follow and end:
         raise click.UsageError("--follow waits for records that come, and --to ends; leave one out")
     start = start or Position(Kind.BEGINNING)
-    # From the end on there is nothing but what comes.
+    # Reading from the end is useful only with --follow.
     follow = follow or (start.kind is Kind.END and end is None)
     admin = target.admin()
     numbers = [one.id for one in find_topic(admin, topic).partitions]
@@ -159,7 +159,7 @@ def consume(
     partitions = [(topic, number) for number in numbers if partition in (None, number)]
     first = {} if group else locate(target, admin, partitions, start)
     ends, blocked = ({}, {}) if follow else _ends(target, admin, partitions, end or Position(Kind.END))
-    # Only a terminal obeys control characters. Programs want what was written.
+    # Escaping protects terminals. Programs need the exact bytes.
     as_text = functools.partial(format_text, show=show, exact=not sys.stdout.isatty())
     wanted = functools.partial(_is_wanted, key=key, headers=[_header(text) for text in headers])
     settings = {"enable.partition.eof": bool(group) or not follow, "queued.max.messages.kbytes": 32 << 10}
@@ -185,7 +185,7 @@ def consume(
 def _ends(
     target: Target, admin: AdminClient, partitions: list[Partition], end: Position
 ) -> tuple[dict[Partition, int], dict[Partition, int]]:
-    """Return where reading ends in each partition, and those ends at which an open transaction stops it early."""
+    """Return each partition's end offset, and separately the ends that an open transaction has lowered."""
     ends = locate(target, admin, partitions, end)
     stable = list_offsets(admin, ends, "latest", committed=True) if target.reads_committed else {}
     blocked = {one: offset for one, offset in stable.items() if offset < ends[one]}
@@ -202,7 +202,7 @@ def _open_transactions(blocked: dict[Partition, int]) -> str:
 
 
 class _Reader:
-    """Prints records until the partitions that it was given are at their end."""
+    """Prints records until all assigned partitions have reached their end."""
 
     def __init__(
         self,
@@ -222,7 +222,7 @@ class _Reader:
         self._open: set[Partition] = set()
 
     def assign(self, first: dict[Partition, int], ends: dict[Partition, int]) -> None:
-        """Read partitions from offsets on, up to the `ends` of now, if there are any."""
+        """Read each partition from its offset in `first` up to its offset in `ends`, if `ends` is not empty."""
         from confluent_kafka import TopicPartition
 
         self._ends = ends
@@ -230,7 +230,7 @@ class _Reader:
         self._consumer.assign([TopicPartition(*one, first[one]) for one in self._open])
 
     def join(self, topic: str, blocked: dict[Partition, int]) -> None:
-        """Read what the group gives this member. `blocked` has the offsets of open transactions."""
+        """Subscribe to the topic as a group member. `blocked` has the first offsets of open transactions."""
 
         def assigned(consumer: Consumer, partitions: Sequence[Any]) -> None:
             self._open = {(one.topic, one.partition) for one in partitions}
@@ -300,7 +300,7 @@ def _header(text: str) -> tuple[str, bytes | None]:
 
 
 def _is_wanted(message: Message, key: str | None, headers: Sequence[tuple[str, bytes | None]]) -> bool:
-    """Say whether a record has this key and all these headers, if there are any."""
+    """Return whether a record matches the key filter and all header filters."""
     if key is not None and _bytes(message.key()) != key.encode():
         return False
     there = _headers(message) if headers else []
@@ -314,14 +314,14 @@ def _bytes(data: bytes | str | None) -> bytes | None:
 
 
 def _time(ms: int) -> str:
-    """Return the time of a record, to the millisecond; `--from` takes it as it stands."""
+    """Format a record timestamp with milliseconds, in a form that `--from` accepts."""
     return f"{format_time(ms)[:-1]}.{ms % 1000:03}Z"
 
 
 def format_text(message: Message, show: Sequence[str], *, exact: bool) -> bytes:
-    """Return a record as a line: its value, behind the columns that were asked for.
+    """Format a record as a line with the requested columns, followed by the value.
 
-    `exact`: keys, headers and values are what the record holds, byte for byte; otherwise what a terminal may show.
+    With `exact`, keys, headers and values are copied unchanged. Otherwise they are escaped for a terminal.
     """
 
     def text(data: bytes | str | None) -> bytes:

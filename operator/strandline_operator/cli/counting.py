@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from confluent_kafka import Consumer
     from confluent_kafka.admin import AdminClient
 
-# Limits of one command's work for lags. Offsets that were not read count as records.
+# Limits on how much one command reads to compute lag. Offsets that were not read count as records.
 _LAG_RECORDS: Final = 20_000
 _LAG_RECORDS_PER_PARTITION: Final = 2_000
 _LAG_BYTES: Final = 64 << 20
@@ -148,9 +148,10 @@ def _count_skipped(
     stops: Mapping[Partition, int],
     skipped: dict[tuple[Partition, int], int],
 ) -> None:
-    """Put into `skipped` how many offsets after each pending start were found to have no record.
+    """Store in `skipped` the number of offsets without a record after each pending start offset.
 
-    Each round reads one range of each partition, the nearest to its end first. All starts within a range share it.
+    Each round reads one range per partition, beginning with the range nearest to the end. All start offsets within a
+    range share that read.
     """
     limit = min(max(_LAG_RECORDS // len(pending), 1), _LAG_RECORDS_PER_PARTITION)
     bytes_left = _LAG_BYTES

@@ -1,4 +1,4 @@
-"""`strandline groups`: consumer groups, how far they are behind, and where they go on."""
+"""`strandline groups`: lists, describes and deletes consumer groups, and resets their offsets."""
 
 from __future__ import annotations
 
@@ -190,7 +190,7 @@ def reset(
         raise click.UsageError(f"say where to: strandline groups reset {names[0]} --to beginning")
     admin = target.admin()
     asks = not (yes or dry_run) and sys.stdin.isatty()
-    # What is wrong with one must not be found out when others are moved.
+    # Validate every group before changing any.
     planned = [(group, *_plan(target, admin, group, topic, position, dry_run=dry_run)) for group in names]
     for group, before, after in planned:
         if asks:
@@ -205,7 +205,7 @@ def reset(
 def _plan(
     target: Target, admin: AdminClient, group: str, topic: str | None, position: Position, *, dry_run: bool
 ) -> tuple[dict[Partition, int], dict[Partition, int]]:
-    """Return where a group is, and where it would be. Raises ClickException."""
+    """Return a group's current offsets and its offsets after the reset. Raises ClickException."""
     about = _find(admin, group)
     if about.members and not dry_run:
         clients = ", ".join(sorted({printable(member.client_id) for member in about.members})[:5])
@@ -266,7 +266,7 @@ def delete(names: Sequence[str], target: Target) -> None:
 
 
 def _find(admin: AdminClient, group: str) -> Any:
-    """Return the description of a group. Raises ClickException when there is none."""
+    """Return the description of a group. Raises ClickException if the group does not exist."""
     about = answer(admin.describe_consumer_groups([group], request_timeout=30)[group])
     if about.members or _state(about) != "dead":
         return about
@@ -282,7 +282,7 @@ def _unknown(group: str, known: Iterable[str]) -> click.ClickException:
 
 
 def _committed(admin: AdminClient, names: Iterable[str]) -> dict[str, dict[Partition, int]]:
-    """Return where groups go on. The library asks for one group at a time."""
+    """Return the committed offsets of each group. librdkafka accepts only one group per request."""
     from confluent_kafka import ConsumerGroupTopicPartitions
 
     asked = {

@@ -1,13 +1,13 @@
-"""The data directory of `strandline dev`: who may use it, where things lie, which ports are free.
+"""The data directory of `strandline dev`: its layout and lock, and the allocation of ports.
 
-DIR/lock                held while a supervisor runs; its pid is in it
+DIR/lock                locked while a supervisor runs; contains its pid
 DIR/cluster.db          the cluster store
-DIR/inter-broker.token  the secret by which the brokers know each other
-DIR/space-reserve       space that is given back at a start, or to a command, that finds the disk full
+DIR/inter-broker.token  the secret with which brokers authenticate each other
+DIR/space-reserve       reserved space, freed when a start or a command finds the disk full
 DIR/bucket.json         which bucket the cluster uses
 DIR/settings.json       which protective broker settings the last start had
-DIR/bucket/             where sealed segments go, unless another bucket is named
-DIR/broker-<i>/         data/, pid (while the process runs), broker.log; stays when the broker has left, without partitions
+DIR/bucket/             the default bucket for sealed segments
+DIR/broker-<i>/         data/, pid (while the process runs), broker.log; kept after the broker is removed
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ import click
 if TYPE_CHECKING:
     from strandline_broker.cluster.sqlite_store import SqliteStore
 
-# As in the manifests of the documentation. A store that has another cluster keeps it (`SqliteStore.cluster_name`).
+# The name that the documentation's manifests use. An existing store keeps its own name (`SqliteStore.cluster_name`).
 CLUSTER_NAME = "demo"
-# The listener that only brokers use: on a free port, which others learn from the Lease.
+# The inter-broker listener. It binds a free port, which the broker publishes in its Lease.
 INTERNAL_LISTENER = "INTERNAL"
 # Marks the objects that `strandline tier restore` created, with the id of the cluster whose records they hold.
 ANNOTATION_RESTORED_FROM = "strandline.io/restored-from"
@@ -41,7 +41,7 @@ _RESERVE_BYTES = 8 << 20
 
 
 class LayoutError(Exception):
-    """The data directory or the ports cannot be used; the message says what to do."""
+    """The data directory or a port cannot be used. The message includes the next step."""
 
 
 class DataDir:
@@ -58,66 +58,66 @@ class DataDir:
 
     @property
     def bucket_dir(self) -> Path:
-        """The directory that serves as bucket."""
+        """The default bucket directory."""
         return self.path / "bucket"
 
     @property
     def bucket_file(self) -> Path:
-        """The record of the cluster's bucket; see `dev_bucket`."""
+        """The record of the cluster's bucket; see `dev.bucket`."""
         return self.path / "bucket.json"
 
     @property
     def settings_file(self) -> Path:
-        """The record of the last start's settings; see `dev_settings`."""
+        """The record of the last start's settings; see `dev.settings`."""
         return self.path / "settings.json"
 
     @property
     def users_dir(self) -> Path:
-        """A file with the password and all client settings of each User."""
+        """The directory with each User's password and client settings."""
         return self.path / "users"
 
     @property
     def token_file(self) -> Path:
-        """The secret by which the brokers know each other; `ensure_token` makes it."""
+        """The secret with which brokers authenticate each other. `ensure_token` creates it."""
         return self.path / "inter-broker.token"
 
     def broker_dir(self, broker_id: int) -> Path:
-        """Everything of one broker."""
+        """Return the directory with a broker's data, log and pid file."""
         return self.path / f"broker-{broker_id}"
 
     def pid_file(self, broker_id: int) -> Path:
-        """Return the file with the broker's pid, there while its process runs."""
+        """Return the broker's pid file, which exists while its process runs."""
         return self.broker_dir(broker_id) / "pid"
 
     def log_file(self, broker_id: int) -> Path:
-        """Return the file with what the broker printed."""
+        """Return the file that receives the broker's output."""
         return self.broker_dir(broker_id) / "broker.log"
 
     def broker_ids(self) -> list[int]:
-        """Return the ids of brokers that have a folder here, in order."""
+        """Return the sorted ids of the brokers that have a directory."""
         names = (path.name.removeprefix("broker-") for path in self.path.glob("broker-*"))
         return sorted(int(name) for name in names if name.isascii() and name.isdigit())
 
     @property
     def reserve_file(self) -> Path:
-        """Takes the space that `release_reserve` gives back."""
+        """The file that occupies the reserved disk space."""
         return self.path / "space-reserve"
 
     def reserve_space(self) -> None:
-        """Keep some space for the next start, where there is plenty. Raises OSError."""
+        """Reserve disk space for the next start, if enough is free. Raises OSError."""
         if self.reserve_file.exists() or shutil.disk_usage(self.path).free < 4 * _RESERVE_BYTES:
             return
         with self.reserve_file.open("wb") as file:
             os.posix_fallocate(file.fileno(), 0, _RESERVE_BYTES)
 
     def release_reserve(self) -> None:
-        """Give that space back if the disk is full: a store that cannot be opened cannot be told to delete anything."""
+        """Free the reserved space if the disk is full, because deleting topics requires opening the store."""
         with contextlib.suppress(OSError):
             if shutil.disk_usage(self.path).free < _RESERVE_BYTES:
                 self.reserve_file.unlink()
 
     def acquire(self) -> None:
-        """Create the directory and lock it. Raises LayoutError when another supervisor has it."""
+        """Create the directory and lock it. Raises LayoutError if another supervisor holds the lock."""
         try:
             self.path.mkdir(parents=True, exist_ok=True)
             self.release_reserve()
@@ -146,14 +146,14 @@ class DataDir:
         self._lock_fd = fd
 
     def release(self) -> None:
-        """Give the lock back."""
+        """Release the lock."""
         if self._lock_fd is not None:
             os.ftruncate(self._lock_fd, 0)
             os.close(self._lock_fd)
             self._lock_fd = None
 
     def in_use(self) -> bool:
-        """Say whether a supervisor runs on this directory."""
+        """Return whether a supervisor holds the lock."""
         try:
             fd = os.open(self.path / "lock", os.O_RDWR | os.O_CLOEXEC)
         except OSError:
@@ -167,9 +167,9 @@ class DataDir:
         return False
 
     def ensure_token(self) -> None:
-        """Make the token file if there is none; only this user can read it. Raises LayoutError.
+        """Create the token file, readable only by its owner, unless it exists. Raises LayoutError.
 
-        Precondition: the directory is locked. A file that a crash left empty is made anew: no broker has used it.
+        The directory must be locked. A file that a crash left empty is replaced, because no broker has used it.
         """
         try:
             if self.token_file.exists() and self.token_file.stat().st_size > 0:
@@ -183,7 +183,7 @@ class DataDir:
             raise LayoutError(f"{self.token_file} cannot be made: {error.strerror}") from error
 
     def open_log(self, broker_id: int) -> int:
-        """Open a broker's log for appending, the old one put aside when it has grown large; return the descriptor."""
+        """Open a broker's log for appending and return the descriptor. A large log is rotated first."""
         path = self.log_file(broker_id)
         with contextlib.suppress(FileNotFoundError):
             if path.stat().st_size > _MAX_LOG_BYTES:
@@ -191,7 +191,7 @@ class DataDir:
         return os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o644)
 
     def log_tail(self, broker_id: int, lines: int = 12) -> str:
-        """Return the end of what a broker printed."""
+        """Return the last lines of a broker's log."""
         try:
             with self.log_file(broker_id).open("rb") as file:
                 file.seek(0, os.SEEK_END)
@@ -222,7 +222,7 @@ def choose_ports(
     kafka_host, kafka_port = kafka or (host, port)
     ports = []
     with contextlib.ExitStack() as stack:
-        # All are held until all are known, so that no number comes twice.
+        # Keep every socket bound until all ports are chosen, so that no port is chosen twice.
         sockets = {i: stack.enter_context(contextlib.ExitStack()) for i in range(first, first + brokers)}
         for i, own in sockets.items():
             kafka_bound = _bind(own, kafka_host, kafka_port + i if kafka_port else 0)
@@ -257,7 +257,7 @@ def _bind(stack: contextlib.ExitStack, host: str, port: int) -> int:
 @contextlib.asynccontextmanager
 async def open_store(data_dir: Path) -> AsyncIterator[SqliteStore]:
     """Yield the store. Raises ClickException when there is none, or it cannot be read."""
-    # Here, because `strandline dev` starts its brokers before it loads anything heavy.
+    # Imported lazily, because `strandline dev` starts its brokers before the slow imports.
     from strandline_broker.cluster.sqlite_store import SqliteStore
     from strandline_broker.cluster.store import Unavailable
 

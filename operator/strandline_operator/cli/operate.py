@@ -1,4 +1,4 @@
-"""`strandline operator`: the operator's process in Kubernetes. Imports nothing that only other commands need."""
+"""`strandline operator`: runs the operator, without importing the dependencies of other commands."""
 
 from __future__ import annotations
 
@@ -55,9 +55,9 @@ def operator(liveness: str, log_level: str) -> None:
 
 
 def on_all_addresses(url: str, api_server: str) -> str:
-    """Return the URL with a host to listen on where it has none.
+    """Insert a wildcard host into a URL that has no host.
 
-    The server listens on addresses of one family. The kubelet's probes come by the family that Services have, too.
+    The server listens on one IP family. The kubelet's probes use the same family as the API server's Service.
     """
     every = "[::]" if ":" in api_server else "0.0.0.0"  # noqa: S104 - probes come from outside the pod
     return url.replace("http://:", f"http://{every}:", 1)

@@ -1,7 +1,7 @@
-r"""What `-o` chooses, with the meaning that it has in kubectl, and how others' text is shown.
+r"""Output formats (`-o`, as in kubectl) and escaping of untrusted text.
 
-Names, messages and records are strangers' text. Control characters in it must not reach a terminal, which would obey them:
-they are shown as `\x1b`, and stay what they are in JSON and YAML, escaped.
+Names, messages and records may contain control characters, which a terminal would interpret. Text output shows them as
+`\x1b`. JSON and YAML use their own escapes, so the values are preserved.
 """
 
 from __future__ import annotations
@@ -15,17 +15,17 @@ import click
 Command = Callable[..., Any]
 TABLE, WIDE, JSON, YAML, NAME = "table", "wide", "json", "yaml", "name"
 FOR_PROGRAMS = (JSON, YAML, NAME)
-# Control characters but tabs, and marks that turn the direction of the text after them.
+# Control characters except tab, Unicode line separators, and bidirectional overrides.
 _UNSAFE = re.compile("[\x00-\x08\x0a-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
 _UNSAFE_IN_LINES = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
 _SHORT = {"\n": r"\n", "\r": r"\r"}
 
 
 class _Format(click.Choice[str]):
-    """Also takes `-o=json`, as kubectl does."""
+    """An output format. Accepts `-o=json`, as kubectl does."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        """Read what was typed."""
+        """Parse the option's value."""
         word = str(value).removeprefix("=")
         if re.match(r"(jsonpath|go-template|custom-columns)\b", word):
             self.fail(f"{word!r} is not known here; pipe -o json into jq", param, ctx)
@@ -33,7 +33,7 @@ class _Format(click.Choice[str]):
 
 
 def output_option(command: Command) -> Command:
-    """Add `-o`; the command gets it as `output`."""
+    """Add `-o`, and pass it as `output`."""
     return click.option(
         "-o",
         "--output",
@@ -45,7 +45,7 @@ def output_option(command: Command) -> Command:
 
 
 def print_object(output: str, value: Any, names: Iterable[str] = ()) -> bool:
-    """Print an object for programs if `output` is for them, and say whether it is. `names` are those of `-o name`."""
+    """Print `value` if `output` is a machine-readable format, and return whether it is. `-o name` prints `names`."""
     if output == JSON:
         print_json(value)
     elif output == YAML:
@@ -57,7 +57,7 @@ def print_object(output: str, value: Any, names: Iterable[str] = ()) -> bool:
 
 
 def listed(items: Sequence[Any], *, one: bool) -> Any:
-    """Return objects as kubectl prints them: as a List, or the object itself if `one` was asked for by its name."""
+    """Wrap objects in a List, as kubectl does. With `one`, return the single object that was requested by name."""
     return items[0] if one else {"apiVersion": "v1", "kind": "List", "items": items}
 
 
@@ -69,12 +69,12 @@ def print_json(value: Any) -> None:
 
 
 def escape_json(text: str, unsafe: re.Pattern[str] = _UNSAFE) -> str:
-    """Escape what JSON leaves as it is and a terminal would obey."""
+    """Escape the characters that JSON allows but a terminal would interpret."""
     return unsafe.sub(lambda one: f"\\u{ord(one[0]):04x}", text)
 
 
 def to_yaml(value: Any) -> str:
-    """Return an object as YAML, without a line end."""
+    """Return an object as YAML, without a trailing newline."""
     import yaml
 
     text: str = yaml.safe_dump(value, sort_keys=False, allow_unicode=True)
@@ -84,7 +84,7 @@ def to_yaml(value: Any) -> str:
 
 
 def printable(data: bytes | str | None) -> str:
-    """Return what a terminal may show of a stranger's text or bytes, on one line."""
+    """Escape untrusted text or bytes for display on one terminal line."""
     if data is None:
         return "null"
     text = data if isinstance(data, str) else data.decode("utf-8", "backslashreplace")
@@ -92,7 +92,7 @@ def printable(data: bytes | str | None) -> str:
 
 
 def safe(text: str) -> str:
-    """Return what a terminal may show of several lines."""
+    """Escape untrusted text for a terminal, preserving newlines."""
     return _UNSAFE_IN_LINES.sub(_escape, text)
 
 

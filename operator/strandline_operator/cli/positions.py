@@ -1,4 +1,4 @@
-"""Places in a topic as people write them (`beginning`, `2026-12-24T18:00`, `15m`), and the offsets that they stand for."""
+"""Parses positions in a topic (`beginning`, `2026-12-24T18:00`, `15m`) and resolves them to offsets."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
 
 Partition = tuple[str, int]
-"""Topic and number."""
+"""Topic name and partition number."""
 
 _WORDS = {
     "beginning": "beginning",
@@ -34,7 +34,7 @@ _HOW = (
 
 
 class Kind(Enum):
-    """What a place counts from."""
+    """The kind of a position."""
 
     BEGINNING = "beginning"
     END = "end"
@@ -44,14 +44,14 @@ class Kind(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Position:
-    """A place in every partition. `number` is an offset, below zero counted from the end, or a time in milliseconds."""
+    """A position in each partition. `number` is an offset (from the end if negative) or a timestamp in milliseconds."""
 
     kind: Kind
     number: int = 0
 
 
 def parse(text: str, now_ms: int) -> Position:
-    """Read a place. Times without a zone are those of this machine. Raises ValueError."""
+    """Parse a position. A time without a zone is local time. Raises ValueError."""
     word = text.strip().lower()
     if word in _WORDS:
         return Position(Kind(_WORDS[word]))
@@ -77,7 +77,7 @@ class PositionType(click.ParamType[Position]):
     name = "position"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Position:
-        """Read what was typed."""
+        """Parse the option's value."""
         import time
 
         if isinstance(value, Position):
@@ -95,10 +95,10 @@ def list_offsets(
     *,
     committed: bool = False,
 ) -> dict[Partition, int]:
-    """Return the first offset of partitions, their next one, or that of a time in milliseconds (-1: none is so young).
+    """Return each partition's earliest or latest offset, or its offset for a timestamp (-1 if all records are older).
 
-    With `committed`, the latest offset is the last stable offset, before any open transaction.
-    Partitions that no longer exist are left out. Raises ClickException.
+    With `committed`, the latest offset is the last stable offset. Partitions that no longer exist are omitted. Raises
+    ClickException.
     """
     from confluent_kafka import IsolationLevel, KafkaError, TopicPartition
     from confluent_kafka.admin import OffsetSpec  # type: ignore[attr-defined]
@@ -116,7 +116,7 @@ def list_offsets(
 
 
 def resolve(admin: AdminClient, partitions: Iterable[Partition], position: Position) -> dict[Partition, int]:
-    """Return the offset of a place in each partition, within what the partition holds. Raises ClickException.
+    """Return the offset of a position in each partition, clamped to the partition's range. Raises ClickException.
 
     A negative number counts offsets here; `counting.locate` counts records.
     """

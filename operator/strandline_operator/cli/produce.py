@@ -1,7 +1,7 @@
-"""`strandline produce`: lines of files, pipes or a terminal become records.
+"""`strandline produce`: writes each line of a file, pipe or terminal as a record.
 
-What is read is what the clean file would give: byte-order marks, UTF-16, any line ends, a missing last one, and blank
-lines make no difference. Text that cannot be read is refused with its line, because nobody could take a wrong record back.
+Byte-order marks, UTF-16, line ending style, a missing final newline and blank lines do not affect the records. A line
+that cannot be decoded is rejected with its line number, because a corrupt record cannot be withdrawn.
 """
 
 from __future__ import annotations
@@ -37,20 +37,20 @@ if TYPE_CHECKING:
 Headers = list[tuple[str, str | bytes | None]]
 
 _MAX_RECORD_BYTES = 64 << 20
-# What waits for the cluster at a time; must hold the largest record.
+# Size of the producer's queue. It must fit the largest record.
 _QUEUE_KIB = 2 * _MAX_RECORD_BYTES >> 10
 _BINARY = "binary"
 _STDIN = "-"
 _FIELDS = ("key", "keyBase64", "value", "valueBase64", "headers", "timestamp")
-# `consume --json` writes them; where a record lands is decided anew.
+# Fields that `consume --json` prints and `produce` ignores.
 _PLACE = ("topic", "partition", "offset")
 _LIKE_SECONDS = range(10**9, 10**10)
-# Longest wait for the topic that the first request creates, in looks.
+# Number of metadata requests to wait for an auto-created topic.
 _LOOKS = 10
 
 
 class Record(NamedTuple):
-    """What a line says."""
+    """A parsed input line."""
 
     value: bytes | None
     key: bytes | None = None
@@ -59,7 +59,7 @@ class Record(NamedTuple):
 
 
 class InputError(ValueError):
-    """A line cannot be read; the message says why, and what to do."""
+    """An input line is invalid. The message includes the next step."""
 
 
 @click.command()
@@ -148,7 +148,7 @@ def _misplaced(topic: str, word: str) -> str:
 
 
 def _check_topic(producer: Producer, topic: str) -> None:
-    """Make sure that there is such a topic, or that the cluster is about to create it. Raises ClickException."""
+    """Check that the topic exists or is being auto-created. Raises ClickException."""
     from confluent_kafka import KafkaError
 
     for _ in range(_LOOKS):
@@ -162,7 +162,7 @@ def _check_topic(producer: Producer, topic: str) -> None:
 
 
 class _Writer:
-    """Sends records in order, and knows what became of them."""
+    """Sends records in order and tracks their delivery."""
 
     def __init__(self, producer: Producer, topic: str, partition: int) -> None:
         from confluent_kafka import KafkaException
@@ -176,13 +176,13 @@ class _Writer:
         self._error: KafkaError | None = None
 
     def run(self, names: Sequence[str], read: Callable[[bytes], Record], encoding: str | None) -> None:
-        """Send what all files hold. Raises ClickException at the first record that cannot be read or written."""
+        """Send the lines of all files. Raises ClickException at the first record that cannot be parsed or written."""
         stopped = False
         try:
             for name in names:
                 self._send_file(name, read, encoding)
         except KeyboardInterrupt:
-            # The way to end a terminal or `tail -f`; a file would be cut short.
+            # Ctrl-C is the normal way to end input from a terminal or `tail -f`, but it leaves a file incomplete.
             stopped = names != [_STDIN]
         except InputError as error:
             self._failure = self._failure or str(error)
@@ -247,7 +247,7 @@ class _Writer:
 
 
 def read_lines(stream: Any, encoding: str | None = None) -> Iterator[tuple[int, bytes]]:
-    """Yield number and UTF-8 text of each line that is not blank. Raises InputError with reason and line."""
+    """Yield the number and UTF-8 text of each non-blank line. Raises InputError(reason, line number)."""
     readline = _line_source(stream, encoding)
     number = 0
     while True:
@@ -264,7 +264,7 @@ def read_lines(stream: Any, encoding: str | None = None) -> Iterator[tuple[int, 
             raise InputError(f"is longer than {_MAX_RECORD_BYTES >> 20} MiB, the largest record", number)
         line = line.removesuffix(b"\n").removesuffix(b"\r")
         if encoding != _BINARY:
-            # Files that were joined have the marks of all.
+            # Concatenated files may have a byte-order mark on any line.
             line = line.removeprefix(codecs.BOM_UTF8)
             _check_text(line, number)
         if line.strip():
@@ -285,7 +285,7 @@ def _check_text(line: bytes, number: int) -> None:
 
 
 def _line_source(stream: Any, encoding: str | None) -> Callable[[int], bytes]:
-    """Return a `readline` that ends lines as this file does."""
+    """Return a `readline` function for the stream's encoding and line endings."""
     readline: Callable[[int], bytes] = stream.readline
     if encoding == _BINARY:
         return readline
@@ -299,7 +299,7 @@ def _line_source(stream: Any, encoding: str | None) -> Callable[[int], bytes]:
             encoding = "utf-16-be" if head[0] == 0 else "utf-16-le"
         elif b"\n" in head or b"\r" not in head[:-1]:
             return readline
-    # Only here are there carriage returns alone.
+    # The input needs transcoding, or its lines end with a lone carriage return.
     errors = "strict" if encoding else "surrogateescape"
     text = io.TextIOWrapper(stream, encoding or "utf-8", errors, newline=None)
     return lambda limit: text.readline(limit).encode("utf-8", errors)
@@ -323,7 +323,7 @@ def _line_reader(key: str | None, separator: str | None, headers: Headers) -> Ca
 
 
 def _header(text: str) -> tuple[str, str | bytes | None]:
-    # kcat and rpk write `=` and `:`.
+    # kcat uses `=` and rpk uses `:`.
     name, there, value = text.partition("=" if "=" in text else ":")
     if not there or not name:
         raise click.UsageError(f"--header {text}: is not NAME=VALUE")
@@ -331,7 +331,7 @@ def _header(text: str) -> tuple[str, str | bytes | None]:
 
 
 def parse_json(line: bytes, common: Headers) -> Record:
-    """Read an object as `consume --json` prints it. Raises InputError."""
+    """Parse a line in the format of `consume --json`. Raises InputError."""
     import orjson
 
     from strandline_operator.validation.schema import did_you_mean
@@ -362,7 +362,7 @@ def parse_json(line: bytes, common: Headers) -> Record:
     if not isinstance(timestamp, int) or isinstance(timestamp, bool) or not 0 <= timestamp < 1 << 63:
         raise InputError('has a "timestamp" that is no number of milliseconds since 1970')
     if timestamp in _LIKE_SECONDS:
-        # As milliseconds it is a day of early 1970, and retention would delete the record at once.
+        # As milliseconds, this is a date in early 1970, so retention would delete the record immediately.
         raise InputError('has a "timestamp" in seconds; write milliseconds')
     return Record(
         _json_bytes(found, "value"),

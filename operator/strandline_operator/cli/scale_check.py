@@ -13,7 +13,7 @@ _MAX_NAMES = 10
 
 
 def empties_more(old: Cluster, new: Cluster) -> bool:
-    """Say whether a change of the Cluster removes or drains a broker that was in use."""
+    """Return whether a change of the Cluster removes or drains a broker that was in use."""
     return not _remaining(old) <= _remaining(new)
 
 

@@ -1,7 +1,7 @@
-"""`strandline scale`, `cordon`, `drain`, `uncordon` and `rebalance`: how many brokers there are, and what they hold.
+"""`strandline scale`, `cordon`, `drain`, `uncordon` and `rebalance`.
 
-The first four change the Cluster, the last one makes a Rebalance, as kubectl would. The controller in `strandline dev` does
-the work, whether somebody waits for it here or not. What is shown of it is read from the store.
+The first four commands patch the Cluster, and `rebalance` creates a Rebalance, as a user would with kubectl. The
+controller in `strandline dev` does the work whether or not the command waits. Progress is read from the store.
 """
 
 from __future__ import annotations
@@ -50,11 +50,10 @@ from strandline_operator.validation.manifests import validate
 from strandline_operator.validation.quantity import size
 from strandline_operator.validation.schema import ManifestError
 
-# Between two looks at the store.
 LOOK_S = 0.3
-# A plan that has not been made by then is left to `strandline status`: the controller may wait for brokers.
+# Without --wait, stop waiting for a plan after this time, because the controller may be waiting for brokers.
 PLAN_TIMEOUT_S = 15.0
-# The controller tries a refused plan again after ten seconds.
+# The controller retries a rejected plan after ten seconds.
 REFUSED_AGAIN_S = 12.0
 HTTP_TIMEOUT_S = 3.0
 MOVE_COLUMNS = ("PARTITION", "FROM", "TO", "TO-COPY", "REASON")
@@ -65,7 +64,7 @@ Say = Callable[[str], None]
 
 
 def broker_ids(text: str) -> frozenset[int]:
-    """Return the brokers that people name: `3`, `3,4`, `broker-3`. Raises BadParameter."""
+    """Parse broker ids such as `3`, `3,4` or `broker-3`. Raises BadParameter."""
     found = [_BROKER.fullmatch(word) for word in re.split(r"[,\s]+", text.strip()) if word]
     if not found or None in found:
         raise click.BadParameter(f"{text!r} names no broker; write its number, or several as in 3,4")
@@ -73,10 +72,10 @@ def broker_ids(text: str) -> frozenset[int]:
 
 
 class _Count(click.IntRange):
-    """A number of brokers, also as a word."""
+    """A number of brokers, in digits or as a word."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        """Read what was typed."""
+        """Parse the argument."""
         word = str(value).lower()
         return super().convert(_NUMBERS.index(word) if word in _NUMBERS else value, param, ctx)
 
@@ -103,7 +102,7 @@ def scale(words: Sequence[str], replicas: int | None, *, wait: bool, output: str
 
     Partitions spread to new brokers. Brokers that are to go, those with the highest numbers, first hand over everything.
     """
-    # kubectl names the cluster, and has the number as an option.
+    # Also accept kubectl's form: `scale cluster demo --replicas 5`.
     rest = list(words)
     wanted = replicas or (_COUNT.convert(rest.pop(), None, click.get_current_context()) if rest else None)
     if wanted is None or not _names_the_cluster(rest):
@@ -124,7 +123,7 @@ def scale(words: Sequence[str], replicas: int | None, *, wait: bool, output: str
 
 
 def _names_the_cluster(words: Sequence[str]) -> bool:
-    """Say whether words mean what is scaled anyway: `cluster demo`, `cluster/demo`, `brokers`."""
+    """Return whether the words only name the scale target, as in `cluster demo`, `cluster/demo` or `brokers`."""
     return not words or (
         len(words) <= 2 and re.match(r"(cluster|broker)s?(\.[\w.]+)?(/|$)", words[0].lower()) is not None
     )
@@ -255,7 +254,7 @@ def rebalance(
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """What the store says at one moment."""
+    """A snapshot of the objects that scaling involves."""
 
     cluster: Cluster
     state: ClusterState | None
@@ -265,7 +264,7 @@ class Seen:
 
     @property
     def runs(self) -> frozenset[int]:
-        """Brokers that serve, as far as Leases say."""
+        """The brokers whose Leases report that they are running."""
         return frozenset(
             lease.broker_id
             for lease in self.leases.values()
@@ -274,13 +273,13 @@ class Seen:
 
     @property
     def emptied(self) -> frozenset[int]:
-        """Brokers that are to hold nothing, as the Cluster's spec has it."""
+        """The brokers that the Cluster's spec drains or removes."""
         known = self.leases.keys() | (self.state.leaving.keys() if self.state is not None else set())
         return self.cluster.drained | {broker_id for broker_id in known if broker_id >= self.cluster.replicas}
 
     @property
     def refused(self) -> Rebalance | None:
-        """What the controller wants to do, and cannot."""
+        """The automatic Rebalance for these brokers, if the controller has rejected it."""
         return next(
             (
                 one
@@ -292,7 +291,7 @@ class Seen:
 
     @property
     def way_back(self) -> str:
-        """The commands that keep brokers as they are which are to be emptied."""
+        """The commands that cancel the drain or removal."""
         ways = []
         if leaving := self.emptied - set(range(self.cluster.replicas)):
             ways.append(f"strandline scale {max(leaving) + 1}")
@@ -301,7 +300,7 @@ class Seen:
         return "; ".join(ways)
 
     def unfinished(self) -> str:
-        """Say what is left until brokers and partitions are as the Cluster wants them; empty when all is done."""
+        """Describe the remaining work, or return an empty string if brokers and partitions match the Cluster's spec."""
         cluster = self.cluster
         wanted = frozenset(range(cluster.replicas))
         at_work = [one for one in self.rebalances if summary.is_at_work(one)]
@@ -334,7 +333,7 @@ class Seen:
 
 
 class _Session:
-    """One command at work on one store."""
+    """The store access and output of one scaling command."""
 
     def __init__(self, store: SqliteStore, layout: DataDir, output: str) -> None:
         self._store = store
@@ -343,15 +342,15 @@ class _Session:
 
     @property
     def running(self) -> bool:
-        """Whether a supervisor runs, which alone can do anything."""
+        """Whether `strandline dev` is running. Changes take effect only while it runs."""
         return self._layout.in_use()
 
     def not_running(self) -> str:
-        """Say what to do while no supervisor runs."""
+        """Return the message for a stopped cluster."""
         return f"the cluster is not running; start it with: strandline dev --data-dir {self._layout.path}"
 
     def say(self, text: str) -> None:
-        """Print a line for people; standard output is for programs if they asked for it."""
+        """Print a progress line. With a machine-readable output format, it goes to standard error."""
         click.echo(text, err=self._output in FOR_PROGRAMS)
 
     def _print(self, obj: Object) -> bool:
@@ -362,7 +361,7 @@ class _Session:
         click.echo(f"warning: {text}", err=True)
 
     async def look(self) -> Seen:
-        """Read everything. Raises ClickException while there is no Cluster."""
+        """Read a snapshot. Raises ClickException if the Cluster does not exist yet."""
         name = await self._store.cluster_name(CLUSTER_NAME)
         states = [ClusterState.from_object(obj) for obj in (await self._store.list(CLUSTER_STATE))[0]]
         leases = summary.read_leases((await self._store.list(LEASE))[0])
@@ -381,7 +380,7 @@ class _Session:
             raise click.ClickException(f"there is no Cluster {name} yet; {self.not_running()}") from None
 
     async def check_brokers(self, ids: frozenset[int]) -> None:
-        """Refuse ids that no broker of the Cluster has."""
+        """Raise ClickException for unknown broker ids."""
         seen = await self.look()
         known = (
             seen.leases.keys()
@@ -398,7 +397,7 @@ class _Session:
     async def change_cluster(
         self, change: Callable[[dict[str, Any]], None], *, wait: bool
     ) -> tuple[Cluster, Cluster]:
-        """Change the Cluster's spec; return it as it was and as it is. Raises ClickException before any change."""
+        """Change the Cluster's spec and return the old and new Cluster. A ClickException means that nothing changed."""
         if wait and not self.running:
             raise click.ClickException(f"{self.not_running()}, or omit --wait; nothing was changed")
         name = await self._store.cluster_name(CLUSTER_NAME)
@@ -432,7 +431,7 @@ class _Session:
         return Cluster.from_object(old), Cluster.from_object(new)
 
     async def follow(self, old: Cluster, new: Cluster, *, wait: bool) -> None:
-        """Show what becomes of a change: until it is done, or only until there is a plan."""
+        """Report the progress of a change until it completes or, without `wait`, until it has a plan."""
         if not self.running:
             if wait:
                 raise click.ClickException(f"{self.not_running()}: the change is stored, and happens then")
@@ -440,7 +439,7 @@ class _Session:
             return
         begun = time.monotonic()
         seen = await self.look()
-        # It may be of before, and what stood in the way be gone.
+        # An existing rejection may be stale, so wait for the controller's retry before reporting it.
         former = seen.refused
         said = ""
         while text := seen.unfinished():
@@ -486,7 +485,7 @@ class _Session:
     # -- Rebalances ----------------------------------------------------------------------------------------------------
 
     async def plan(self, mode: RebalanceMode, leaving: frozenset[int]) -> None:
-        """Make a Rebalance, show its plan, and, if it is to be carried out, its progress."""
+        """Create a Rebalance and print its plan. In Run mode, also print its progress."""
         cluster = (await self.look()).cluster.name
         name = f"{cluster}-{'run' if mode is RebalanceMode.RUN else 'dry-run'}"
         spec: dict[str, Any] = {"clusterRef": {"name": cluster}, "mode": mode.value}
@@ -528,7 +527,7 @@ class _Session:
             )
 
     async def _make(self, obj: Object) -> str:
-        """Create a Rebalance in place of the last one of its name; return its UID."""
+        """Create a Rebalance, replacing the previous one of the same name, and return its UID."""
         name = obj["metadata"]["name"]
 
         async def attempt() -> str:
@@ -554,7 +553,7 @@ class _Session:
         reached: Callable[[Rebalance], bool],
         show: Callable[[Rebalance, Seen], None] = lambda one, seen: None,
     ) -> tuple[Rebalance, Seen]:
-        """Look again and again until a Rebalance is as wanted; return it."""
+        """Poll until `reached` is true for the Rebalance, and return it with the last snapshot."""
         while True:
             seen = await self.look()
             one = next((one for one in seen.rebalances if one.name == name and one.uid == uid), None)
@@ -568,7 +567,7 @@ class _Session:
             await self._pause()
 
     async def cancel(self) -> None:
-        """Cancel what a person or the controller has begun for evenness."""
+        """Cancel the active Rebalance, unless the controller created it to drain brokers."""
         seen = await self.look()
         at_work = [one for one in seen.rebalances if summary.is_at_work(one)]
         chosen = next((one for one in at_work if not (summary.is_automatic(one) and one.leaving)), None)
@@ -586,7 +585,7 @@ def _is_refused(one: Rebalance) -> bool:
 
 
 def _why_not_cancelled(seen: Seen, at_work: Sequence[Rebalance]) -> str:
-    """Say why nothing can be cancelled, and what to do instead."""
+    """Explain why nothing can be cancelled, and what to do instead."""
     if not at_work:
         return "no partitions are being moved that could be cancelled: strandline status"
     emptied = at_work[0].leaving
@@ -595,7 +594,7 @@ def _why_not_cancelled(seen: Seen, at_work: Sequence[Rebalance]) -> str:
 
 
 def move_row(move: Move, copied: Mapping[tuple[str, int], int]) -> summary.Row:
-    """Return one move of a plan; `copied` has the bytes that one new replica copies, where that is known."""
+    """Return the table row of a move. `copied` has the bytes per new replica, for the partitions where that is known."""
     new = len(set(move.after).difference(move.before))
     count = copied.get((move.topic, move.partition))
     to_copy = "0 B" if new == 0 else "?" if count is None else size(count * new)
@@ -604,7 +603,7 @@ def move_row(move: Move, copied: Mapping[tuple[str, int], int]) -> summary.Row:
 
 
 def bytes_to_copy(leases: Iterable[BrokerLease]) -> dict[tuple[str, int], int]:
-    """Ask the brokers how much a new replica of each partition copies: what its leader has and the bucket has not."""
+    """Query the leaders for the bytes that a new replica of each partition must copy, excluding tiered data."""
     import json
     from urllib.request import ProxyHandler, build_opener
 

@@ -1,4 +1,4 @@
-"""`strandline tier`: looks into the bucket of tiered storage, and rebuilds a lost cluster from it. Needs no broker."""
+"""`strandline tier`: inspects the tiered storage bucket and restores a lost cluster from it, without a broker."""
 
 from __future__ import annotations
 
@@ -236,11 +236,11 @@ def _print_json_line(value: Any) -> None:
     click.echo(escape_json(orjson.dumps(value).decode()))
 
 
-# -- what `ls` prints -------------------------------------------------------------------------------------------------
+# -- output of `ls` -----------------------------------------------------------------------------------------------------
 
 
 def overview_lines(topics: Sequence[TopicOverview]) -> Iterator[str]:
-    """Yield what a bucket holds, cluster by cluster."""
+    """Yield the text listing of a bucket, grouped by cluster."""
     cluster = None
     for topic in topics:
         if topic.keys.cluster_id != cluster:
@@ -296,7 +296,7 @@ def _claims(one: PartitionOverview) -> str:
 
 
 def overview_object(topics: Iterable[TopicOverview]) -> dict[str, Any]:
-    """Return what a bucket holds, for programs."""
+    """Return the listing of a bucket for JSON and YAML output."""
     clusters: dict[str, list[dict[str, Any]]] = {}
     for topic in topics:
         manifest = topic.manifest

@@ -1,4 +1,4 @@
-"""Which bucket the commands of `strandline tier` look into, and how they say that it does not answer."""
+"""The bucket options of `strandline tier`, and the translation of bucket errors into messages."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ Command = Callable[..., Any]
 
 @dataclass(frozen=True, slots=True)
 class BucketChoice:
-    """What the options say. Without `bucket` it is the one of a `strandline dev` directory."""
+    """The bucket options. If `bucket` is None, the bucket of `data_dir` is used."""
 
     bucket: str | None
     endpoint_url: str | None
@@ -57,7 +57,7 @@ class BucketChoice:
 
 
 def bucket_options(command: Command) -> Command:
-    """Give a command the options of a bucket; it gets them as one argument, `choice`."""
+    """Add the bucket options, and pass them as `choice`."""
 
     @functools.wraps(command)
     def wrapped(
@@ -127,7 +127,7 @@ def bucket_options(command: Command) -> Command:
 
 @contextlib.asynccontextmanager
 async def opened(choice: BucketChoice) -> AsyncIterator[ObjectStore]:
-    """Yield the bucket. Raises ClickException for one that is not there or does not answer."""
+    """Yield the bucket's object store. Raises ClickException if the bucket is missing or unreachable, or denies access."""
     from strandline_tiered.object_store import Refused, Unavailable
     from strandline_tiered.open_store import open_bucket
 

@@ -1,17 +1,16 @@
-"""`strandline tier restore`: from a bucket to a cluster that starts with what was in it (design 7.3, docs/tiering.md).
+"""`strandline tier restore`: creates a new cluster from the contents of a bucket (design 7.3, docs/tiering.md).
 
-The target is the directory of `strandline dev` or a namespace in Kubernetes, and must be empty. The order of the
-writes makes an interruption harmless:
+The target is a `strandline dev` data directory or a Kubernetes namespace, and must be empty. The order of the writes
+makes an interruption safe:
 
-1. The ClusterState gives the new cluster its id, and says which cluster is being restored since when. By that an
-   interrupted restore goes on where it was, and a second one from elsewhere is refused.
-2. Segments, pages and manifests come below the new cluster's prefix in the bucket, then the snapshots of group
-   offsets.
-3. PartitionSets, by which brokers learn of partitions, and Topics come last.
+1. The ClusterState records the new cluster's id, the source cluster and the start time. An interrupted restore can then
+   resume, and a restore from another source is rejected.
+2. Segments, pages and manifests are copied to the new cluster's prefix, followed by the group offset snapshots.
+3. PartitionSets, which make the partitions visible to brokers, and Topics are created last.
 
-Partitions are made without a leader and with nobody in sync: no volume has their records, the bucket has them. They
-are *recovering* (design 7.3): the first broker that leads one begins at the manifest's end, in an epoch above the one
-that stands here, and takes records only behind a manifest of its own.
+Restored partitions have no leader and an empty ISR, because their records are only in the bucket. They are
+*recovering*: the first leader starts at the manifest's end offset, in a higher epoch than the one stored here, and
+accepts records only after it has written its own manifest.
 """
 
 from __future__ import annotations
@@ -95,14 +94,14 @@ _MIN_ISR = "min.insync.replicas"
 ANNOTATION_RESTORED_AT = "strandline.io/restored-at"
 DEFAULT_BROKERS = 3
 _NAMED = 5
-"""Of what stands in the way so many are named."""
+"""Maximum number of names in an error message."""
 
 PROGRESS_INTERVAL_S = 2.0
 
 
 @dataclass(frozen=True, slots=True)
 class RestoreOptions:
-    """What the user asked for. `brokers`: None for as many as the Cluster says. `deep`: read every copy back."""
+    """The command's options. `brokers` is None to use the Cluster's size. `deep` reads back and verifies every copy."""
 
     source: UUID
     choice: Choice
@@ -113,7 +112,7 @@ class RestoreOptions:
 
 @dataclass(frozen=True, slots=True)
 class Restore:
-    """A restore that is planned, or done (`progress`)."""
+    """The plan of a restore. `progress` is set once the restore has completed."""
 
     source: UUID
     target: str
@@ -128,7 +127,7 @@ async def restore(
     open_target: Callable[[], AbstractAsyncContextManager[Target]],
     options: RestoreOptions,
 ) -> Restore:
-    """Plan, and unless it is a dry run carry out. Raises ClickException for all that stands in the way."""
+    """Plan the restore and, unless it is a dry run, execute it. Raises ClickException."""
     async with opened(bucket) as store, _explained(options.source), open_target() as target:
         try:
             _check_volumes(target)
@@ -141,9 +140,10 @@ async def restore(
 
 
 async def _way_out(target: Target, bucket: BucketChoice, options: RestoreOptions) -> str:
-    """Return how to get an empty target, ending with the command. No way may delete a Topic while its Cluster exists.
+    """Return instructions for getting an empty target, ending with the command to run.
 
-    The old cluster would mark such a topic as deleted in the bucket, and purge it there after the grace period.
+    The instructions must never delete a Topic while its Cluster exists. The old cluster would mark the topic as deleted
+    in the bucket, and purge it after the grace period.
     """
     if target.layout is not None:
         path = target.layout.path
@@ -267,7 +267,7 @@ def _placement_notes(topics: Sequence[TopicPlan], brokers: int, target: Target) 
 
 @contextlib.asynccontextmanager
 async def _explained(source: UUID) -> AsyncIterator[None]:
-    """Turn what stands in the way into words."""
+    """Translate the errors of a restore into messages with a next step."""
     again = "run the same command again to go on"
     try:
         yield
@@ -292,7 +292,7 @@ async def _explained(source: UUID) -> AsyncIterator[None]:
 
 
 class _ProgressShown:
-    """Says on standard error how far a restore is, now and then."""
+    """Prints progress to standard error at regular intervals."""
 
     def __init__(self) -> None:
         self._next_s = time.monotonic() + PROGRESS_INTERVAL_S
@@ -304,35 +304,35 @@ class _ProgressShown:
             click.echo(progress_line(progress), err=True)
 
 
-# -- the cluster that is restored into --------------------------------------------------------------------------------
+# -- the target cluster -------------------------------------------------------------------------------------------------
 
 
 class TargetError(Exception):
-    """The cluster cannot be restored into. The message says what to do."""
+    """The target cannot be used. The message includes the next step."""
 
 
 class NotEmptyError(TargetError):
-    """The cluster has data of its own. `restore` adds what to do."""
+    """The target already has data. `restore` appends the next step to the message."""
 
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """The cluster to restore into: the directory `layout` of `strandline dev`, or else one in a Kubernetes `namespace`.
+    """The cluster to restore into: the data directory `layout`, or a Cluster in a Kubernetes `namespace`.
 
-    `store` is None where the directory has none, and nothing is going to be written.
+    `store` is None if the directory has no store and nothing will be written.
     """
 
     store: ClusterStore | None
     cluster: str
     where: str
-    """For people: how one gets to it."""
+    """Description of the target for messages."""
     layout: DataDir | None = None
     namespace: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """Id of the cluster that is restored into, and when that began, ms since 1970."""
+    """The target's cluster id, and the start time of the restore."""
 
     cluster_id: UUID
     restored_at_ms: int
@@ -340,7 +340,7 @@ class Identity:
 
 @contextlib.asynccontextmanager
 async def dev_target(data_dir: Path, *, dry_run: bool) -> AsyncIterator[Target]:
-    """Yield the cluster of a `strandline dev` directory, locked; it is made if it is not there. Raises TargetError."""
+    """Lock a data directory and yield it as the target, creating it if necessary. Raises TargetError."""
     layout = DataDir(data_dir)
     where = f"the cluster in {layout.path}"
     if not layout.store_file.exists() and (dry_run or _volume_of(layout) is not None):
@@ -360,13 +360,13 @@ async def dev_target(data_dir: Path, *, dry_run: bool) -> AsyncIterator[Target]:
 
 
 def _volume_of(layout: DataDir) -> Path | None:
-    """Return the directory of a broker that has run."""
+    """Return the directory of any broker that has run, or None."""
     directories = map(layout.broker_dir, layout.broker_ids())
     return next((one for one in directories if (one / "data" / "meta.json").exists()), None)
 
 
 def _check_volumes(target: Target) -> None:
-    """Reject a directory in which brokers have records: those belong to another cluster, or make a restore needless."""
+    """Reject a directory with broker volumes. They belong to another cluster, or make the restore unnecessary."""
     if target.layout is not None and (volume := _volume_of(target.layout)) is not None:
         raise NotEmptyError(
             f"{volume} has the volume of a broker, which may hold records that the bucket lacks"
@@ -391,7 +391,7 @@ async def kubernetes_target(namespace: str | None, cluster: str) -> AsyncIterato
 
 
 async def read_cluster_object(target: Target) -> Cluster | None:
-    """Return the Cluster object, None where there is none. Raises StoreError."""
+    """Return the Cluster object, or None if it does not exist. Raises StoreError."""
     if target.store is None:
         return None
     try:
@@ -400,11 +400,11 @@ async def read_cluster_object(target: Target) -> Cluster | None:
         return None
 
 
-# -- is it empty? ----------------------------------------------------------------------------------------------------
+# -- emptiness checks ---------------------------------------------------------------------------------------------------
 
 
 async def check_empty(target: Target, source: UUID) -> None:
-    """Refuse a cluster that has anything but what an interrupted restore from `source` left. Raises TargetError."""
+    """Raise TargetError unless the target is empty or has only objects of an interrupted restore from `source`."""
     store = target.store
     if store is None:
         return
@@ -478,11 +478,11 @@ def _several(what: str, names: list[str]) -> str:
     return f"the {what}{'s' if len(names) > 1 else ''} {', '.join(names[:_NAMED])}{more}"
 
 
-# -- its identity ----------------------------------------------------------------------------------------------------
+# -- cluster identity ---------------------------------------------------------------------------------------------------
 
 
 async def identify(target: Target, source: UUID) -> Identity:
-    """Return what the cluster's identity is, or will be once `settle` wrote it. Raises TargetError, StoreError."""
+    """Return the target's stored identity, or propose a new one. Raises TargetError or StoreError."""
     proposed = Identity(uuid4(), time.time_ns() // 1_000_000_000 * 1000)
     obj = await _cluster_state(target)
     if obj is None:
@@ -502,11 +502,12 @@ async def identify(target: Target, source: UUID) -> Identity:
 
 
 async def settle(target: Target, source: UUID, identity: Identity) -> None:
-    """Give the cluster its id if it has none, and note what is being restored since when. Raises StoreError.
+    """Store the cluster id, if there is none, and the source and start time of the restore. Raises StoreError.
 
-    Producers of the lost cluster live on, and restored logs remember the sequences of their last batches: no id of theirs
-    is given to another. How many were given is not in the bucket. So blocks go on from the number of the second in which
-    the restore began, which no cluster has reached that gave less than a block in every second of its life.
+    Producers of the lost cluster may still be running, and restored logs keep their sequence numbers, so their producer
+    ids must not be reused. The bucket does not record how many ids were allocated. Block numbers therefore continue
+    from the restore's start time in Unix seconds, which a cluster that allocates less than a block per second never
+    reaches.
     """
     assert target.store is not None, "a dry run writes nothing"
     note = {
@@ -547,7 +548,7 @@ async def _cluster_state(target: Target) -> Object | None:
         return None
 
 
-# -- its objects -----------------------------------------------------------------------------------------------------
+# -- object creation ----------------------------------------------------------------------------------------------------
 
 
 async def _check_same_objects(target: Target, objects: RestoredObjects) -> None:
@@ -569,7 +570,7 @@ def _require_same(kind: str, stored: Object, wanted: Object) -> None:
 
 
 async def create_objects(target: Target, objects: RestoredObjects) -> None:
-    """Create what is not there yet: partitions, then Topics. Raises TargetError, StoreError."""
+    """Create the missing PartitionSets, and then the missing Topics. Raises TargetError or StoreError."""
     assert target.store is not None, "a dry run creates nothing"
     await _create_missing(target.store, PARTITION_SET, objects.partition_sets)
     await _create_missing(target.store, TOPIC, objects.topics)
@@ -584,7 +585,7 @@ async def _create_missing(store: ClusterStore, kind: str, objects: Iterable[Obje
 
 
 def _substance(kind: str, obj: Object) -> Any:
-    """Return what must be the same in an object of a former run: placement may differ, what it is may not."""
+    """Return the fields that must match an object from an earlier run. Replica placement may differ."""
     spec = obj["spec"]
     if kind == PARTITION_SET:
         return spec["topicId"], [state["leaderEpoch"] for state in spec["partitions"]]
@@ -596,14 +597,14 @@ def _substance(kind: str, obj: Object) -> Any:
 
 @dataclass(frozen=True, slots=True)
 class RestoredObjects:
-    """What is created, in this order: offsets and whole topics before the objects that name them."""
+    """The objects to create. PartitionSets come first, so that they exist before the Topics that refer to them."""
 
     partition_sets: tuple[Object, ...]
     topics: tuple[Object, ...]
 
 
 def tiers(config: Mapping[str, str]) -> Tiers:
-    """Say whether a topic of a cluster with a bucket is tiered (design 7.2)."""
+    """Return whether a topic with this configuration is tiered in a cluster that has a bucket (design 7.2)."""
     if topic_config.is_compacted(config):
         return Tiers.NEVER
     return Tiers.SWITCHED_OFF if config.get(TIERING) == "false" else Tiers.YES
@@ -620,8 +621,8 @@ def make_objects(
 ) -> RestoredObjects:
     """Return the objects for a cluster of `brokers` brokers, numbered from 0.
 
-    Replicas go where they are fewest; a topic that had more of them than there are brokers gets as many as there are.
-    Raises ManifestError for a configuration that a Topic may not have, InvalidTopicConfig.
+    Replicas are placed on the least loaded brokers, and the replication factor is capped at the number of brokers.
+    Raises ManifestError or InvalidTopicConfig for an invalid topic configuration.
     """
     topics = [
         replace(one, manifest=replace(one.manifest, replicas=min(one.manifest.replicas, brokers)))
@@ -659,7 +660,7 @@ def make_objects(
 
 
 def _config_of(topic: TopicPlan) -> dict[str, str]:
-    """Return a topic's configuration. A minimum in sync above the replicas, as a Cluster's default may be, is lowered."""
+    """Return a topic's configuration, with `min.insync.replicas` capped at the replication factor."""
     config = dict(topic.manifest.config)
     if int(config.get(_MIN_ISR, "1")) > topic.manifest.replicas:
         config[_MIN_ISR] = str(topic.manifest.replicas)
@@ -674,7 +675,7 @@ def _slices(
     cluster: str,
     source: UUID,
 ) -> Iterator[Object]:
-    """Yield the slices of a topic; slice 0 comes last: with it the topic appears, and should appear whole."""
+    """Yield a topic's PartitionSets. Slice 0 makes the topic visible, so it comes last."""
     for first in reversed(range(0, len(states), SLICE_SIZE)):
         made = new_partition_set(
             cluster=cluster,
@@ -702,11 +703,11 @@ def _topic_object(topic: TopicPlan, *, cluster: str, source: UUID) -> Object:
     return validate(new_object(TOPIC, name, spec, annotations={ANNOTATION_RESTORED_FROM: str(source)}))
 
 
-# -- what is printed --------------------------------------------------------------------------------------------------
+# -- output -------------------------------------------------------------------------------------------------------------
 
 
 def progress_line(progress: Progress) -> str:
-    """Return how far a restore is."""
+    """Format the progress of a restore."""
     return (
         f"{progress.objects} of {progress.objects_total} segments, {size(progress.bytes)} of {size(progress.bytes_total)}; "
         f"{progress.objects_kept} were there already"
@@ -714,7 +715,7 @@ def progress_line(progress: Progress) -> str:
 
 
 def restore_lines(restore: Restore) -> Iterator[str]:
-    """Yield what is restored, or would be."""
+    """Yield the text report of a restore or a dry run."""
     done = restore.progress is not None
     yield f"{'restored' if done else 'would restore'} cluster {restore.source} into {restore.target}" + (
         f", which is cluster {restore.cluster_id}" if done else ""
@@ -776,7 +777,7 @@ def _notes(restore: Restore) -> Iterator[str]:
 
 
 def restore_object(restore: Restore) -> dict[str, Any]:
-    """Return what is restored, or would be, for programs."""
+    """Return the JSON report of a restore or a dry run."""
     return {
         "from": str(restore.source),
         "clusterId": str(restore.cluster_id) if restore.progress is not None else None,

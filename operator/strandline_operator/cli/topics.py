@@ -1,7 +1,7 @@
-"""`strandline topics`: list, describe, create, change, delete and undelete topics.
+"""`strandline topics`: lists, describes, creates, alters, deletes and undeletes topics.
 
-The table and the description of a cluster of this machine come from its store, which also knows what a Kafka client cannot
-ask for, and also when no broker runs. For other clusters, and for changes, this is a Kafka client.
+For a local cluster, `list` and `describe` read the cluster store, which has more detail than the Kafka protocol and is
+available while brokers are stopped. `undelete` always uses the store. Everything else uses a Kafka client.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ def topics() -> None:
     """
 
 
-# -- what there is ----------------------------------------------------------------------------------------------------
+# -- queries ------------------------------------------------------------------------------------------------------------
 
 
 @topics.command("list")
@@ -88,7 +88,7 @@ def list_topics(names: Sequence[str], output: str, target: Target) -> None:
 def _chosen(
     names: Sequence[str], objects: Sequence[Object], retained: Sequence[str]
 ) -> tuple[list[Object], list[str]]:
-    """Return the topics with these names, which may be those of their objects. Raises ClickException."""
+    """Select topics by Kafka name or object name. Raises ClickException for an unknown name."""
     from strandline_operator.cli.summary import topic_name
 
     known = {name: obj for obj in objects for name in (obj["metadata"]["name"], topic_name(obj))}
@@ -137,7 +137,7 @@ def _list_remote(target: Target, names: Sequence[str], output: str) -> None:
             "offline": sum(one.leader < 0 for one in parts),
         }
         items.append({"kind": TOPIC, "metadata": {"name": name}, "status": status})
-    # In the form of the other list, so that a program can read both.
+    # Use the same structure as for a local cluster, so that scripts work with both.
     shown = listed(items, one=len(names) == 1)
     if not print_object(output, shown, (f"topic/{one['metadata']['name']}" for one in items)):
         rows = [(item["metadata"]["name"], *map(str, item["status"].values())) for item in items]
@@ -169,7 +169,7 @@ def describe(names: Sequence[str], output: str, target: Target) -> None:
 def _find_stored(
     name: str, objects: Sequence[Object], slices: Sequence[PartitionSet], known: set[str]
 ) -> tuple[Object, list[PartitionSet]]:
-    """Return a topic of the store, by the name of its object or the one that clients use."""
+    """Find a stored topic by object name or Kafka name."""
     from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS
     from strandline_operator.cli.summary import topic_name
 
@@ -376,7 +376,7 @@ def _check_configurable(admin: AdminClient, name: str) -> None:
 
 
 def _config_losses(admin: AdminClient, name: str, wanted: Mapping[str, str | None]) -> list[str]:
-    """Return what these settings give up in a topic. None returns a setting to its default."""
+    """Return the data or protection that a topic loses with these settings. None resets a setting to its default."""
     from confluent_kafka.admin import ConfigResource, ConfigSource  # type: ignore[attr-defined]
 
     from strandline_broker.cluster.topic_config import usable
@@ -404,7 +404,7 @@ def delete(names: Sequence[str], target: Target) -> None:
     `strandline topics undelete` brings it back.
     """
     admin = target.admin()
-    # A name that is wrong must not be found out when the others are gone.
+    # Check every name before deleting any topic.
     for name in names:
         find_topic(admin, name)
     if target.server:

@@ -1,7 +1,7 @@
-"""What `strandline topics delete` says before it deletes, and `strandline topics undelete`.
+"""The warnings of `strandline topics delete`, and the implementation of `strandline topics undelete`.
 
-Kafka has no request that undeletes a topic. So the command writes a Topic with the annotation `strandline.io/undelete` into
-the cluster store, as a user with kubectl would, and the controller does the rest.
+Kafka has no request that undeletes a topic. The command therefore writes a Topic with the annotation
+`strandline.io/undelete` to the cluster store, as a user would with kubectl, and the controller restores the topic.
 """
 
 from __future__ import annotations
@@ -119,7 +119,7 @@ async def _undelete(
 
 
 def _choose(world: World, name: str, topic_id: str | None) -> TopicSets:
-    """Return the deleted topic that is meant. Raises ClickException if it cannot be undeleted."""
+    """Select the deleted topic by name and optional id. Raises ClickException if it cannot be undeleted."""
     deleted, served = world.deleted_sets(name), world.live_sets(name)
     if not deleted and served is not None:
         raise click.ClickException(f"topic {name} is not deleted")

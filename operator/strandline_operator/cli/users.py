@@ -1,7 +1,7 @@
-"""`strandline users`: the users of a `strandline dev` cluster, or those in a users file of brokers.
+"""`strandline users`: manages the users of a `strandline dev` cluster or of a broker's users file.
 
-A password is asked for, or read from standard input; never an argument, which other users of the machine could see. What is
-written is salted and hashed (SCRAM): nobody can log in with it. Running brokers take up changes by themselves.
+Passwords come from a prompt or standard input, because other users of the machine can see command-line arguments. Only
+salted SCRAM credentials are stored. Running brokers reload changes automatically.
 """
 
 from __future__ import annotations
@@ -167,9 +167,9 @@ async def _read_cluster(data_dir: Path) -> dict[str, Any]:
 
 
 async def _change_cluster(data_dir: Path, name: str, credentials: dict[str, Any] | None) -> bool:
-    """Give a user of the cluster new credentials, or None; return whether there was such a user.
+    """Set a user's credentials, or remove the user if `credentials` is None. Returns whether the user existed.
 
-    A User object is deleted, and never given another password here: that stands in its file.
+    A User object can be deleted here, but its password cannot be changed, because the controller generates it.
     """
     async with open_store(data_dir) as store:
         cluster = await store.cluster_name(CLUSTER_NAME)
@@ -199,10 +199,10 @@ async def _change_cluster(data_dir: Path, name: str, credentials: dict[str, Any]
 
 
 def _ask(password_stdin: bool) -> str:
-    """Return the password. Raises ValueError for bytes that are no text."""
+    """Read the password. Raises ValueError if the input is not valid text."""
     if password_stdin:
         data = sys.stdin.buffer.readline()
-        if b"\0" in data:  # UTF-16, of which a line ends with more than one byte
+        if b"\0" in data:  # In UTF-16 a newline has two bytes, so `readline` may stop inside it.
             data += sys.stdin.buffer.read(_MAX_INPUT_BYTES)
         return decode(data).split("\n")[0].rstrip("\r")
     password: str = click.prompt("Password", hide_input=True, confirmation_prompt=True)
@@ -210,7 +210,7 @@ def _ask(password_stdin: bool) -> str:
 
 
 def _read(file: Path) -> dict[str, Any]:
-    """Return the document, an empty one if there is no file. Whatever a broker would refuse is refused here, too."""
+    """Read and validate a users file as a broker would. A missing file yields an empty document."""
     try:
         data = file.read_bytes()
     except FileNotFoundError:
@@ -231,7 +231,7 @@ def _is_json(file: Path) -> bool:
 
 
 def _write(file: Path, document: dict[str, Any]) -> None:
-    """Replace the file at one go, readable for its owner only unless it was more already."""
+    """Replace the file atomically. An existing file keeps its mode, and a new file is readable only by its owner."""
     import yaml
 
     ordered = {key: document[key] for key in ("salt_secret", "users") if key in document}

@@ -1,5 +1,5 @@
-"""What a Cluster consists of in Kubernetes, and how it gets there.
+"""Builds the Kubernetes objects of a Cluster and applies them.
 
-`objects` builds what a `Blueprint` describes, `plan` compares it with what is there, and `client` applies the result.
-Builders are deterministic: the same Cluster, settings and observation give the same objects, byte for byte.
+`objects` builds the desired objects from a `Blueprint`, `plan` compares them with the observed objects, and `client`
+applies the result. Builders are deterministic: the same Cluster, settings and observed state produce identical objects.
 """

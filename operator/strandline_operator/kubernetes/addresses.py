@@ -1,10 +1,8 @@
-"""Where brokers are, and where clients reach them: racks, advertised addresses, bootstrap addresses. Pure.
+"""Computes racks, advertised addresses and bootstrap addresses. Pure.
 
-A pod cannot read its node's labels, and should not be allowed to. The operator, which may, writes the broker's rack
-and the addresses by which it is reached from outside into an annotation of the pod (`placement`). The broker finds it
-as a file (downward API) and follows its changes (ADR 8).
-
-The Cluster's status says, for each listener, where clients connect first.
+Brokers have no permission to read Nodes. The operator therefore writes each broker's rack and external addresses to a
+pod annotation (`placement`). The broker reads the annotation as a file through the downward API and reloads it when it
+changes (ADR 8). The Cluster's status lists the bootstrap addresses of each listener.
 """
 
 from __future__ import annotations
@@ -26,18 +24,18 @@ from strandline_operator.kubernetes.blueprint import (
 
 ANNOTATION_PLACEMENT: Final = "strandline.io/placement"
 DEFAULT_RACK_KEY: Final = "topology.kubernetes.io/zone"
-# In this order: clients outside come by the first that a node has.
+# Node address types for external clients, in order of preference.
 _ADDRESS_TYPES: Final = ("ExternalIP", "ExternalDNS", "InternalIP", "Hostname")
 
-# Clients try one address after the other; more than so many only make the status long.
+# Maximum number of bootstrap addresses per listener. More would only lengthen the status.
 _MAX_ADDRESSES: Final = 3
 
 
 def refused_rack_key(blueprint: Blueprint) -> str:
-    """Return the label of nodes that the Cluster asks for as rack and may not see, empty if there is none.
+    """Return the Cluster's rack label if the installation does not allow it, or else an empty string.
 
-    Its value ends up in pods and in Kafka's metadata, before people who may not read nodes: the installation says which
-    labels are nobody's secret. An entry that ends with `*` allows all that begin so.
+    The label's value appears in pods and Kafka metadata, where users without access to Nodes can read it. The
+    installation therefore lists the allowed labels. An entry that ends with `*` is a prefix.
     """
     key = _rack_key(blueprint)
     allowed = any(
@@ -56,7 +54,7 @@ def _has_rack(blueprint: Blueprint) -> bool:
 
 
 def needs_node(blueprint: Blueprint) -> bool:
-    """Say whether a broker's place depends on its node."""
+    """Return whether a broker's rack or advertised address depends on its node."""
     return _has_rack(blueprint) or any(
         listener.type == NODE_PORT and listener.advertised_host is None for listener in blueprint.listeners
     )
@@ -70,9 +68,9 @@ def needs_placement(blueprint: Blueprint) -> bool:
 def placement(
     blueprint: Blueprint, broker_id: int, node: Object | None, services: Mapping[str, Object]
 ) -> str | None:
-    """Return the annotation for a broker's pod on `node`; None while it cannot be told.
+    """Return the placement annotation of a broker's pod, or None if it needs a node that is not known yet.
 
-    `services` are the Cluster's Services by name. What has no address yet is left out and comes later.
+    `services` are the Cluster's Services by name. Listeners without an address yet are omitted.
     """
     if needs_node(blueprint) and node is None:
         return None
@@ -109,7 +107,7 @@ def _address(
 
 
 def balancer_host(service: Object) -> str | None:
-    """Return the address that a load balancer got, None while it has none."""
+    """Return a load balancer's address, or None if it has none yet."""
     for entry in ((service.get("status") or {}).get("loadBalancer") or {}).get("ingress") or ():
         host = entry.get("hostname") or entry.get("ip")
         if host:
@@ -123,7 +121,7 @@ def _node_port(service: Object) -> int | None:
 
 
 def node_address(node: Object) -> str | None:
-    """Return the address by which clients outside reach a node."""
+    """Return the node address that external clients use."""
     addresses = {
         entry["type"]: entry["address"] for entry in (node.get("status") or {}).get("addresses") or ()
     }
@@ -133,9 +131,9 @@ def node_address(node: Object) -> str | None:
 def listener_statuses(
     blueprint: Blueprint, services: Mapping[str, Object], pods: Iterable[Object]
 ) -> tuple[dict[str, Any], ...]:
-    """Return name, type and bootstrap addresses of each listener; no addresses while there are none.
+    """Return the name, type and bootstrap addresses (if any yet) of each listener.
 
-    `services` are the Cluster's Services by name. A listener of type NodePort is reached at the nodes of the first pods.
+    `services` are the Cluster's Services by name. A NodePort listener lists the addresses of the first few pods.
     """
     advertised = [_advertised(pod) for pod in sorted(pods, key=lambda pod: str(pod["metadata"]["name"]))]
     found = []
@@ -149,7 +147,7 @@ def listener_statuses(
 
 
 def cluster_bootstrap(blueprint: Blueprint) -> str:
-    """Return the address for clients inside the Kubernetes cluster: of one listener, because protocols may differ."""
+    """Return the in-cluster bootstrap address. It belongs to a single listener, because protocols may differ."""
     inside = [listener for listener in blueprint.listeners if listener.type == CLUSTER_IP]
     return _inside(blueprint, (inside or list(blueprint.listeners))[0])
 
@@ -189,12 +187,12 @@ def _inside(blueprint: Blueprint, listener: ClientListener) -> str:
 
 
 def _advertised(pod: Object) -> Mapping[str, Any]:
-    """Return the addresses outside by listener that the pod was told (`placement`)."""
+    """Return the external addresses in the pod's placement annotation, by listener name."""
     text = (pod["metadata"].get("annotations") or {}).get(ANNOTATION_PLACEMENT, "{}")
     try:
         found: Mapping[str, Any] = json.loads(text).get("advertised", {})
     except (ValueError, AttributeError):
-        return {}  # somebody wrote it over; the operator writes it anew
+        return {}  # The annotation was overwritten. The operator will restore it.
     return found
 
 

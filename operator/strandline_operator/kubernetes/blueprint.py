@@ -1,18 +1,17 @@
-"""What all builders of one Cluster's objects work from: its spec, its listeners, the installation's settings, its past.
+"""The input of all object builders: a Cluster's spec, the installation's settings and the observed state.
 
-`OperatorSettings` is what the person who installs the operator decides for all Clusters alike. It is read once, from
-the environment that the Helm chart sets.
+`OperatorSettings` applies to all Clusters. It is read once, from the environment that the Helm chart sets.
 
-`ClientListener`: listeners of type ClusterIP advertise each pod's DNS name. What NodePort and LoadBalancer listeners
-advertise is known only when node and Service have an address: brokers start with the DNS name, and take the rest from
-the annotation of `addresses.placement` as soon as the operator has written it.
+ClusterIP listeners advertise each pod's DNS name. The addresses of NodePort and LoadBalancer listeners are known only
+after the node and the Service have one. Brokers start with the DNS name and switch when the operator has written the
+annotation of `addresses.placement`.
 
-`blueprint_of` looks at what is there. An upgrade of the operator must not restart the brokers of every Cluster. So a
-Cluster keeps the image that it runs, and its pod template and configuration, which another version might write
-otherwise, until its spec or the installation's values change. An annotation of the StatefulSet (`Origin`) remembers
-what these were made from. Scaling changes none of it, so it restarts no broker either.
+An operator upgrade must not restart brokers. `blueprint_of` therefore keeps a Cluster's running image, pod template and
+configuration, even if this version would generate them differently, until the spec or the installation's values change.
+A StatefulSet annotation (`Origin`) records the inputs that they were built from. Scaling changes none of those inputs,
+so it restarts no broker either.
 
-The StatefulSet loses places only as far as `scaling.broker_count` says: those above are empty and may go.
+The StatefulSet shrinks only as far as `scaling.broker_count` allows, so only drained brokers are removed.
 """
 
 from __future__ import annotations
@@ -40,14 +39,14 @@ PERMISSIONS_CONTAINER: Final = "volume-permissions"
 DATA_VOLUME: Final = "data"
 TMP_VOLUME: Final = "tmp"
 HOST_KEY: Final = "kubernetes.io/hostname"
-# Of the StatefulSet: what its pod template was made from, see `Origin`.
+# StatefulSet annotation with the inputs of its pod template; see `Origin`.
 ANNOTATION_ORIGIN: Final = "strandline.io/built-from"
 ENVIRONMENT_PREFIX = "STRANDLINE_OPERATOR_"
 _PULL_POLICIES = ("Always", "IfNotPresent", "Never")
-# Enough to start and to be scheduled anywhere; what a busy broker needs is for the installation to say.
+# Enough to start a broker, and small enough to schedule anywhere. Production installations should set their own.
 _DEFAULT_RESOURCES = {"requests": {"cpu": "100m", "memory": "256Mi"}}
 
-# A hyphen keeps the name apart from what users may choose.
+# User-defined listener names cannot contain a hyphen, so this name cannot collide with them.
 INTERNAL_LISTENER: Final = "INTER-BROKER"
 CLUSTER_IP: Final = "ClusterIP"
 NODE_PORT: Final = "NodePort"
@@ -57,27 +56,27 @@ SCRAM: Final = "scram-sha-512"
 CLIENT_CERTIFICATE: Final = "tls"
 OAUTH: Final = "oauth"
 _DEFAULT_LISTENER: Final[dict[str, Any]] = {"name": "PLAIN", "port": 9092}
-# Usual ports, and what is tried next when a listener of the user has taken one.
+# The default ports, followed by fallbacks in case a client listener uses them.
 _INTERNAL_PORTS: Final = (9091, 9191, 9291, 9391, 9491, 9591, 9691, 9791, 9891, 9991)
 _HTTP_PORTS: Final = (10092, 10192, 10292, 10392, 10492, 10592, 10692, 10792, 10892, 10992)
 
 FIELD_MANAGER: Final = "strandline-operator"
 COMPONENT: Final = "broker"
-# Argo CD and Flux must not remove what they did not make, though it carries no label of theirs.
+# These annotations stop Argo CD and Flux from pruning the operator's objects.
 KEEP_ANNOTATIONS: Final = {
     "argocd.argoproj.io/sync-options": "Prune=false",
     "kustomize.toolkit.fluxcd.io/prune": "disabled",
 }
 _MAX_LABEL_LENGTH: Final = 63
 
-# `kubectl rollout restart` writes it; it stays kubectl's.
+# `kubectl rollout restart` owns this annotation, so the operator does not apply it.
 _RESTARTED_AT = "kubectl.kubernetes.io/restartedAt"
-# They say which operator it is, not how brokers should be.
+# These settings describe the operator itself, and are excluded from the settings digest.
 _OWN_SETTINGS = ("image", "identity", "namespace", "own_namespace", "clusters_at_once")
 # These decide whether a pod template is accepted, and never change an accepted one.
 _PERMISSION_SWITCHES = ("allow_host_path", "allow_privileged", "allow_root")
 _PERMISSIONS = (*_PERMISSION_SWITCHES, "allowed_capabilities")
-# Of a Cluster's spec: nothing in pods or their configuration is made from these.
+# Fields of a Cluster's spec that affect neither the pod template nor the broker configuration.
 NOT_IN_PODS: Final = frozenset(
     {
         "replicas",
@@ -96,18 +95,18 @@ _BY_CLUSTER = "cluster"
 
 
 class SettingsError(ValueError):
-    """The environment holds a value that cannot be used; the text says which."""
+    """An environment variable has an invalid value. The message names the variable."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OperatorSettings:
-    """`image` runs the brokers (the same image runs the operator).
+    """Settings of the installation. `image` is the image of both the operator and the brokers.
 
-    `namespace` is the only one whose Clusters are served; empty means all. `own_namespace` is where the operator itself
-    runs and keeps its Lease. `cluster_domain` is the DNS domain of Services. `volume_permissions`: a root init container
-    gives each volume to the brokers' user, for storage that ignores fsGroup (hostPath volumes). `rack_keys` are the labels
-    of nodes that Clusters may take racks from. `clusters_at_once`: so many restart brokers at the same time because the
-    operator or its settings changed. The `allow` fields are the `pod_permissions`.
+    `namespace` is the only namespace to watch, or empty for all. `own_namespace` has the operator's pods and Lease.
+    `cluster_domain` is the DNS domain of Services. `volume_permissions` adds a root init container that changes the
+    owner of each volume, for storage that ignores fsGroup (hostPath). `rack_keys` are the node labels that Clusters may
+    use as racks. `clusters_at_once` limits how many Clusters restart brokers concurrently after the operator or its
+    settings change. The `allow` fields make up `pod_permissions`.
     """
 
     image: str = "ghcr.io/strandline/strandline:0.1.0"
@@ -139,7 +138,7 @@ class OperatorSettings:
 
     @classmethod
     def from_environment(cls, environment: Mapping[str, str]) -> OperatorSettings:
-        """Read `STRANDLINE_OPERATOR_<FIELD>`; what is unset or empty keeps its default. Raises SettingsError."""
+        """Read `STRANDLINE_OPERATOR_<FIELD>`. An unset or empty variable means the default. Raises SettingsError."""
         given = {
             name.removeprefix(ENVIRONMENT_PREFIX).lower(): text.strip()
             for name, text in environment.items()
@@ -185,9 +184,9 @@ def _converted(name: str, text: str) -> Any:
 class ClientListener:
     """One entry of `spec.listeners`. `tls_secret` is set if connections are encrypted.
 
-    `authentication` is how clients show who they are; `client_ca_secret` has the authority that signs their certificates,
-    and `issuer` signs their tokens, unless Kubernetes does. `node_port` and `advertised_port` are those of broker 0.
-    `audience` and `issuer_ca_bundle` apply to an external issuer.
+    `client_ca_secret` has the CA of client certificates. `issuer` is an external OAuth issuer, or None for Kubernetes;
+    `audience` and `issuer_ca_bundle` apply to an external issuer. `node_port` and `advertised_port` are broker 0's
+    ports.
     """
 
     name: str
@@ -206,33 +205,33 @@ class ClientListener:
 
     @property
     def slug(self) -> str:
-        """The name as Kubernetes allows it in names of objects and ports: they do not end with a dash."""
+        """The name in a form that is valid in Kubernetes object and port names, which cannot end with a dash."""
         last = f"{zlib.crc32(self.name.encode()):x}" if self.name.endswith("_") else ""
         return self.name.lower().replace("_", "-") + last
 
     @property
     def external(self) -> bool:
-        """Whether each broker has a Service of its own for it."""
+        """Whether each broker has its own Service for this listener."""
         return self.type in (NODE_PORT, LOAD_BALANCER)
 
     @property
     def security_protocol(self) -> str:
-        """Kafka's name for what is spoken on it."""
+        """Kafka's security protocol name, such as SASL_SSL."""
         encrypted = "SSL" if self.tls_secret else "PLAINTEXT"
         return f"SASL_{encrypted}" if self.authentication in (SCRAM, OAUTH) else encrypted
 
     @property
     def secrets(self) -> tuple[str, ...]:
-        """The Secrets of the user's own without which brokers do not start."""
+        """The user-provided Secrets that brokers need in order to start."""
         return tuple(name for name in (self.tls_secret, self.client_ca_secret) if name)
 
     def advertised_host_of(self, broker_id: int | str) -> str | None:
-        """Return the host that the user wants to be advertised for one broker, None for the usual one."""
+        """Return a broker's configured advertised host, or None for the default."""
         return self.advertised_host.replace("%d", str(broker_id)) if self.advertised_host else None
 
 
 def client_listeners(spec: Mapping[str, Any]) -> tuple[ClientListener, ...]:
-    """Return the listeners of a Cluster's spec, in their order; unset means one plain-text listener on port 9092."""
+    """Return a Cluster's listeners in order. The default is one plaintext listener on port 9092."""
     return tuple(
         ClientListener(
             name=entry["name"],
@@ -254,9 +253,9 @@ def client_listeners(spec: Mapping[str, Any]) -> tuple[ClientListener, ...]:
 
 
 def internal_ports(listeners: tuple[ClientListener, ...]) -> tuple[int, int]:
-    """Return the ports between brokers and of HTTP: the usual ones, or the next that no listener has.
+    """Return the first inter-broker port and the first HTTP port that no client listener uses.
 
-    There are at most 8 listeners and 10 candidates of each.
+    A free port always exists, because there are at most 8 listeners and 10 candidates for each.
     """
     taken = {listener.port for listener in listeners}
     internal = next(port for port in _INTERNAL_PORTS if port not in taken)
@@ -266,7 +265,7 @@ def internal_ports(listeners: tuple[ClientListener, ...]) -> tuple[int, int]:
 
 @dataclass(frozen=True, slots=True)
 class Kept:
-    """A pod template and a ConfigMap's data that stay as they are, because only the operator's version is another."""
+    """The existing pod template and ConfigMap data, which are reused if only the operator's version has changed."""
 
     template: dict[str, Any]
     config: dict[str, str]
@@ -274,13 +273,12 @@ class Kept:
 
 @dataclass(frozen=True, slots=True)
 class Blueprint:
-    """One Cluster as it is to be built.
+    """Everything that is needed to build one Cluster's objects.
 
-    `replicas` is the number of places in the StatefulSet. `pods` is one above the highest broker that has a pod:
-    one that ends needs its rights and its Services until it has. `template_size` is the size of new volumes where the
-    StatefulSet has it already and cannot change it. `running_image` is what brokers were started with, empty if there are
-    none. `origin` says what the pod template is made from (`Origin`). `traffic_policies` has the `externalTrafficPolicy` of
-    each existing LoadBalancer Service by name.
+    `replicas` is the StatefulSet's size. `pods` is the highest broker id with a pod plus one, because a terminating
+    broker still needs its permissions and Services. `template_size` is the immutable volume size of an existing
+    StatefulSet. `running_image` is the brokers' current image, or empty for a new Cluster. `origin` is the serialized
+    `Origin`. `traffic_policies` has the `externalTrafficPolicy` of each existing LoadBalancer Service by name.
     """
 
     cluster: Cluster
@@ -296,7 +294,7 @@ class Blueprint:
 
     @property
     def broker_ids(self) -> range:
-        """The brokers that have a place or a pod."""
+        """The ids of the brokers that are in the StatefulSet or still have a pod."""
         return range(max(self.replicas, self.pods))
 
     @property
@@ -306,19 +304,19 @@ class Blueprint:
 
     @property
     def follows_operator(self) -> bool:
-        """Whether brokers take up the image of each new operator."""
+        """Whether brokers are upgraded together with the operator."""
         return self.cluster.spec.get("upgradePolicy") == "WithOperator"
 
     @property
     def image(self) -> str:
-        """What brokers are to run: what the spec names, else what they run already, else the operator's own image."""
+        """The brokers' image: `spec.image`, or else their running image, or else the operator's image."""
         named: str = self.cluster.spec.get("image") or ""
         running = "" if self.follows_operator else self.running_image
         return named or running or self.settings.image
 
     @property
     def same_version(self) -> bool:
-        """Whether brokers run the operator's version: another may not know every setting, and not start because of it."""
+        """Whether brokers run the operator's version. Another version may fail to start with a setting unknown to it."""
         return self.image.rpartition("/")[2] == self.settings.image.rpartition("/")[2]
 
     @property
@@ -328,12 +326,12 @@ class Blueprint:
 
     @property
     def has_users(self) -> bool:
-        """Whether clients log in by a password, so that brokers need to know users."""
+        """Whether any listener uses password authentication, so that brokers need user credentials."""
         return any(listener.authentication == SCRAM for listener in self.listeners)
 
     @property
     def internal_port(self) -> int:
-        """Port of the listener between brokers."""
+        """Port of the inter-broker listener."""
         return internal_ports(self.listeners)[0]
 
     @property
@@ -353,7 +351,7 @@ class Blueprint:
 
     @property
     def bootstrap_service(self) -> str:
-        """Name of the Service that clients inside the Kubernetes cluster connect to first."""
+        """Name of the bootstrap Service for clients inside the Kubernetes cluster."""
         return f"{self.name}-bootstrap"
 
     @property
@@ -363,7 +361,7 @@ class Blueprint:
 
     @property
     def token_secret(self) -> str:
-        """Name of the Secret by which the brokers know each other."""
+        """Name of the Secret with which brokers authenticate each other."""
         return f"{self.name}-inter-broker"
 
     def pod_name(self, broker_id: int) -> str:
@@ -375,7 +373,7 @@ class Blueprint:
         return f"{service}.{self.namespace}.svc.{self.settings.cluster_domain}"
 
     def selector(self) -> dict[str, str]:
-        """Return the labels by which everything finds the brokers' pods. Immutable in a StatefulSet: never add to it."""
+        """Return the selector of the broker pods. Never change it, because a StatefulSet's selector is immutable."""
         return {
             "app.kubernetes.io/name": "strandline",
             "app.kubernetes.io/component": COMPONENT,
@@ -385,7 +383,8 @@ class Blueprint:
     def labels(self) -> dict[str, str]:
         """Return the labels of every object.
 
-        `app.kubernetes.io/instance` is left out on purpose: Argo CD takes an object with it for its own, and prunes it.
+        `app.kubernetes.io/instance` is omitted on purpose, because Argo CD would treat the object as its own and prune
+        it.
         """
         return {
             **self.selector(),
@@ -394,7 +393,7 @@ class Blueprint:
         }
 
     def object(self, api_version: str, kind: str, name: str, **parts: Any) -> Object:
-        """Return an object of the Cluster, which goes when the Cluster goes."""
+        """Return an object that the Cluster owns, and that is therefore garbage-collected with it."""
         metadata: dict[str, Any] = {
             "name": name,
             "namespace": self.namespace,
@@ -405,26 +404,26 @@ class Blueprint:
         return {"apiVersion": api_version, "kind": kind, "metadata": metadata, **parts}
 
     def owner_reference(self) -> dict[str, Any]:
-        """Return the reference by which Kubernetes removes objects with the Cluster."""
+        """Return the owner reference to the Cluster."""
         return {
             "apiVersion": API_VERSION,
             "kind": CLUSTER,
             "name": self.name,
             "uid": self.cluster.uid,
             "controller": True,
-            # A foreground deletion of the Cluster need not wait for it, and no right on finalizers is needed.
+            # Blocking would delay a foreground deletion, and would require permission on the Cluster's finalizers.
             "blockOwnerDeletion": False,
         }
 
 
 def checksum(value: object) -> str:
-    """Return a short digest of a JSON value, the same for equal values."""
+    """Return a short, deterministic digest of a JSON value."""
     text = json.dumps(value, sort_keys=True, separators=(",", ":"))
     return hashlib.sha256(text.encode()).hexdigest()[:16]
 
 
 def bounded_name(name: str) -> str:
-    """Return `name` if a Service may be called so, else its beginning and a digest."""
+    """Return `name` if it is short enough for a Service, or else a prefix of it followed by a digest."""
     if len(name) <= _MAX_LABEL_LENGTH:
         return name
     return f"{name[: _MAX_LABEL_LENGTH - 11].rstrip('-')}-{checksum(name)[:10]}"
@@ -432,11 +431,11 @@ def bounded_name(name: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Origin:
-    """What a pod template was made from: the Cluster's spec, values of the installation, version of the operator.
+    """The inputs of a pod template: the Cluster's spec, the installation's values and the operator's version.
 
-    `cause` is whose change made the last difference. `image` is the last one with which all brokers were ready: a Cluster
-    goes back to it when its spec no longer names one. `spec` is a digest of what pods are made from; older versions wrote
-    only the `generation` of the Cluster, which rises with every change.
+    `cause` records whether the Cluster or the operator made the last change. `image` is the last image with which all
+    brokers were ready; a Cluster returns to it when `spec.image` is removed. `spec` is a digest of the fields that
+    affect pods. Older versions recorded only the Cluster's `generation`, which increases with every change.
     """
 
     generation: int
@@ -452,7 +451,7 @@ class Origin:
 
     @classmethod
     def parse(cls, text: str) -> Origin | None:
-        """Return what the annotation says, None if it says nothing."""
+        """Parse the annotation. Returns None if it is missing or malformed."""
         parts = text.split()
         if len(parts) not in (5, 6) or not parts[0].isdigit():
             return None
@@ -460,14 +459,14 @@ class Origin:
         return cls(int(parts[0]), parts[1], parts[2], parts[3], image, "".join(parts[5:]))
 
     def same_cluster(self, other: Origin) -> bool:
-        """Say whether the Cluster asks for the same pods in both."""
+        """Return whether both origins have the same pod-related Cluster spec."""
         if self.spec and other.spec:
             return self.spec == other.spec
         return self.generation == other.generation
 
 
 def changed_by_operator(stateful_set: Object) -> bool:
-    """Say whether brokers are outdated because the operator or its values changed, and not their Cluster."""
+    """Return whether the last template change came from the operator or its values rather than from the Cluster."""
     origin = Origin.parse((stateful_set["metadata"].get("annotations") or {}).get(ANNOTATION_ORIGIN, ""))
     return origin is not None and origin.cause == _BY_OPERATOR
 
@@ -480,9 +479,10 @@ def blueprint_of(
     pods: Iterable[Object],
     state: ClusterState | None = None,
 ) -> Blueprint:
-    """Return what to build. `state` was read after `observed`, or brokers might be removed that came back meanwhile.
+    """Return the blueprint of a Cluster.
 
-    Pods count like places: they remember the number of brokers when somebody deleted the StatefulSet.
+    `state` must be read after `observed`, or a broker whose removal was cancelled in between could be removed. Existing
+    pods count towards the size, so that the number of brokers survives a deletion of the StatefulSet.
     """
     first = Blueprint(
         cluster, namespace, settings, cluster.replicas, traffic_policies=_traffic_policies(observed)
@@ -555,20 +555,20 @@ def _rack_keys_in_use(pod_spec: Mapping[str, Any]) -> list[str]:
 
 
 def _template_size(spec: Mapping[str, Any]) -> str | None:
-    """Return the size of new volumes. Immutable in a StatefulSet: volumes grow by their own claims."""
+    """Return the size in the volume claim template. The template is immutable, so each claim is resized directly."""
     templates = spec.get("volumeClaimTemplates") or ()
     return next((one["spec"]["resources"]["requests"]["storage"] for one in templates), None)
 
 
 def _is_settled(brokers: Mapping[int, Object], staying: Iterable[int], image: str) -> bool:
-    """Say whether all brokers that stay are ready with an image; a pod for which no node has room says nothing of it."""
+    """Return whether all remaining brokers are ready with `image`. Pods that are not scheduled yet are ignored."""
     pods = [brokers.get(broker_id) for broker_id in staying]
     started = [pod for pod in pods if pod is not None and (pod.get("status") or {}).get("containerStatuses")]
     return None not in pods and bool(started) and all(_is_ready_with(pod, image) for pod in started)
 
 
 def _origin_of(stateful_set: Object, cluster: Cluster, now: Origin) -> Origin:
-    """Return what the StatefulSet was made from; one without the annotation is by an operator that wrote none."""
+    """Return the StatefulSet's origin, or infer it if an older operator wrote no annotation."""
     text = (stateful_set["metadata"].get("annotations") or {}).get(ANNOTATION_ORIGIN, "")
     taken_up: int = cluster.status.get("observedGeneration") or 0
     return Origin.parse(text) or Origin(taken_up, now.settings, "-")
@@ -598,7 +598,7 @@ def _is_ready_with(pod: Object, image: str) -> bool:
 
 
 def _settings_digest(settings: OperatorSettings) -> str:
-    """Return a digest of the values that differ from the defaults: a later version has more of them."""
+    """Return a digest of the non-default settings, so that a setting added by a later version does not change it."""
     default = OperatorSettings()
     given = {
         field.name: getattr(settings, field.name)

@@ -1,7 +1,7 @@
-"""Settings of brokers that a Cluster chooses (`spec.brokerConfig`), under the names of `docs/configuration.md` or Kafka's.
+"""Validates `spec.brokerConfig`, which accepts the names in `docs/configuration.md` and Kafka's names.
 
-The operator decides about the others: where brokers listen, keep their data and find their secrets. What cannot be used is
-left out, because a broker does not start with it, and a condition names it.
+Listeners, data directories and secret paths are reserved for the operator. An invalid or reserved setting is omitted,
+because it could stop brokers from starting, and a condition reports it.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _FIELDS: Final = {
     "tiering_region": "spec.tiering",
     "tiering_path_style": "spec.tiering",
 }
-"""Where a Cluster has a field of its own for a setting."""
+"""Settings that have a dedicated Cluster field."""
 OF_THE_OPERATOR: Final = frozenset(_FIELDS) | {
     "broker_id",
     "cluster_id",
@@ -59,7 +59,7 @@ OF_THE_OPERATOR: Final = frozenset(_FIELDS) | {
 
 
 class Chosen(NamedTuple):
-    """The settings that brokers get, and what is wrong with the others."""
+    """The accepted settings, and a message for each rejected setting."""
 
     settings: dict[str, Any]
     problems: tuple[str, ...]

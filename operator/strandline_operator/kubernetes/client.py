@@ -1,6 +1,6 @@
-"""The operator's client of the API server: what goes beyond the cluster store, for the objects that Clusters consist of.
+"""The operator's API server client for everything outside the cluster store, such as pods, Services and StatefulSets.
 
-It shares transport, bounds and errors with `KubernetesStore`. Objects are plain JSON values, as builders make them.
+It shares its transport, limits and errors with `KubernetesStore`. Objects are plain JSON values.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ _SILENCE_S: Final = 75.0
 
 
 class Resource(NamedTuple):
-    """How the API server calls a kind."""
+    """The API version, plural name and scope of a kind."""
 
     api_version: str
     plural: str
@@ -71,23 +71,23 @@ RESOURCES: Final[dict[str, Resource]] = {
 
 
 class WatchEvent(NamedTuple):
-    """One line of a watch: ADDED, MODIFIED or DELETED, and the object after it."""
+    """A watch event: ADDED, MODIFIED or DELETED, with the object's latest state."""
 
     type: str
     object: Object
 
 
 class KubernetesClient:
-    """Every method raises ApiRejection where the server judged the request, Unavailable where the outcome is unknown.
+    """Methods raise ApiRejection if the server rejects the request, and Unavailable if the outcome is unknown.
 
-    `namespace` None in a list or watch means all namespaces.
+    In a list or watch, a `namespace` of None means all namespaces.
     """
 
     def __init__(self, api: KubernetesApi) -> None:
         self._api = api
 
     async def get(self, kind: str, namespace: str, name: str) -> Object | None:
-        """Return the object, None if there is none."""
+        """Return the object, or None if it does not exist."""
         try:
             found: Object = await self._api.request("GET", _path(kind, namespace, name))
         except ApiRejection as refusal:
@@ -97,7 +97,7 @@ class KubernetesClient:
         return found
 
     async def metadata(self, kind: str, namespace: str, name: str) -> Object | None:
-        """Return the object without its content, None if there is none."""
+        """Return only the object's metadata, or None if it does not exist."""
         try:
             found: Object = await self._api.request(
                 "GET", _path(kind, namespace, name), accept=_METADATA_ALONE
@@ -139,7 +139,7 @@ class KubernetesClient:
     async def watch(
         self, kind: str, namespace: str | None, version: str, labels: Mapping[str, str] | None = None
     ) -> AsyncGenerator[WatchEvent, None]:
-        """Yield changes after `version`. Ends at any time; raises ApiRejection with `history_expired` to list again."""
+        """Yield changes after `version`. The stream may end at any time. On `history_expired`, list again."""
         query = {
             "watch": "1",
             "resourceVersion": version,
@@ -161,12 +161,12 @@ class KubernetesClient:
                         yield WatchEvent(frame["type"], frame["object"])
 
     async def apply(self, obj: Object) -> Object:
-        """Make the object's fields so, whoever set them (server-side apply); create it if need be."""
+        """Create or update the object with server-side apply, overriding other field managers."""
         query = {"fieldManager": FIELD_MANAGER, "force": "true", "fieldValidation": "Strict"}
         return await self._write("PATCH", obj, query, _APPLY_PATCH, named=True)
 
     async def create(self, obj: Object) -> Object | None:
-        """Create the object; None if there is one of that name."""
+        """Create the object. Returns None if it already exists."""
         try:
             return await self._write("POST", obj, {"fieldManager": FIELD_MANAGER}, JSON, named=False)
         except ApiRejection as refusal:
@@ -175,10 +175,10 @@ class KubernetesClient:
             raise
 
     async def is_missing(self, kind: str, namespace: str, name: str) -> bool:
-        """Say whether there is certainly no object of that name, without the right to read any.
+        """Return whether the object certainly does not exist. This needs no read permission.
 
-        Asks whether one could be made, as a dry run: nothing is. A server that will not tell (a quota is used up, a webhook
-        knows no dry runs) leaves it open, which counts as no.
+        The check is a dry-run create. If the server rejects it for another reason, such as a quota or a webhook without
+        dry-run support, the result is False.
         """
         obj = {
             "apiVersion": RESOURCES[kind].api_version,
@@ -214,9 +214,9 @@ class KubernetesClient:
         return merged
 
     async def delete(self, kind: str, namespace: str, name: str, uid: str, version: str = "") -> bool:
-        """Delete exactly the object with this UID, what it owns in the background; False if it is gone already.
+        """Delete the object with this UID, and its dependents in the background.
 
-        With `version`, also if it has changed since.
+        Returns False if the object no longer exists or, with `version`, if it has changed.
         """
         preconditions = {"uid": uid, **({"resourceVersion": version} if version else {})}
         body = {"kind": "DeleteOptions", "apiVersion": "v1", "preconditions": preconditions}
@@ -230,9 +230,9 @@ class KubernetesClient:
         return True
 
     async def evict(self, namespace: str, pod: str, uid: str) -> bool:
-        """Evict a pod as a drain would; False if the disruption budget forbids it now, or it is another pod already.
+        """Evict a pod. Returns False if the disruption budget forbids it, or the pod was deleted or replaced.
 
-        A budget that forbids it answers 429, as a server does that has too much to do: later is right for both.
+        Both an exhausted budget and an overloaded server respond with 429. In both cases the caller should retry later.
         """
         body = {
             "apiVersion": "policy/v1",
@@ -255,7 +255,7 @@ class KubernetesClient:
         return True
 
     async def close(self) -> None:
-        """Close all connections; requests fail, now and later."""
+        """Close all connections. Pending and later requests fail."""
         await self._api.close()
 
 

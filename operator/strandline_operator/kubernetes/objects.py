@@ -1,20 +1,20 @@
-"""All Kubernetes objects that a Cluster is made of. Pure.
+"""Builds the Kubernetes objects of a Cluster. Pure.
 
-`children` returns them in the order in which they are applied: pods need the ConfigMap, the Secret and the
-ServiceAccount to start, so the StatefulSet comes last.
+`children` returns the objects in the order in which they are applied. The StatefulSet comes last, because its pods need
+the ConfigMap, the Secret and the ServiceAccount.
 
-- **ConfigMap**: what all brokers of a Cluster share, and no secret. What differs from broker to broker (its id, its
-  name) comes from the pod through the environment.
-- **Services**: a headless one for the DNS names of pods, also of those that are not ready, because brokers must find
-  each other to become it; one that clients inside the Kubernetes cluster connect to first; and for each listener of
-  type NodePort or LoadBalancer one per broker, and one to begin with.
-- **Role**: a broker reads the objects of its namespace that make up cluster state, writes the ISR of its partitions,
-  its own Lease, and Topics for Kafka clients that administer them. Writes are restricted by name wherever the API
-  server can do that. Where clients log in by a password, it also reads and changes the Secret of their credentials.
-- **StatefulSet**: one pod and one volume for each broker. `podManagementPolicy: Parallel`, because brokers that wait
-  for each other's readiness deadlock after a full stop; `updateStrategy: OnDelete`, because only the operator knows
-  whether a partition can spare a broker (`kopf_app.rolling`). The volume claims outlive it, and nothing of a pod is
-  needed to start a broker again but its volume.
+- **ConfigMap**: the settings that all brokers share, without secrets. Per-broker values, such as the id, come from the
+  pod's environment.
+- **Services**: a headless Service gives pods their DNS names. It includes unready pods, because brokers must reach each
+  other to become ready. A bootstrap Service serves in-cluster clients. Each NodePort or LoadBalancer listener has its
+  own bootstrap Service and one Service per broker.
+- **Role**: a broker reads the cluster state in its namespace. It writes ISR changes, its Lease, and Topics on behalf of
+  Kafka admin clients. Writes are restricted by resource name where RBAC allows it. With password authentication, a
+  broker also reads and patches the credentials Secret.
+- **StatefulSet**: one pod and one volume per broker. `podManagementPolicy` is Parallel, because brokers that wait for
+  each other's readiness would deadlock after a full stop. `updateStrategy` is OnDelete, because only the operator can
+  tell whether a broker is safe to restart (`kopf_app.rolling`). Volume claims outlive the StatefulSet, and a broker
+  needs only its volume to restart.
 """
 
 from __future__ import annotations
@@ -89,18 +89,18 @@ _TOKEN_BYTES: Final = 32
 
 ANNOTATION_CONFIG: Final = "strandline.io/config-checksum"
 ANNOTATION_IDENTITY: Final = "strandline.io/identity-checksum"
-# What of the bucket's Secret is mounted: see `strandline_tiered.s3_client`.
+# The keys of the bucket's Secret that are mounted; see `strandline_tiered.s3_client`.
 _BUCKET_KEYS: Final = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "credentials")
 USER_ID: Final = 10001
 DEFAULT_SIZE: Final = "10Gi"
-# Beyond the hand-over: answers in flight, the last fsync, a final word to the API server.
+# Grace period after the leadership transfer, for in-flight responses, the last fsync and the last API server write.
 _CLOSING_S: Final = 30
-# A broker that recovers its logs must never be restarted for being slow: a day, looked at every second.
+# One probe per second for a day, so that slow log recovery never causes a restart.
 _STARTUP_LOOKS: Final = 86_400
 
 
 def children(blueprint: Blueprint) -> list[Object]:
-    """Return every object but the Secret between brokers, which `plan` makes only where there is none."""
+    """Return every object except the inter-broker Secret, which is created only if it is missing."""
     account = service_account(blueprint)
     objects = [
         *([account] if account is not None else []),
@@ -125,19 +125,19 @@ def broker_settings(blueprint: Blueprint) -> dict[str, Any]:
         "cluster_name": blueprint.name,
         "namespace": blueprint.namespace,
         "store": "kubernetes",
-        # Not the root of the volume, where some file systems keep folders of their own.
+        # Use a subdirectory, because some file systems put directories such as lost+found in the root.
         "data_dir": f"{VOLUME_DIRECTORY}/data",
         "flush": blueprint.cluster.flush,
         "listeners": ",".join(f"{name}://:{port}" for name, port, _ in names),
         "listener_security_protocol_map": ",".join(f"{name}:{protocol}" for name, _, protocol in names),
         "inter_broker_listener_name": INTERNAL_LISTENER,
         "inter_broker_token_file": f"{TOKEN_DIRECTORY}/{TOKEN_KEY}",
-        # Every address, IPv4 and IPv6: the kubelet's probes and Prometheus come from outside the pod.
+        # Listen on all IPv4 and IPv6 addresses, because probes and Prometheus connect from outside the pod.
         "http_host": "",
         "http_port": blueprint.http_port,
         "shutdown_timeout_ms": SHUTDOWN_TIMEOUT_MS,
         "placement_file": f"{PLACEMENT_DIRECTORY}/{PLACEMENT_FILE}",
-        # Long enough for an operator that is there; a broker starts without, too.
+        # Long enough for a running operator to write the annotation. After that, the broker starts without it.
         "placement_wait_ms": PLACEMENT_WAIT_MS if needs_placement(blueprint) else 0,
         "termination_message_file": TERMINATION_MESSAGE_FILE,
     }
@@ -154,7 +154,7 @@ def broker_settings(blueprint: Blueprint) -> dict[str, Any]:
 
 
 def _login_settings(blueprint: Blueprint) -> dict[str, str]:
-    """Return the part of the configuration that says how clients show who they are."""
+    """Return the broker settings for client authentication."""
     listeners = blueprint.listeners
     settings = {}
     mechanisms = {SCRAM: "SCRAM-SHA-512", OAUTH: "OAUTHBEARER"}
@@ -167,7 +167,7 @@ def _login_settings(blueprint: Blueprint) -> dict[str, str]:
         settings["sasl_users_directory"] = USERS_DIRECTORY
     with_token = [one for one in listeners if one.authentication == OAUTH]
     if with_token:
-        # Any pod has a token that Kubernetes signed; only those made for this Cluster may let somebody in.
+        # Every pod has a token signed by Kubernetes, so only tokens with this Cluster's audience may authenticate.
         settings["sasl_oauthbearer_expected_audience"] = (
             with_token[0].audience or f"strandline:{blueprint.namespace}/{blueprint.name}"
         )
@@ -185,7 +185,7 @@ def _login_settings(blueprint: Blueprint) -> dict[str, str]:
 
 
 def tiering_settings(blueprint: Blueprint) -> dict[str, str]:
-    """Return the part of the configuration that says which bucket there is, and how it is reached."""
+    """Return the broker settings for the bucket."""
     tiering: Mapping[str, Any] = blueprint.cluster.spec.get("tiering") or {}
     if not tiering:
         return {}
@@ -205,7 +205,7 @@ def tiering_settings(blueprint: Blueprint) -> dict[str, str]:
 
 def config_map(blueprint: Blueprint) -> Object:
     """Return the ConfigMap."""
-    # A YAML file of scalars that JSON could hold, too: one line per key, strings in quotes.
+    # One line per key. A JSON scalar is also valid YAML.
     lines = [f"{key}: {json.dumps(value)}" for key, value in broker_settings(blueprint).items()]
     data = {CONFIG_FILE: "\n".join(lines) + "\n"}
     if blueprint.kept is not None:
@@ -214,7 +214,7 @@ def config_map(blueprint: Blueprint) -> Object:
 
 
 def service_account_name(blueprint: Blueprint) -> str:
-    """Return the name of the brokers' identity: the Cluster's own, unless `spec.serviceAccount` names another."""
+    """Return the name of the brokers' ServiceAccount: `spec.serviceAccount.name`, or else the generated name."""
     brought = (blueprint.cluster.spec.get("serviceAccount") or {}).get("name")
     return str(brought) if brought else blueprint.set_name
 
@@ -269,12 +269,12 @@ def _of_broker(blueprint: Blueprint, listener: ClientListener, broker_id: int) -
     service["metadata"]["labels"] |= {LABEL_LISTENER: listener.name, LABEL_BROKER: str(broker_id)}
     spec = service["spec"]
     spec["selector"] = {LABEL_CLUSTER: blueprint.name, POD_NAME_LABEL: pod}
-    # Clients were sent to this broker and no other: it says itself if it cannot serve them.
+    # Clients need this particular broker, which returns its own error if it cannot serve them.
     spec["publishNotReadyAddresses"] = True
     if listener.node_port is not None:
         spec["ports"][0]["nodePort"] = listener.node_port + broker_id
     if listener.type == NODE_PORT and listener.advertised_host is None:
-        # What is advertised is the pod's own node: no second hop.
+        # The broker advertises its own node, so traffic needs no second hop.
         spec["externalTrafficPolicy"] = "Local"
     return service
 
@@ -288,15 +288,16 @@ def _named_port(name: str, port: int) -> dict[str, Any]:
 
 
 def disruption_budget(blueprint: Blueprint) -> Object:
-    """Return the budget: a drain of nodes may take one broker at a time, when all others are ready."""
+    """Return the PodDisruptionBudget, which lets a node drain evict one broker at a time while all others are ready."""
     spec = {"maxUnavailable": 1, "selector": {"matchLabels": blueprint.selector()}}
     return blueprint.object("policy/v1", "PodDisruptionBudget", blueprint.set_name, spec=spec)
 
 
 def network_policy(blueprint: Blueprint) -> Object:
-    """Return the policy: only brokers of this Cluster reach the port between brokers.
+    """Return the NetworkPolicy. Only this Cluster's brokers may reach the inter-broker port.
 
-    Others reach the listeners and the HTTP port as `spec.networkPolicy` says; the operator and brokers ask over the latter.
+    `spec.networkPolicy` controls the listeners and the HTTP port. The operator and brokers can always reach the HTTP
+    port.
     """
     allowed = blueprint.cluster.spec.get("networkPolicy") or {}
     clients, monitoring = allowed.get("clients"), allowed.get("monitoring")
@@ -336,7 +337,7 @@ def _sidecar_ports(blueprint: Blueprint) -> list[int]:
 
 
 def _ingress(ports: list[int], peers: list[Any] | None) -> dict[str, Any]:
-    """Return the rule that lets these peers to the ports: None means everybody, no peers nobody (no rule)."""
+    """Return an ingress rule for the ports. `peers` of None allows all sources, and an empty list yields no rule."""
     if peers == []:
         return {}
     rule: dict[str, Any] = {"ports": [{"port": port, "protocol": "TCP"} for port in ports]}
@@ -344,9 +345,9 @@ def _ingress(ports: list[int], peers: list[Any] | None) -> dict[str, Any]:
 
 
 def service_account(blueprint: Blueprint) -> Object | None:
-    """Return the identity of the brokers, None where the Cluster brings its own; pods ask for its token themselves.
+    """Return the brokers' ServiceAccount, or None if the Cluster names an existing one.
 
-    Its annotations tie it to an identity of the cloud, by which brokers get at the bucket.
+    Its annotations can bind it to a cloud identity with access to the bucket. Pods request the token mount themselves.
     """
     wanted = blueprint.cluster.spec.get("serviceAccount") or {}
     if wanted.get("name"):
@@ -362,7 +363,7 @@ def service_account(blueprint: Blueprint) -> Object | None:
 
 
 def role(blueprint: Blueprint) -> Object:
-    """Return what brokers may do, in their own namespace only."""
+    """Return the brokers' Role."""
     leases = [blueprint.pod_name(broker_id) for broker_id in blueprint.broker_ids]
     rules: list[dict[str, Any]] = [
         _rule(GROUP, ["accessrules", "clusters", "clusterstates", "partitionsets"], _READ),
@@ -379,7 +380,7 @@ def role(blueprint: Blueprint) -> Object:
     rules.append(_rule(GROUP, ["topics"], verbs))
     if blueprint.has_users:
         rules.append(_rule("", ["secrets"], ["get", "patch"], [credentials_secret_name(blueprint.name)]))
-    rules.append(_rule(GROUP, ["rebalances"], ["get", "list"]))  # to show them
+    rules.append(_rule(GROUP, ["rebalances"], ["get", "list"]))  # for display only
     return blueprint.object("rbac.authorization.k8s.io/v1", "Role", blueprint.set_name, rules=rules)
 
 
@@ -393,7 +394,7 @@ def _rule(
 
 
 def role_binding(blueprint: Blueprint) -> Object:
-    """Return the binding of the two."""
+    """Return the RoleBinding that grants the Role to the brokers' ServiceAccount."""
     subject = {
         "kind": "ServiceAccount",
         "name": service_account_name(blueprint),
@@ -409,18 +410,18 @@ def role_binding(blueprint: Blueprint) -> Object:
 
 
 def new_token() -> str:
-    """Return a new secret between brokers."""
+    """Generate an inter-broker token."""
     return secrets.token_hex(_TOKEN_BYTES)
 
 
 def token_secret(blueprint: Blueprint, token: str) -> Object:
-    """Return the Secret. It is created once and never changed by the operator: whoever rotates it writes it."""
+    """Return the inter-broker Secret. The operator never updates it, so an administrator can rotate the token."""
     data = {TOKEN_KEY: base64.b64encode(f"{token}\n".encode()).decode()}
     return blueprint.object("v1", "Secret", blueprint.token_secret, type="Opaque", data=data)
 
 
 def credentials_secret(blueprint: Blueprint) -> Object:
-    """Return the Secret for the credentials of users, without any. It belongs to nobody, as cluster state does."""
+    """Return the empty Secret for user credentials. Like cluster state, it has no owner and outlives the Cluster."""
     secret = new_credentials_secret(blueprint.name)
     secret["metadata"] |= {
         "namespace": blueprint.namespace,
@@ -449,7 +450,7 @@ def stateful_set(blueprint: Blueprint) -> Object:
 
 
 def volume_claim_template(blueprint: Blueprint) -> Object:
-    """Return the template of the brokers' volumes. They belong to nobody: only `deletionPolicy: Delete` removes them."""
+    """Return the volume claim template. Claims have no owner, so only `deletionPolicy: Delete` removes them."""
     storage = blueprint.cluster.spec.get("storage") or {}
     spec: dict[str, Any] = {
         "accessModes": ["ReadWriteOnce"],
@@ -492,7 +493,7 @@ def _base_template(blueprint: Blueprint) -> dict[str, Any]:
     spec: dict[str, Any] = {
         "serviceAccountName": service_account_name(blueprint),
         "automountServiceAccountToken": True,
-        # Variables of Services would be as many as there are Services, and look like settings.
+        # Service links would add variables for every Service, and the broker could mistake them for settings.
         "enableServiceLinks": False,
         "terminationGracePeriodSeconds": SHUTDOWN_TIMEOUT_MS // 1000 + _CLOSING_S,
         "securityContext": {
@@ -500,7 +501,7 @@ def _base_template(blueprint: Blueprint) -> dict[str, Any]:
             "runAsUser": USER_ID,
             "runAsGroup": USER_ID,
             "fsGroup": USER_ID,
-            # Going through all files of a large volume at every start would take minutes.
+            # A recursive ownership change of a large volume would add minutes to every start.
             "fsGroupChangePolicy": "OnRootMismatch",
             "seccompProfile": {"type": "RuntimeDefault"},
         },
@@ -516,19 +517,19 @@ def _base_template(blueprint: Blueprint) -> dict[str, Any]:
     }
     identity = (blueprint.cluster.spec.get("serviceAccount") or {}).get("annotations")
     if identity:
-        # Clouds look at them when they admit a pod, never again.
+        # Cloud providers read these annotations only at pod admission, so a change must restart the pods.
         annotations[ANNOTATION_IDENTITY] = checksum(identity)
     return {"metadata": {"labels": blueprint.labels(), "annotations": annotations}, "spec": spec}
 
 
 def _spread(blueprint: Blueprint) -> list[dict[str, Any]]:
-    """Apart by host, and by rack where there are racks, as far as there is room.
+    """Return best-effort constraints that spread brokers across hosts and, if configured, racks.
 
-    With `podSpread: Required` a broker waits for a host rather than share one that has more brokers than another.
+    With `podSpread: Required`, a pod stays pending rather than making the hosts uneven.
     """
     keys = [HOST_KEY]
     rack = blueprint.cluster.spec.get("rack")
-    # What stands in the template counts as a rack in use, so a refused label must not get there.
+    # A key in the template counts as allowed (`_rack_keys_in_use`), so a rejected label must not appear there.
     if rack and not refused_rack_key(blueprint):
         keys.insert(0, rack.get("topologyKey", DEFAULT_RACK_KEY))
     constraints: list[dict[str, Any]] = [
@@ -538,10 +539,10 @@ def _spread(blueprint: Blueprint) -> list[dict[str, Any]]:
             "whenUnsatisfiable": "ScheduleAnyway",
             "labelSelector": {"matchLabels": blueprint.selector()},
         }
-        for key in dict.fromkeys(keys)  # the API server refuses a key that comes twice
+        for key in dict.fromkeys(keys)  # The API server rejects duplicate keys.
     ]
     if blueprint.cluster.spec.get("podSpread") == "Required":
-        # Hosts on which no broker may run, such as those of the control plane, would count as empty ones.
+        # Without Honor, tainted hosts such as control plane nodes would count as empty domains.
         constraints[-1] |= {"whenUnsatisfiable": "DoNotSchedule", "nodeTaintsPolicy": "Honor"}
     return constraints
 
@@ -567,12 +568,12 @@ def _container(blueprint: Blueprint) -> dict[str, Any]:
             "readOnlyRootFilesystem": True,
             "capabilities": {"drop": ["ALL"]},
         },
-        # The broker writes which of its lives this is, so that the operator knows exactly whose end it sees.
+        # The broker writes its incarnation id here, so the operator can tell which incarnation has exited.
         "terminationMessagePath": TERMINATION_MESSAGE_FILE,
         "terminationMessagePolicy": "File",
         "startupProbe": _probe("/healthz", period_s=1, failures=_STARTUP_LOOKS),
         "readinessProbe": _probe("/readyz", period_s=2, failures=2),
-        # It says only that the process and its event loop live; nothing that a restart could not cure.
+        # Checks only the process and its event loop, because a restart would not fix other problems.
         "livenessProbe": _probe("/healthz", period_s=10, failures=6),
         "volumeMounts": _mounts(blueprint),
     }
@@ -599,11 +600,11 @@ def _environment(blueprint: Blueprint) -> list[dict[str, Any]]:
                 }
             },
         },
-        # Kubernetes puts the variables above into it.
+        # Kubernetes expands the variables above in this value.
         {"name": "STRANDLINE_ADVERTISED_LISTENERS", "value": _advertised(blueprint)},
     ]
-    # Brokers have these from the ConfigMap; `kubectl exec ... strandline tier` has them from here. Kubernetes would take
-    # $(X) for a variable.
+    # Brokers read these settings from the ConfigMap. The variables are for `kubectl exec ... strandline tier`. `$` is
+    # escaped, because Kubernetes would expand $(X).
     environment += [
         {"name": f"STRANDLINE_{key.upper()}", "value": value.replace("$", "$$")}
         for key, value in tiering_settings(blueprint).items()
@@ -623,9 +624,10 @@ def _environment(blueprint: Blueprint) -> list[dict[str, Any]]:
 
 
 def _advertised(blueprint: Blueprint) -> str:
-    """Return what brokers advertise until their annotation says otherwise: the pod's own name in the cluster's DNS.
+    """Return the advertised listeners that apply until the placement annotation overrides them.
 
-    Kubernetes replaces `$(NAME)` by variables of the pod, among them secrets: it must not do so in what users write.
+    The default host is the pod's DNS name. `$` in user input is escaped, because Kubernetes would expand `$(NAME)` to a
+    variable of the pod, which may hold a secret.
     """
     own = f"$(POD_NAME).{blueprint.service_host(blueprint.headless_service)}"
     shown = []
@@ -657,10 +659,10 @@ def _mounts(blueprint: Blueprint) -> list[dict[str, Any]]:
 
 
 def _login_volumes(blueprint: Blueprint) -> dict[str, dict[str, Any]]:
-    """Return what brokers know clients by, by where it is mounted.
+    """Return the volumes for client authentication, by mount path.
 
-    Of an authority there is its certificate alone: who has its key can be any client. The credentials of users are a copy
-    for a start while the API server is away.
+    Only a CA's certificate is mounted, because its key could impersonate any client. The mounted user credentials let a
+    broker start while the API server is unavailable.
     """
     volumes: dict[str, dict[str, Any]] = {}
     for index, listener in enumerate(blueprint.listeners):
@@ -682,9 +684,10 @@ def _login_volumes(blueprint: Blueprint) -> dict[str, dict[str, Any]]:
 
 
 def _bucket_volumes(blueprint: Blueprint) -> dict[str, dict[str, Any]]:
-    """Return what brokers need to know the bucket by, by where it is mounted.
+    """Return the volumes with the bucket's credentials and CA bundle, by mount path.
 
-    All of it is optional: a broker without serves what is on its volume, says what is missing, and sees it when it comes.
+    Both are optional. Without them a broker serves its local records, reports the problem, and loads them when they
+    appear.
     """
     tiering = blueprint.cluster.spec.get("tiering") or {}
     volumes: dict[str, dict[str, Any]] = {}
@@ -713,7 +716,7 @@ def _ca_bundle_volume(name: str, bundle: Mapping[str, str], file: str) -> dict[s
 
 
 def _volumes(blueprint: Blueprint) -> list[dict[str, Any]]:
-    # Readable by the group, which is the brokers' own.
+    # The brokers read the files through their fsGroup.
     mode = 0o440
     annotation = f"metadata.annotations['{ANNOTATION_PLACEMENT}']"
     place = {"path": PLACEMENT_FILE, "fieldRef": {"apiVersion": "v1", "fieldPath": annotation}}
@@ -735,7 +738,7 @@ def _volumes(blueprint: Blueprint) -> list[dict[str, Any]]:
                 "secret": {
                     "secretName": listener.tls_secret,
                     "defaultMode": mode,
-                    # Nothing else that the Secret may hold is the brokers' business.
+                    # Do not expose any other key of the Secret.
                     "items": [{"key": key, "path": key} for key in (CERTIFICATE_KEY, PRIVATE_KEY_KEY)],
                 },
             }
@@ -748,9 +751,9 @@ def _volumes(blueprint: Blueprint) -> list[dict[str, Any]]:
 
 
 def _volume_permissions(blueprint: Blueprint, user: int, group: int) -> dict[str, Any]:
-    """Give the volume's root to the brokers' user, where the storage does not do it by fsGroup.
+    """Return an init container that changes the owner of the volume's root, for storage that ignores fsGroup.
 
-    It runs as root, and only if the installation requests it.
+    It runs as root, so it is added only if the installation enables it.
     """
     code = f"import os; os.chown({VOLUME_DIRECTORY!r}, {user}, {group})"
     return {

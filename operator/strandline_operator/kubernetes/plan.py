@@ -1,8 +1,8 @@
-"""What to write so that a Cluster's objects become as they should be: pure, level-triggered, nothing where nothing differs.
+"""Computes the writes that bring a Cluster's objects to their desired state. Pure and level-triggered.
 
-Differences are found in two ways. A digest of what was applied last, kept in an annotation, shows that *we* want something
-else, fields that are no longer wanted included. A comparison of every wanted field with the stored one shows that somebody
-*else* changed it; what the API server adds by itself (defaults, status) is not compared.
+Two checks find differences. An annotation with the digest of the last applied object detects changes of the desired
+state, including removed fields. A comparison of each desired field with the stored value detects changes by other
+writers. Fields that the API server adds, such as defaults and status, are not compared.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from strandline_operator.kubernetes.blueprint import checksum
 from strandline_operator.validation.quantity import parse_quantity
 
 ANNOTATION_APPLIED: Final = "strandline.io/applied"
-# Kinds of which there may be fewer than before; everything else stays as long as the Cluster.
+# Kinds whose objects can become obsolete. All other objects exist as long as the Cluster does.
 REMOVABLE: Final = ("Service", "NetworkPolicy")
 
 Key = tuple[str, str]
@@ -24,7 +24,7 @@ Key = tuple[str, str]
 
 @dataclass(frozen=True, slots=True)
 class Apply:
-    """Make an object so. `reason` names what differs, for the log."""
+    """Apply an object. `reason` describes the difference, for the log."""
 
     object: Object
     reason: str
@@ -41,9 +41,9 @@ class Remove:
 
 @dataclass(frozen=True, slots=True)
 class Blocked:
-    """An object that stands where one of the Cluster's should be, and is not the Cluster's.
+    """An object has the name of a desired object, but the Cluster does not own it.
 
-    `leaving`: it belonged to a Cluster of the same name that was deleted, and will be gone soon.
+    `leaving` means that it belonged to a deleted Cluster of the same name and will be garbage-collected soon.
     """
 
     kind: str
@@ -55,14 +55,14 @@ Step = Apply | Remove | Blocked
 
 
 def key_of(obj: Object) -> Key:
-    """Return what tells an object apart from the others of its namespace."""
+    """Return the kind and name, which identify an object within its namespace."""
     return obj["kind"], obj["metadata"]["name"]
 
 
 def plan(desired: Sequence[Object], observed: Mapping[Key, Object], owner_uid: str) -> list[Step]:
-    """Return what to do, in the order of `desired`, removals last.
+    """Return the steps in the order of `desired`, followed by removals.
 
-    `observed` has the objects that are there: those with the Cluster's label, and those with the name of a desired one.
+    `observed` has the existing objects that have the Cluster's label or the name of a desired object.
     """
     steps: list[Step] = []
     for obj in desired:
@@ -80,7 +80,7 @@ def plan(desired: Sequence[Object], observed: Mapping[Key, Object], owner_uid: s
 
 
 def surplus(observed: Iterable[Object], wanted: Iterable[Key], owner_uid: str) -> list[Step]:
-    """Return the removal of objects that are the Cluster's and no longer wanted."""
+    """Return the removal steps for objects that the Cluster owns and no longer needs."""
     keep = set(wanted)
     return [
         Remove(obj["kind"], obj["metadata"]["name"], obj["metadata"]["uid"])
@@ -93,14 +93,14 @@ def surplus(observed: Iterable[Object], wanted: Iterable[Key], owner_uid: str) -
 
 
 def stamped(obj: Object) -> Object:
-    """Return the object with the digest of itself."""
+    """Return the object with its own digest as an annotation."""
     metadata = obj["metadata"]
     annotations = {**metadata.get("annotations", {}), ANNOTATION_APPLIED: checksum(obj)}
     return {**obj, "metadata": {**metadata, "annotations": annotations}}
 
 
 def difference(wanted: Object, existing: Object | None) -> str:
-    """Return what of a stamped object is not so yet; empty if nothing."""
+    """Describe how `existing` differs from a stamped object. Returns an empty string if they match."""
     if existing is None:
         return "missing"
     annotations = existing["metadata"].get("annotations") or {}
@@ -127,14 +127,14 @@ def _first_difference(wanted: Any, existing: Any, path: str = "") -> str:
             if found:
                 return found
         return ""
-    # What is empty may be left out by the API server.
+    # The API server may omit empty values.
     if wanted == existing or (not wanted and existing is None) or _same_quantity(wanted, existing):
         return ""
     return path
 
 
 def _same_quantity(one: Any, other: Any) -> bool:
-    """Say whether two texts are the same amount: the API server turns 1024Mi into 1Gi."""
+    """Return whether two values are equal quantities. The API server normalizes 1024Mi to 1Gi."""
     if not (isinstance(one, str | int | float) and isinstance(other, str)):
         return False
     try:
@@ -144,7 +144,7 @@ def _same_quantity(one: Any, other: Any) -> bool:
 
 
 def is_owned(obj: Object, owner_uid: str) -> bool:
-    """Say whether an object belongs to the Cluster with this UID."""
+    """Return whether the Cluster with this UID owns the object."""
     return any(owner.get("uid") == owner_uid for owner in obj["metadata"].get("ownerReferences") or ())
 
 

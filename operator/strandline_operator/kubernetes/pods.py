@@ -1,8 +1,8 @@
-"""The pods of one Cluster as the API server shows them, and the ends of brokers that they tell of.
+"""Watches a Cluster's pods and detects broker exits from their status.
 
-A broker writes the id of its life into its container's termination message (`termination_message_file`), so that a
-container seen to have ended names exactly whose end it was: the next life may hold the Lease already. A pod that only
-vanished from the API, by a forced deletion, proves nothing about the process; its Lease does.
+A broker writes its incarnation id to its container's termination message (`termination_message_file`). A terminated
+container thus identifies the incarnation that exited, even if the next incarnation already holds the Lease. A
+force-deleted pod does not prove that its process has exited; only the Lease can show that.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ _INCARNATION = "incarnation="
 
 
 def broker_id_of(pod: Object) -> int | None:
-    """Return the id of the broker in a pod, None if it is no broker's."""
+    """Return the pod's broker id, or None if it is not a broker pod."""
     text = (pod["metadata"].get("labels") or {}).get(POD_INDEX_LABEL, "")
     return int(text) if text.isascii() and text.isdigit() else None
 
 
 def ended_incarnations(pod: Object) -> Iterator[str]:
-    """Yield the lives of the broker that the pod's status says have ended: of this container, and of the one before."""
+    """Yield the incarnations that have exited, according to the previous and the current container state."""
     status = _broker_status(pod)
     for state in (status.get("lastState"), status.get("state")):
         terminated = (state or {}).get("terminated") or {}
@@ -53,7 +53,7 @@ def _broker_status(pod: Object) -> Object:
 
 
 def is_ready(pod: Object) -> bool:
-    """Say whether the pod's broker is ready, which means: in sync in all its partitions."""
+    """Return whether the pod is ready, which means that its broker is in sync in all its partitions."""
     if pod["metadata"].get("deletionTimestamp"):
         return False
     conditions = (pod.get("status") or {}).get("conditions") or ()
@@ -77,7 +77,7 @@ def container_failure(pod: Object) -> str:
 
 
 def waiting_reason(pod: Object) -> str:
-    """Return why a pod's containers do not run, as `kubectl describe` would say it; empty if they do."""
+    """Return why a pod's containers are not running, as `kubectl describe` reports it, or an empty string."""
     if failure := container_failure(pod):
         return failure
     for condition in (pod.get("status") or {}).get("conditions") or ():
@@ -87,20 +87,20 @@ def waiting_reason(pod: Object) -> str:
 
 
 def never_ran(pod: Object) -> bool:
-    """Say whether no broker has ever run in the pod, whatever it waits for: a node, an image, a Secret to mount."""
+    """Return whether the broker container has never started, for example for lack of a node, an image or a Secret."""
     status = _broker_status(pod)
     states = (status.get("state") or {}).keys() | (status.get("lastState") or {}).keys()
     return not status.get("restartCount") and states.isdisjoint(("running", "terminated"))
 
 
 def is_idle(pod: Object) -> bool:
-    """Say whether no broker runs in the pod, and none has, or something other than time keeps it so."""
+    """Return whether the broker is not running, and either has never started or is blocked by an error."""
     running = "running" in (_broker_status(pod).get("state") or {})
     return not running and (never_ran(pod) or waiting_reason(pod) != "")
 
 
 class PodWatcher:
-    """Keeps `pods` (by name) current while `run` runs, and reports every end of a broker's process once."""
+    """Keeps `pods` (by name) up to date while `run` is running, and reports each broker exit once."""
 
     def __init__(
         self,
@@ -113,9 +113,9 @@ class PodWatcher:
         rng: random.Random,
     ) -> None:
         self.pods: dict[str, Object] = {}
-        # Set as soon as `pods` has all that there are.
+        # Set after the first complete list.
         self.listed = asyncio.Event()
-        # When the newest pod was made that was ever seen, by the API server's clock.
+        # The latest creationTimestamp of any pod seen so far.
         self.newest = ""
         self._client = client
         self._namespace = namespace
@@ -123,11 +123,11 @@ class PodWatcher:
         self._on_change = on_change
         self._on_ended = on_ended
         self._rng = rng
-        # The last ends reported, two per broker at most: those that a pod's status can still show.
+        # The exits already reported, by pod. A pod's status shows at most two.
         self._reported: dict[str, tuple[str, ...]] = {}
 
     def http_endpoint(self, lease: BrokerLease) -> Endpoint | None:
-        """Return where a broker's HTTP port is: by its pod, because whoever may write Leases may write any address."""
+        """Return a broker's HTTP endpoint. It comes from the pod, because a writer of the Lease could forge an address."""
         pod = next((pod for pod in self.pods.values() if broker_id_of(pod) == lease.broker_id), None)
         host = (pod.get("status") or {}).get("podIP") if pod is not None else None
         if pod is None or not host:
@@ -142,7 +142,7 @@ class PodWatcher:
         )
 
     async def run(self) -> None:
-        """Follow the pods until cancelled. Never raises because of the API server."""
+        """Watch the pods until cancelled. API server errors are logged and retried."""
         backoff = Backoff(self._rng)
         version: str | None = None
         while True:
@@ -160,7 +160,7 @@ class PodWatcher:
                 if version != began:
                     backoff.reset()
             except ApiRejection as refusal:
-                # The history is gone, mostly; whatever else it is, a list will say.
+                # Usually the resource version has expired. Any other problem will recur in the list request.
                 logger.info("pods are listed again: %s", refusal)
                 version = None
             except Unavailable as error:

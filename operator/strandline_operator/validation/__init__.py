@@ -1,5 +1,5 @@
-"""What the API server would refuse, refused the same way without one.
+"""Validates manifests as the API server does, without an API server.
 
-`strandline dev` and `strandline apply` validate manifests against the CustomResourceDefinitions that Kubernetes uses:
-the same structural schemas, the same defaults, the same CEL rules with the same messages.
+`strandline dev` and `strandline apply` use the same CustomResourceDefinitions as Kubernetes, so structural schemas,
+defaults, CEL rules and their messages are identical.
 """

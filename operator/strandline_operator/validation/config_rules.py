@@ -1,8 +1,8 @@
-"""Kafka's settings in manifests (`spec.config`): checked here, and the CEL rules by which an API server checks them.
+"""Validates the Kafka settings in `spec.config`, and generates the equivalent CEL rules for the API server.
 
-Both come from the broker's tables, so that `kubectl apply`, `strandline apply` and a Kafka client get the same answer.
-`make manifests` writes the rules into `crds/`, and a test compares them. CEL cannot look for the nearest name, and knows
-nothing of combinations: `config_problems` says more.
+Both use the broker's tables of settings, so `kubectl apply`, `strandline apply` and Kafka clients accept the same
+values. `make manifests` writes the rules to `crds/`, and a test checks that they are current. `config_problems` reports
+more than the rules do: it suggests the closest name and checks combinations of settings.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ from strandline_operator.validation.schema import Problem, definitions_directory
 
 Table = Mapping[str, TopicConfig]
 TABLES: Mapping[str, Table] = {TOPIC: TOPIC_CONFIGS, CLUSTER: {**TOPIC_CONFIGS, **CLUSTER_SETTINGS}}
-"""What `spec.config` of each kind may hold."""
+"""The settings that `spec.config` accepts, by kind."""
 
 
 def config_problems(kind: str, spec: Mapping[str, Any], old: Mapping[str, Any] | None) -> Iterator[Problem]:
-    """Yield what is wrong with `spec.config`, as far as the object alone shows it.
+    """Yield the problems in `spec.config` that can be found without other objects.
 
-    What stands in the `old` spec already is not judged again: an object can always be changed elsewhere.
+    An unchanged config is not validated again, so the object's other fields always remain editable.
     """
     if old is not None and old.get("config") == spec.get("config"):
         return
@@ -53,9 +53,9 @@ def config_problems(kind: str, spec: Mapping[str, Any], old: Mapping[str, Any] |
 
 
 def _checked(kind: str, config: Mapping[str, str]) -> dict[str, str]:
-    """Check settings without knowing the defaults that they will meet, nor whether there is a bucket."""
+    """Validate settings without assuming any cluster defaults or the absence of a bucket."""
     topics = cluster_settings.topic_defaults(config) if kind == CLUSTER else config
-    # A local retention is compared with the one in both tiers only where both are given.
+    # Compare local retention with total retention only if both are set.
     unknown = {
         f"local.retention.{unit}": "-2" for unit in ("ms", "bytes") if f"retention.{unit}" not in topics
     }
@@ -68,19 +68,18 @@ def _checked(kind: str, config: Mapping[str, str]) -> dict[str, str]:
     return dict(config)
 
 
-# -- rules for API servers ------------------------------------------------------------------------------------------
+# -- CEL rules ----------------------------------------------------------------------------------------------------------
 
-# An API server bounds what rules may cost, by the longest text that a value could be: for Kubernetes 1.30 that is 3 MiB,
-# whatever maxLength says. So there are few steps that read the whole text, and regular expressions only where nothing else
-# does. A conversion that fails refuses the object with the rule's message.
-# Servers before 1.33 or so let nobody write the status of an object that was stored before there were these rules, unless
-# the rules themselves let pass what does not change.
+# The API server limits the estimated cost of rules, based on the longest possible value. Kubernetes 1.30 assumes 3 MiB
+# regardless of maxLength, so the rules avoid operations that scan the whole value, especially regular expressions.
+# Before about Kubernetes 1.33, status updates of an object that predates these rules fail unless the rules themselves
+# accept an unchanged value.
 _UNCHANGED = "oldSelf.orValue({}) == self"
 _ENDS_WITH_DIGIT = "['0', '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c))"
 
 
 def rules(table: Table) -> list[dict[str, str]]:
-    """Return the rules of a map of settings, `self`: one for the names, and one for the values of each."""
+    """Return the CEL rules for a map of settings: one for the names, and one for each setting's value."""
     hints: dict[str, list[str]] = {}
     for name in table:
         hints.setdefault(name[:4], []).append(name)
@@ -110,7 +109,7 @@ def _rule_of(config: TopicConfig) -> dict[str, str]:
 
 
 def _whole(config: TopicConfig) -> tuple[str, str]:
-    """Return when the text `x` is a whole number in range, and what to write."""
+    """Return a CEL condition that the string `x` is an integer in range, and the advice for the error message."""
     unit = Unit.of(config.name)
     bound = LONG_MAX if config.type is ConfigType.LONG else (1 << 31) - 1
     most = bound if config.maximum is None else int(config.maximum)
@@ -125,7 +124,7 @@ def _whole(config: TopicConfig) -> tuple[str, str]:
     if unit is Unit.TIME:
         above = ">" if least > 0 else ">="
         days = f"(x.endsWith('d') || x.endsWith('w')) ? double(x.substring(0, x.size() - 1)) {above} 0.0"
-        # CEL's durations have no days; and its library for Python passes over what follows the first unit.
+        # CEL durations have no days or weeks, and the Python library ignores everything after the first unit.
         known = "['h', 'm', 's'].exists(c, x.endsWith(c)) && !x.endsWith('us') && !x.endsWith('ns')"
         other = f"{days} : {known} && duration(x) {above} duration('0s')"
     elif unit is Unit.SIZE:
@@ -143,7 +142,7 @@ def _whole(config: TopicConfig) -> tuple[str, str]:
 
 
 def _word(config: TopicConfig) -> tuple[str, str]:
-    """Return when the text `x` of a setting that is no whole number holds, and what to write."""
+    """Return a CEL condition on the string `x` for a non-integer setting, and the advice for the error message."""
     if config.type is ConfigType.BOOLEAN:
         return "x.lowerAscii() in ['true', 'false']", "true or false, in quotes"
     if config.type is ConfigType.DOUBLE:
@@ -159,7 +158,7 @@ def _word(config: TopicConfig) -> tuple[str, str]:
     return f"x.matches('^([*]|{item}(,{item})*)?$')", "* or a list of partition:broker"
 
 
-# -- into the definitions -------------------------------------------------------------------------------------------
+# -- writing the rules to the CRDs --------------------------------------------------------------------------------------
 
 _BEGIN = "# Written by `make manifests` from the broker's tables of settings:"
 _END = "# (end of what is written)"
@@ -168,7 +167,7 @@ _WIDTH = 120
 
 
 def with_rules(definition: str, table: Table) -> str:
-    """Return the text of a CustomResourceDefinition with the rules that fit the table of settings."""
+    """Return the text of a CustomResourceDefinition with its generated rules replaced by those for `table`."""
 
     def block(found: re.Match[str]) -> str:
         indent = found["indent"]

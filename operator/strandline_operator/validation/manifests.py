@@ -1,6 +1,6 @@
-"""Manifests from files and folders: parsed, validated and defaulted, each problem with its file and line.
+"""Loads, validates and defaults manifests from files and directories, and reports each problem with its file and line.
 
-A file that is named has to be a manifest. A folder may hold anything: what is none of ours is left alone and named.
+A file that the user names must be a manifest. A directory may contain other files, which are skipped and reported.
 """
 
 from __future__ import annotations
@@ -34,9 +34,9 @@ MANIFEST_SUFFIXES: Final = (".yaml", ".yml", ".json")
 MAX_FILE_BYTES: Final = 32 * 2**20
 MAX_FILES: Final = 50_000
 MAX_ENTRIES: Final = 500_000
-"""Names that are looked at below one folder, whatever they are: somebody may have named the wrong one."""
+"""Maximum number of directory entries to visit, in case the user named the wrong directory."""
 _LONG_BYTES: Final = 2**20
-"""Files of a folder above this size are parsed only if they name our group: others may be data."""
+"""Larger files in a directory are parsed only if they mention the API group, because they may be data files."""
 _NEAR_GROUP: Final = 0.8
 
 _METADATA_FIELDS = (
@@ -45,7 +45,7 @@ _METADATA_FIELDS = (
     "managedFields", "selfLink",
 )  # fmt: skip
 _KINDS: Final = f"{', '.join(USER_KINDS[:-1])} or {USER_KINDS[-1]}"
-# What Kafka takes as a topic's name.
+# Kafka's rule for topic names.
 _KAFKA_NAME = re.compile(r"[A-Za-z0-9._-]{1,249}")
 
 Signature = tuple[int, int, int]
@@ -53,9 +53,9 @@ Signature = tuple[int, int, int]
 
 @dataclass(frozen=True, slots=True)
 class Document:
-    """One valid manifest: the object with defaults applied, and the file it came from.
+    """A valid manifest with defaults applied, and its source file.
 
-    `given` names the fields of the spec that the manifest has itself.
+    `given` has the spec fields that the manifest sets explicitly.
     """
 
     file: str
@@ -70,24 +70,24 @@ class Document:
 
 @dataclass(slots=True)
 class FolderContent:
-    """What files and folders hold: our objects, what is wrong, and a line for each thing that is none of ours."""
+    """The result of loading files: valid documents, problems, and a message for each skipped item."""
 
     documents: list[Document] = field(default_factory=list)
     problems: list[Problem] = field(default_factory=list)
     foreign: list[str] = field(default_factory=list)
     unclear: set[str] = field(default_factory=set)
-    """Files that hold nothing, or no Kubernetes object: somebody may be about to write one."""
+    """Files without any Kubernetes object. An editor may be in the middle of writing them."""
     _declared: dict[tuple[str, str], Document] = field(default_factory=dict)
 
     @property
     def bad_files(self) -> set[str]:
-        """Files in which something was refused: what they hold is not known completely."""
+        """Files with a problem, whose contents are therefore not fully known."""
         return {problem.file for problem in self.problems}
 
     def add(self, other: FolderContent, *, same_again: bool = False) -> None:
-        """Take in what another file or folder holds.
+        """Merge the content of another file or directory.
 
-        An object that is declared a second time is a problem; with `same_again` only if the two differ.
+        A second declaration of an object is a problem. With `same_again`, identical declarations are allowed.
         """
         for document in other.documents:
             first = self._declared.setdefault(document.key, document)
@@ -103,7 +103,7 @@ class FolderContent:
         self.unclear |= other.unclear
 
     def skipped(self, most: int = 20) -> Iterator[str]:
-        """Yield a line for each thing that was left alone, for people: no more than `most`."""
+        """Yield a message for each of the first `most` skipped items, and then the number of the others."""
         for line in self.foreign[:most]:
             yield visible(f"skipped {line}")
         if len(self.foreign) > most:
@@ -200,20 +200,20 @@ def _metadata_problems(metadata: Any, kind: str) -> Iterator[Problem]:
 
 
 def _as_yaml(value: Any) -> str:
-    """Say what YAML takes an unquoted word for."""
+    """Describe how YAML interpreted an unquoted value."""
     if isinstance(value, bool):
         return f"{str(value).lower()} (as yes, no, on and off are, too)"
     return f"the number {value}" if isinstance(value, int | float) else "a list or a mapping"
 
 
 def load_text(data: str | bytes, file: str, *, in_folder: bool = False) -> FolderContent:
-    """Parse and validate every document of one YAML or JSON text; never raises for its content.
+    """Parse and validate every document of a YAML or JSON text. Invalid content is returned as problems.
 
-    `in_folder`: nobody named this file, so it may be anything.
+    `in_folder` means that the file was found in a directory, so it need not be a manifest.
     """
     content = FolderContent()
     raw = data.encode() if isinstance(data, str) else data
-    # As UTF-16 has the name, too.
+    # Removing NUL bytes also finds the group name in UTF-16.
     ours = GROUP.encode() in raw.replace(b"\0", b"")
     if in_folder and not ours and len(raw) > _LONG_BYTES:
         content.foreign.append(f"{file}: too large for a manifest, and does not name {GROUP}")
@@ -277,7 +277,7 @@ def _load_one(
 
 
 def _is_our_group(version: str, kind: object) -> bool:
-    """Say whether an apiVersion is ours, or meant to be: nobody else has a Topic without a group."""
+    """Return whether an apiVersion has Strandline's group or, for a Strandline kind, a misspelled or missing group."""
     group, slash, _ = version.lower().partition("/")
     if group == GROUP or kind not in USER_KINDS:
         return group == GROUP
@@ -285,21 +285,21 @@ def _is_our_group(version: str, kind: object) -> bool:
 
 
 class _Places:
-    """Finds the line of a field, for messages; the text is parsed again for the first one."""
+    """Finds the line numbers of fields for error messages. The text is parsed again on first use."""
 
     def __init__(self, text: str) -> None:
         self._text = text
         self._documents: list[Any] | None = None
 
     def line_of(self, document: int, path: str) -> int:
-        """Return the line of a field such as `spec.config[retention.ms]`, or of what should hold it; 0 if unknown."""
+        """Return the line of a field such as `spec.config[retention.ms]` or of its closest ancestor, or 0 if unknown."""
         import yaml
 
         if self._documents is None:
             try:
                 loader: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
                 self._documents = list(yaml.compose_all(self._text, loader))
-            except yaml.YAMLError:  # some JSON
+            except yaml.YAMLError:  # Some valid JSON is not valid YAML.
                 self._documents = []
         if document >= len(self._documents):
             return 0
@@ -326,10 +326,10 @@ Known = dict[Path, tuple[Signature, FolderContent]]
 
 
 def load_path(path: Path, known: Known | None = None) -> FolderContent:
-    """Read a manifest file, or every manifest below a folder (hidden names left out), in the order of their paths.
+    """Load a manifest file, or all manifests under a directory in path order. Hidden files are skipped.
 
-    Two documents that declare the same object are a problem of the later one. `known` keeps what files held for the next
-    call, which then reads only those that changed. Raises FileNotFoundError.
+    If two documents declare the same object, the problem is reported for the later one. `known` caches results between
+    calls, so that only changed files are read again. Raises FileNotFoundError.
     """
     content = FolderContent()
     try:
@@ -363,9 +363,9 @@ def _load_file(file: Path, name: str, *, in_folder: bool) -> FolderContent:
 
 
 def manifest_files(path: Path) -> list[Path]:
-    """Return the manifest files that `path` is or holds, sorted; links are followed, to each folder and file once.
+    """Return the sorted manifest files at or under `path`. Symlinks are followed, and each target is visited once.
 
-    Raises FileNotFoundError, and ManifestError for a folder that cannot be read or holds too much.
+    Raises FileNotFoundError, or ManifestError for a directory that is unreadable or too large.
     """
     if not path.is_dir():
         if path.exists():
@@ -373,7 +373,7 @@ def manifest_files(path: Path) -> list[Path]:
         raise FileNotFoundError(f"{path}: no such file or folder")
     files: dict[tuple[int, int], Path] = {}
     waiting = [path]
-    links: list[Path] = []  # after all else, so that a folder is known by its own name
+    links: list[Path] = []  # Visited last, so that a directory is reported under its real name.
     visited: set[tuple[int, int]] = set()
     entries = 0
     while waiting or links:
@@ -404,11 +404,11 @@ def _is_folder(entry: os.DirEntry[str]) -> bool:
     try:
         return entry.is_dir()
     except OSError:
-        return False  # a link to itself
+        return False  # A symlink loop.
 
 
 def _keep(files: dict[tuple[int, int], Path], entry: os.DirEntry[str]) -> None:
-    """Note a file, unless it is there under another name. A link to nothing is kept: reading it says what is wrong."""
+    """Add a file unless it is already listed under another name. A dangling symlink is kept, so that it is reported."""
     try:
         status = entry.stat()
         identity = status.st_dev, status.st_ino
@@ -430,7 +430,7 @@ def _too_many(path: Path) -> Problem:
 
 
 def combined(contents: Iterable[FolderContent]) -> FolderContent:
-    """Return what several files and folders hold together, which may overlap."""
+    """Merge the contents of files and directories, which may overlap."""
     content = FolderContent()
     for part in contents:
         content.add(part, same_again=True)

@@ -1,6 +1,6 @@
-"""How objects and manifests write numbers and times: `100Gi`, `1.5T`, `250m`; `24h`, `1h30m`, `7d`; `2026-01-31T12:00:00Z`.
+"""Parses and formats quantities (`100Gi`, `250m`), durations (`1h30m`, `7d`) and timestamps (`2026-01-31T12:00:00Z`).
 
-Source: k8s.io/apimachinery/pkg/api/resource.Quantity, of which the CEL library `quantity()` is a view.
+Quantities follow k8s.io/apimachinery/pkg/api/resource.Quantity, which is also the basis of CEL's `quantity()`.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _SUFFIXES = {
 
 
 def parse_quantity(text: str) -> Fraction:
-    """Return the number that a quantity stands for. Raises ValueError."""
+    """Return the value of a quantity. Raises ValueError."""
     match = _QUANTITY.fullmatch(text)
     if match is None:
         raise ValueError(f'"{text}" is not a quantity; write for example 10Gi or 1.5T')
@@ -46,7 +46,7 @@ def parse_time_ms(text: str) -> int:
 
 
 def parse_duration_ms(text: str) -> int:
-    """Return the milliseconds that a duration stands for. Raises ValueError."""
+    """Return a duration in milliseconds. Raises ValueError."""
     total = 0
     position = 0
     while match := _PART.match(text, position):
@@ -58,7 +58,7 @@ def parse_duration_ms(text: str) -> int:
 
 
 def size(count: int) -> str:
-    """Return bytes as people read them."""
+    """Format a byte count with binary units."""
     if count < 1024:
         return f"{count} B"
     value = float(count)

@@ -1,12 +1,11 @@
-"""Checks one object as an API server does, by the CustomResourceDefinitions in `crds/`, without one.
+"""Validates an object against the CustomResourceDefinitions in `crds/`, as the API server does.
 
-The order is the API server's: prune nulls that have a default, apply defaults, then validate. It differs in one
-deliberate way: the API server drops unknown fields (kubectl refuses them); here they are refused.
+The order is the same: prune nulls that have a default, apply defaults, then validate. One difference is deliberate: the
+API server drops unknown fields, but this module rejects them, as kubectl does.
 
-Then come the CEL rules (`x-kubernetes-validations`). A rule that mentions `oldSelf` is a transition rule: it runs
-only when the old object has a value at the same place, where "the same place" exists in objects, maps, and lists of
-type `map`; with `optionalOldSelf` it always runs. An expression that fails to evaluate refuses the object, as it does
-there.
+The CEL rules (`x-kubernetes-validations`) run last. A rule that mentions `oldSelf` is a transition rule. It runs only
+if the old object has a corresponding value, which is defined for objects, maps and lists of type `map`. With
+`optionalOldSelf` it always runs. An evaluation error rejects the object, as in Kubernetes.
 
 Source: k8s.io/apiextensions-apiserver/pkg/apiserver/schema/cel.
 """
@@ -35,7 +34,7 @@ _TYPE_NAMES = {
     "array": "a list",
 }
 _INT_OR_STRING = ["integer", "string"]
-# Keywords whose meaning is JSON Schema's own; the rest of a structural schema says nothing about one value.
+# Keywords that mean the same in a structural schema and in JSON Schema.
 _SHARED_KEYWORDS = (
     "type", "enum", "pattern", "required",
     "minimum", "maximum", "minLength", "maxLength", "minItems", "maxItems", "minProperties", "maxProperties",
@@ -46,13 +45,13 @@ EVALUATION_ERRORS = (RuntimeError, ValueError, TypeError, LookupError, Arithmeti
 _OLD_SELF = re.compile(r"\boldSelf\b")
 _ABSENT: Any = object()
 
-# Users write these; the others are the operator's working records.
+# The kinds that users write. The other kinds are internal.
 USER_KINDS = (CLUSTER, TOPIC, USER, REBALANCE)
 
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """One thing wrong with one manifest; `message` says what is wrong and what to do."""
+    """A validation error in a manifest. `message` includes the next step."""
 
     message: str
     field: str = ""
@@ -77,12 +76,12 @@ class Problem:
 
 
 def visible(text: str) -> str:
-    """Return text with an escape for each character that nobody sees, or that a terminal would obey."""
+    """Escape invisible characters and terminal control characters."""
     return "".join(c if c.isprintable() or c == "\n" else c.encode("unicode_escape").decode() for c in text)
 
 
 class ManifestError(ValueError):
-    """A manifest was refused; `problems` has every reason found, at least one."""
+    """A manifest was rejected. `problems` lists every reason and is never empty."""
 
     def __init__(self, problems: Sequence[Problem]) -> None:
         assert problems, "an error without a problem explains nothing"
@@ -93,7 +92,7 @@ class ManifestError(ValueError):
 def did_you_mean(word: str, known: Iterable[str]) -> str:
     """Return ` (did you mean "x"?)` for the known word nearest to `word`, else an empty string."""
     by_lower = {candidate.lower(): candidate for candidate in known}
-    # Full-width letters are the same ones.
+    # NFKC maps full-width letters to ASCII.
     near = difflib.get_close_matches(unicodedata.normalize("NFKC", word).lower(), by_lower, n=1, cutoff=0.6)
     return f' (did you mean "{by_lower[near[0]]}"?)' if near else ""
 
@@ -109,18 +108,18 @@ def child_path(parent: str, key: str | int) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Definition:
-    """One CustomResourceDefinition: its kind, and of the version that is served the structural schema and the columns."""
+    """A CustomResourceDefinition, with the structural schema and printer columns of its served version."""
 
     kind: str
     plural: str
     schema: dict[str, Any]
     has_status: bool
     columns: tuple[dict[str, Any], ...]
-    """What `kubectl get` prints behind the name (`additionalPrinterColumns`)."""
+    """The columns that `kubectl get` prints after the name (`additionalPrinterColumns`)."""
 
 
 def definitions_directory() -> Path:
-    """Return the folder with the CRDs. Raises FileNotFoundError when the installation lacks them."""
+    """Return the directory with the CRDs. Raises FileNotFoundError if the installation lacks them."""
     package = Path(__file__).resolve().parent.parent
     for candidate in (package / "crds", package.parent.parent / "crds"):
         if (candidate / "topics.yaml").is_file():
@@ -131,7 +130,7 @@ def definitions_directory() -> Path:
 
 
 def parse_definition(document: dict[str, Any]) -> Definition:
-    """Return the definition of a parsed CRD. Raises KeyError or StopIteration if it is none of ours."""
+    """Return the definition of a parsed CRD. Raises KeyError or StopIteration if it is not a Strandline CRD."""
     spec = document["spec"]
     version = next(v for v in spec["versions"] if f"{GROUP}/{v['name']}" == API_VERSION)
     return Definition(
@@ -188,7 +187,7 @@ def unknown_fields(value: Any, schema: Schema, path: str = "") -> Iterator[Probl
     if isinstance(value, dict):
         properties: Schema = schema.get("properties", {})
         extra = schema.get("additionalProperties")
-        # `metadata` is the API server's own; its schema here only narrows the name.
+        # The API server defines `metadata`. The CRD's schema only restricts the name.
         if path == "metadata" or (not properties and extra is None):
             return
         for key, item in value.items():
@@ -211,7 +210,7 @@ def to_json_schema(schema: Schema) -> dict[str, Any]:
     """Translate a structural schema to plain JSON Schema; extensions that need code (CEL, list types) are left out."""
     result: dict[str, Any] = {key: schema[key] for key in _SHARED_KEYWORDS if key in schema}
     if "pattern" in schema and "description" in schema:
-        result["description"] = schema["description"]  # a pattern alone explains nothing to most people
+        result["description"] = schema["description"]  # Included in the error message.
     if schema.get("x-kubernetes-int-or-string"):
         result["type"] = _INT_OR_STRING
     if schema.get("nullable") and "type" in result:
@@ -250,7 +249,7 @@ def _validator(kind: str) -> Any:
 
 
 def schema_problems(kind: str, value: Any) -> Iterator[Problem]:
-    """Yield what the schema of `kind` refuses in `value`, one problem per field and keyword."""
+    """Yield the schema violations in `value`, one problem per field and keyword."""
     for error in sorted(_validator(kind).iter_errors(value), key=lambda e: [str(p) for p in e.absolute_path]):
         path = ""
         for key in error.absolute_path:
@@ -265,7 +264,7 @@ def _explain(keyword: str, expected: Any, value: Any, path: str, schema: Schema)
             return Problem(_explain_type(expected, value), path)
         case "required":
             missing = [name for name in expected if name not in value]
-            # One error per missing name arrives; naming all of them each time would repeat.
+            # jsonschema reports one error per missing field. They yield identical problems, which `validate` merges.
             return Problem(f"missing; add {', '.join(child_path(path, name) for name in missing)}", path)
         case "enum":
             return Problem(
@@ -361,7 +360,7 @@ def _check(rule: Mapping[str, Any], context: Any, path: str, *, has_old: bool) -
 
 @cache
 def with_optional(expression: str, *, is_there: bool) -> str:
-    """Return a rule with `optionalOldSelf`, in which the old value is a CEL optional, for a plain `oldSelf` or none."""
+    """Rewrite a rule with `optionalOldSelf`, so that `oldSelf` becomes a CEL optional with or without a value."""
     return _OLD_SELF.sub("optional.of(oldSelf)" if is_there else "optional.none()", expression)
 
 
@@ -381,7 +380,7 @@ def _context(bindings: Mapping[str, Any]) -> Any:
 
 @cache
 def _compiled(expression: str) -> Any:
-    # 0.2 s to import, and only manifests need it.
+    # The import takes 0.2 s, and only manifest validation needs it.
     import cel
 
     return cel.compile(expression)
@@ -405,7 +404,8 @@ def _is_quantity(text: str) -> bool:
     return True
 
 
-# Of the Kubernetes CEL libraries, the functions that our CRDs use. A quantity stays its text: CEL has no fractions.
+# The functions of the Kubernetes CEL libraries that the CRDs use. Quantities remain strings, because CEL has no exact
+# fractions.
 _KUBERNETES_FUNCTIONS: dict[str, Callable[..., Any]] = {
     "lowerAscii": str.lower,
     "replace": str.replace,

@@ -1,7 +1,7 @@
-"""`strandline dev`: a whole cluster on one machine, the embedded default.
+"""`strandline dev`: runs a whole cluster on one machine.
 
-This module starts the broker processes before it imports anything heavy, and only then hands over to `session`: the
-brokers recover their logs while the supervisor imports what it needs.
+This module starts the broker processes before it imports `session` and other slow modules, so that the brokers recover
+their logs while the supervisor is still importing.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from strandline_operator.cli.layout import (
 )
 from strandline_tiered.bucket_location import S3_SCHEME, BucketLocation
 
-_WILDCARDS = ("", "0.0.0.0", "::")  # noqa: S104 - recognised, not bound to
+_WILDCARDS = ("", "0.0.0.0", "::")  # noqa: S104 - only compared, never bound
 _PLAINTEXT = "PLAINTEXT://"
 _LISTENER = re.compile(r"([A-Za-z0-9_-]+)://[^/\s,]+:([0-9]{1,5})")
 
@@ -189,7 +189,7 @@ def dev(
         raise click.ClickException(str(error)) from error
     finally:
         for process in processes:
-            process.signal(9)  # none runs any more after an orderly end
+            process.signal(9)  # After a clean shutdown, no process is left.
         for sockets in reserved_ports.values():
             sockets.close()
         layout.release()
@@ -233,7 +233,7 @@ def _check_assignments(assignments: tuple[str, ...]) -> None:
 
 
 def _check_values(assignments: tuple[str, ...]) -> None:
-    """Refuse what brokers or the Cluster could not use, before anything is started or stored."""
+    """Reject invalid broker and Cluster settings before anything is started or stored."""
     from strandline_broker.cluster.cluster_settings import validate
 
     try:
@@ -280,7 +280,7 @@ def _print_warnings(options: DevOptions) -> None:
 
 
 def warn_of_strangers(options: DevOptions) -> None:
-    """Say what others can reach without a login."""
+    """Warn about the ports that other machines can reach without authentication."""
     kafka_host = options.host if options.kafka_host is None else options.kafka_host
     open_ = [
         f"{what} on {host or 'every address'}"
@@ -298,7 +298,7 @@ def warn_of_strangers(options: DevOptions) -> None:
 
 
 def is_loopback(host: str) -> bool:
-    """Say whether only this machine can connect to what listens there."""
+    """Return whether `host` resolves only to loopback addresses."""
     if host in ("127.0.0.1", "localhost"):
         return True
     if host in _WILDCARDS:
@@ -309,7 +309,7 @@ def is_loopback(host: str) -> bool:
     try:
         found = {str(entry[4][0]) for entry in socket.getaddrinfo(host, None)}
     except OSError:
-        return False  # `choose_ports` said so already
+        return False  # `choose_ports` has already reported an unresolvable host.
     return all(ipaddress.ip_address(address).is_loopback for address in found)
 
 

@@ -1,8 +1,8 @@
-"""The broker processes of `strandline dev`: which settings they get, how they start, and how they are kept running.
+"""Configures, starts and supervises the broker processes of `strandline dev`.
 
-They start without asyncio, before anything heavy is imported; the supervisor watches them with it later. Restarts
-follow a kubelet's manner with shorter delays: at once the first time, then after 0.5 s, doubling to 10 s; a process
-that ran for 10 s starts the count anew.
+Processes are started without asyncio, before the slow imports, and `Supervisor` monitors them afterwards. Restarts use
+a kubelet's backoff with shorter delays: the first is immediate, and then the delay doubles from 0.5 s to 10 s. The
+backoff resets after a process has run for 10 s.
 """
 
 from __future__ import annotations
@@ -39,17 +39,17 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 DEFAULT_BROKERS = 3
-# Numbers of system calls, the same on every processor.
+# System call numbers, which are the same on all architectures.
 _PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434
-# Defaults of brokers that suit one machine: three replicas of a new topic, where there are as many brokers, and no wait for
-# more members before the first rebalance of a group, as in the configuration that Kafka ships for trying it out. Brokers
-# reach each other by the loopback interface alone, so encryption would only cost processor time.
+# Broker defaults for a single machine. New topics get three replicas if there are enough brokers. A group's first
+# rebalance is not delayed, as in Kafka's sample configuration. Inter-broker traffic uses only the loopback interface, so
+# encryption would waste CPU time.
 DEV_DEFAULTS = {
     "STRANDLINE_DEFAULT_REPLICATION_FACTOR": "3",
     "STRANDLINE_GROUP_INITIAL_REBALANCE_DELAY_MS": "0",
     "STRANDLINE_INTER_BROKER_ENCRYPTION": "false",
 }
-# Settings that the other options decide, and the option to use instead.
+# Settings that `--config` must not override, with the option that controls each.
 RESERVED_SETTINGS = {
     "broker_id": "--brokers",
     "cluster_name": "nothing: the cluster keeps its name",
@@ -70,20 +70,20 @@ RESERVED_SETTINGS = {
     "broker_rack": "--racks",
 }
 
-# Restarts: the first delay, the longest one, and how long a process must run for the count to start anew.
+# Restart backoff: the first delay, the maximum delay, and the uptime that resets the backoff.
 FIRST_DELAY_S = 0.5
 LONGEST_DELAY_S = 10.0
 STABLE_AFTER_S = 10.0
-# A broker that outlived its supervisor gets so long to stop.
+# How long to wait for an orphaned broker to exit after each signal.
 ORPHAN_PATIENCE_S = 10.0
 
 
 @dataclass(frozen=True, slots=True)
 class DevOptions:
-    """What the user asked for.
+    """The options of `strandline dev`.
 
-    `brokers` is None where the cluster keeps the number that it has. `ports` are the (Kafka port, HTTP port) of the brokers
-    that are started first; `port` and `kafka_port` say where those of later ones are, counted from broker 0.
+    `brokers` is None if the cluster keeps its size. `ports` has the (Kafka port, HTTP port) of each initial broker.
+    `port` and `kafka_port` are the base ports from which brokers that are added later derive theirs.
     """
 
     brokers: int | None
@@ -98,11 +98,11 @@ class DevOptions:
     ports: list[tuple[int, int]]
     racks: tuple[str, ...] = ()
     bucket: str = ""
-    """As brokers are told: `s3://NAME[/PREFIX]`, or `dir:PATH`."""
+    """The brokers' `tiering_bucket` setting: `s3://NAME[/PREFIX]` or `dir:PATH`."""
     endpoint_url: str | None = None
     cluster: str = CLUSTER_NAME
     kafka_host: str | None = None
-    """Where the PLAINTEXT listener is, unless on `host`."""
+    """Host of the PLAINTEXT listener, if it differs from `host`."""
     port: int = 0
     kafka_port: int | None = None
     reserved_ports: dict[int, contextlib.ExitStack] = field(default_factory=dict)
@@ -110,7 +110,7 @@ class DevOptions:
 
     @property
     def tiering(self) -> dict[str, str]:
-        """What the Cluster says of its bucket; a directory has no name that it could say."""
+        """The Cluster's `spec.tiering`. A directory bucket has only a placeholder name."""
         if not self.bucket.startswith(S3_SCHEME):
             return {"bucket": "directory"}
         name, _, prefix = self.bucket.removeprefix(S3_SCHEME).partition("/")
@@ -119,12 +119,12 @@ class DevOptions:
 
 
 def make_processes(options: DevOptions) -> list[BrokerProcess]:
-    """Return the brokers that are started first, not started."""
+    """Return the initial broker processes, without starting them."""
     return [make_process(options, broker_id, ports) for broker_id, ports in enumerate(options.ports)]
 
 
 def make_next_process(options: DevOptions, broker_id: int) -> BrokerProcess:
-    """Return one more broker, not started. Raises LayoutError when its ports are taken."""
+    """Return an additional broker process, without starting it. Raises LayoutError if its ports are in use."""
     kafka_host = options.host if options.kafka_host is None else options.kafka_host
     kafka_port = options.port if options.kafka_port is None else options.kafka_port
     (ports,) = choose_ports(
@@ -139,9 +139,9 @@ def make_next_process(options: DevOptions, broker_id: int) -> BrokerProcess:
 
 
 def make_process(options: DevOptions, broker_id: int, ports: tuple[int, int]) -> BrokerProcess:
-    """Return a broker, not started; `ports` are for Kafka and HTTP."""
+    """Return a broker process, without starting it. `ports` is (Kafka port, HTTP port)."""
     kafka, http = ports
-    # What the user says, in the environment or with --config, wins.
+    # The user's environment and --config override the defaults.
     environment = {**DEV_DEFAULTS, **os.environ, SUPERVISOR_VARIABLE: str(os.getpid())}
     kafka_host = options.host if options.kafka_host is None else options.kafka_host
     directory = options.data_dir.broker_dir(broker_id)
@@ -160,9 +160,9 @@ def make_process(options: DevOptions, broker_id: int, ports: tuple[int, int]) ->
         f"http_port={http}",
         f"flush={options.flush}",
         f"tiering_bucket={options.bucket}",
-        # `dev_bucket` has checked it. A broker would take a copy of the data directory for an outdated copy of the bucket.
+        # `choose_bucket` has checked the bucket. A broker would mistake a copied data directory for an outdated bucket.
         "tiering_force_bucket=true",
-        # The disk is the machine's, most likely with the bucket on it: how full it is says nothing of these brokers.
+        # The disk is shared with other programs and usually with the bucket, so uploads cannot relieve it.
         "tiering_disk_throttle_percent=100",
         "tiering_disk_refuse_percent=100",
         *([f"tiering_endpoint_url={options.endpoint_url}"] if options.endpoint_url else []),
@@ -185,7 +185,7 @@ def bucket_access(assignments: tuple[str, ...]) -> dict[str, Any]:
 
 
 def racks_of(text: str) -> tuple[str, ...]:
-    """Return the racks that `--racks` names. Raises UsageError for one without a name."""
+    """Parse `--racks`. Raises UsageError for an empty rack name."""
     racks = tuple(rack.strip() for rack in text.split(",")) if text.strip() else ()
     if "" in racks:
         raise click.UsageError(f"--racks {text}: names a rack without a name")
@@ -193,13 +193,13 @@ def racks_of(text: str) -> tuple[str, ...]:
 
 
 def listener_of(listener: str, broker_id: int) -> str:
-    """Return what `--listener` means for one broker: the same name and host, the port further up."""
+    """Return a `--listener` value for one broker, with the broker id added to the port."""
     address, _, port = listener.rpartition(":")
     return f"{address}:{int(port) + broker_id}"
 
 
 def broker_settings(assignments: tuple[str, ...]) -> list[str]:
-    """Return those `key=value` that brokers take; the others are defaults for topics."""
+    """Return the `key=value` assignments that are broker settings rather than topic defaults."""
     if not assignments:
         return []
     topics = topic_defaults(assignments)
@@ -209,7 +209,7 @@ def broker_settings(assignments: tuple[str, ...]) -> list[str]:
 
 
 def topic_defaults(assignments: tuple[str, ...]) -> dict[str, str]:
-    """Return the `key=value` that belong into the Cluster's spec.config: defaults for topics, and the like."""
+    """Return the assignments that belong in the Cluster's spec.config, such as topic defaults."""
     if not assignments:
         return {}
     from strandline_broker.cluster.cluster_settings import CLUSTER_SETTINGS
@@ -221,13 +221,14 @@ def topic_defaults(assignments: tuple[str, ...]) -> dict[str, str]:
 
 
 class Stored(NamedTuple):
-    """What is known of a cluster before any of its brokers is started.
+    """The stored state of a cluster, read before any broker starts.
 
-    `brokers` is how many have to be. `incarnations` are those that the Leases name: their processes have ended. They are
-    read before the first broker starts; one that found its way into them could never lead again.
+    `brokers` is the number of brokers to start. `incarnations` come from the Leases and are known to have exited. They
+    must be read before the first broker starts, because a running incarnation that was listed here could never become a
+    leader.
 
-    `cluster_id` is empty until the cluster has partitions. `tiering` is that field of the Cluster. `scale_down_problem`
-    says why the requested number of brokers is too low; the cluster then keeps its number.
+    `cluster_id` is empty until the cluster has partitions. `tiering` is the Cluster's `spec.tiering`.
+    `scale_down_problem` explains why the requested number of brokers is too low; the cluster then keeps its size.
     """
 
     cluster: str
@@ -240,9 +241,9 @@ class Stored(NamedTuple):
 
 
 def read_stored(layout: DataDir, wanted: int | None) -> Stored:
-    """Read the store, where there is one. `wanted`: the number of brokers that the user asks for, None for no other.
+    """Read the store, if it exists. `wanted` is the requested number of brokers, or None to keep the current number.
 
-    Brokers that are to go have to be emptied first, so they are started, too. Raises LayoutError.
+    Brokers that are being removed are started too, because they must be drained first. Raises LayoutError.
     """
     if not layout.store_file.exists():
         return Stored(CLUSTER_NAME, wanted or DEFAULT_BROKERS, {})
@@ -293,7 +294,7 @@ def read_stored(layout: DataDir, wanted: int | None) -> Stored:
 
 
 def normal_key(key: str) -> str:
-    """Return a setting's key as brokers spell it: people also write it with dots, dashes or capitals."""
+    """Normalize a setting's name. Users may write it with dots, dashes or capitals."""
     return key.strip().lower().replace(".", "_").replace("-", "_")
 
 
@@ -302,7 +303,7 @@ def _bracketed(host: str) -> str:
 
 
 class Restarts:
-    """Decides how long to wait before the next start; times are seconds of one monotonic clock."""
+    """Computes the restart backoff of one process."""
 
     __slots__ = ("failures",)
 
@@ -310,7 +311,7 @@ class Restarts:
         self.failures = 0
 
     def delay_s(self, ran_s: float) -> float:
-        """Return the delay after a process that ran for `ran_s` ended."""
+        """Return the restart delay for a process that exited after running for `ran_s`."""
         self.failures = 1 if ran_s >= STABLE_AFTER_S else self.failures + 1
         if self.failures == 1:
             return 0.0
@@ -318,7 +319,7 @@ class Restarts:
 
 
 class BrokerProcess:
-    """One broker: its command line, and the process that runs it now, if any."""
+    """A broker's command line and its current process, if any."""
 
     def __init__(
         self,
@@ -338,11 +339,11 @@ class BrokerProcess:
         self.pid: int | None = None
         self.pidfd = -1
         self.started_at = 0.0
-        # It was asked to end, and is not started again.
+        # True once the broker is being removed. It is then not restarted.
         self.ending = False
 
     def start(self) -> None:
-        """Start the process apart from this one, so that ctrl-C reaches only the supervisor."""
+        """Start the process outside this process group, so that Ctrl-C reaches only the supervisor."""
         assert self.pid is None, "one process at a time"
         self.data_dir.broker_dir(self.broker_id).mkdir(exist_ok=True)
         log_fd = self.data_dir.open_log(self.broker_id)
@@ -355,7 +356,7 @@ class BrokerProcess:
         try:
             _write_whole(self.data_dir.pid_file(self.broker_id), f"{self.pid}\n")
         except OSError as error:
-            # The process runs, and its supervisor must know it.
+            # The process is already running, so raising here would leave it unsupervised.
             logger.warning("the pid of broker %d is not in its file: %s", self.broker_id, error)
 
     def signal(self, number: int) -> None:
@@ -365,7 +366,7 @@ class BrokerProcess:
                 _send_signal(self.pidfd, number)
 
     def reap(self) -> int:
-        """Collect the ended process; return its exit code, negative for the signal that ended it."""
+        """Reap the exited process and return its exit code, or the negated number of the signal that killed it."""
         assert self.pid is not None
         _, status = os.waitpid(self.pid, 0)
         os.close(self.pidfd)
@@ -375,10 +376,10 @@ class BrokerProcess:
 
 
 class Supervisor:
-    """Keeps broker processes running until told to stop. Belongs to one event loop.
+    """Restarts broker processes until it is stopped. All methods must run on one event loop.
 
-    `on_exit(process, exit code, seconds it ran)` is called before the restart is planned; it returns whether to restart.
-    `on_gone(process)` is called when a process that `end` was called for has ended: `processes` lacks it by then.
+    `on_exit(process, exit code, uptime in seconds)` returns whether to restart the process. `on_gone(process)` is
+    called when a process that was passed to `end` has exited and has been removed from `processes`.
     """
 
     def __init__(
@@ -417,7 +418,7 @@ class Supervisor:
         self._restart(process)
 
     def end(self, process: BrokerProcess, deadline_s: float) -> None:
-        """Stop a broker for good; it is killed when it has not stopped by the deadline. Once is enough."""
+        """Stop a broker permanently, and kill it if it is still running at the deadline. Repeated calls have no effect."""
         if process.ending:
             return
         process.ending = True
@@ -440,7 +441,7 @@ class Supervisor:
         try:
             process.start()
         except OSError as error:
-            # A full disk, most likely: it is no reason to do without this broker for good.
+            # The cause, usually a full disk, may be temporary.
             delay_s = process.restarts.delay_s(0.0)
             logger.error(
                 "broker %d cannot be started, again in %.1f s: %s", process.broker_id, delay_s, error
@@ -455,7 +456,7 @@ class Supervisor:
             self._all_ended.set_result(None)
 
     async def stop(self, deadline_s: float) -> list[int]:
-        """Ask all processes to stop; kill those that have not by the deadline. Returns the ids of those killed."""
+        """Stop all processes, and kill those still running at the deadline. Returns the ids of the killed brokers."""
         import asyncio
 
         self.begin_stop()
@@ -480,7 +481,7 @@ class Supervisor:
         self._note_end()
 
     def kill(self) -> None:
-        """End all processes now."""
+        """Send SIGKILL to all processes."""
         for process in self.processes:
             process.signal(signal.SIGKILL)
 
@@ -494,7 +495,7 @@ def broker_command(assignments: Sequence[str]) -> list[str]:
 
 
 def stop_orphans(data_dir: DataDir, note: Callable[[str], None]) -> None:
-    """Stop brokers of this directory that outlived their supervisor. The lock is held, so nobody supervises them."""
+    """Stop brokers that outlived their supervisor. The caller must hold the data directory's lock."""
     for broker_id in data_dir.broker_ids():
         try:
             pid = int(data_dir.pid_file(broker_id).read_text())
@@ -507,7 +508,7 @@ def stop_orphans(data_dir: DataDir, note: Callable[[str], None]) -> None:
 
 
 def _is_broker_of(pid: int, directory: Path) -> bool:
-    """Pids are used again: only a process whose command line names this directory is ours."""
+    """Return whether the process's command line contains `directory`. The pid alone may have been reused."""
     try:
         command = Path(f"/proc/{pid}/cmdline").read_bytes()
     except OSError:
@@ -533,7 +534,7 @@ def _stop_process(pid: int) -> None:
         os.close(pidfd)
 
 
-# Pythons that are built to run on any Linux, such as conda's, lack what came with newer C libraries.
+# Portable Python builds, such as conda's, lack the features of newer C libraries, so these helpers do not rely on them.
 
 
 def _spawn(command: Sequence[str], environment: dict[str, str], log_fd: int) -> int:
@@ -557,12 +558,12 @@ def _spawn(command: Sequence[str], environment: dict[str, str], log_fd: int) -> 
 
 
 def _send_signal(pidfd: int, number: int) -> None:
-    """Send a signal to the process of a descriptor. Raises ProcessLookupError."""
+    """Send a signal through a pidfd. Raises ProcessLookupError."""
     _system_call(_PIDFD_SEND_SIGNAL, pidfd, number, 0, 0)
 
 
 def _system_call(number: int, *arguments: int) -> int:
-    """Return the result of a system call of Linux. Raises OSError."""
+    """Make a Linux system call and return its result. Raises OSError."""
     result: int = ctypes.CDLL(None, use_errno=True).syscall(*map(ctypes.c_long, (number, *arguments)))
     if result < 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
@@ -570,7 +571,7 @@ def _system_call(number: int, *arguments: int) -> int:
 
 
 def _write_whole(path: Path, text: str) -> None:
-    """Replace a file so that no reader ever sees half of it."""
+    """Replace a file atomically."""
     temporary = path.with_suffix(".tmp")
     temporary.write_text(text)
     temporary.replace(path)

@@ -59,7 +59,7 @@ def _as_restored(state: PartitionState) -> PartitionState:
 
 
 def _is_empty(layout: DataDir, topic: str, partition: int, state: PartitionState) -> bool:
-    """Say whether the volumes of all replicas exist, and no log of the partition has a record or starts after offset 0."""
+    """Return whether all replicas' volumes exist and all logs of the partition are empty and start at offset 0."""
     volumes = {broker_id: layout.broker_dir(broker_id) / "data" for broker_id in layout.broker_ids()}
     if not all(broker_id in volumes and volumes[broker_id].is_dir() for broker_id in state.replicas):
         return False
