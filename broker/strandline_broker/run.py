@@ -110,7 +110,7 @@ def warn_of_open_listeners(config: BrokerConfig) -> None:
                 listener.name,
                 ""
                 if listener.sasl_mechanisms
-                else " or a login, so whoever reaches it can read and change everything",
+                else " or authentication, so any client can read and change all data",
                 listener.name,
                 listener.port,
             )

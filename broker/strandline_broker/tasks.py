@@ -102,7 +102,7 @@ class Tasks:
 
     async def _pause(self, work: Work, error: Exception, pause_s: float) -> None:
         self.failures[name_of(work)] += 1
-        logger.error("%s failed, it begins again in %.1f s", name_of(work), pause_s, exc_info=error)
+        logger.error("%s failed, restarting in %.1f s", name_of(work), pause_s, exc_info=error)
         await asyncio.sleep(pause_s)
 
     def _done(self, task: asyncio.Task[None]) -> None:

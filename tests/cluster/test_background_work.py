@@ -61,7 +61,7 @@ def test_all_background_work_of_a_broker_begins_again(
                 await until(lambda: min(tasks.begun.values()) >= 2)
                 assert {name: tasks.failures[name] for name in tasks.begun} == dict.fromkeys(tasks.begun, 1)
                 for name in tasks.begun:
-                    assert f"{name} failed, it begins again" in caplog.text
+                    assert f"{name} failed, restarting" in caplog.text
                 await made.create_topic("orders")
                 await leads(broker, "orders")
                 client = await made.connect(broker)

@@ -293,7 +293,10 @@ def test_a_leader_that_restarts_while_the_store_is_away(
                 async with three.client(again) as client:
                     answer = await client.ask(ApiKey.PRODUCE, PRODUCE_V, produce(TOPIC, {0: batch(b"b")}))
                 assert row(answer).error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
-                assert f"waits for an epoch of its own: {epoch} was given to another start" in caplog.text
+                assert (
+                    f"waiting for a new leader epoch, because this incarnation may not lead in {epoch}"
+                    in caplog.text
+                )
                 starting.cancel()
                 await asyncio.gather(starting, return_exceptions=True)
                 store.is_away = False

@@ -773,7 +773,7 @@ class Connection:
     def check_reader(self, now: float) -> None:
         """Close the connection if the client has stopped reading. Called while response memory is exhausted."""
         if self._held and now - self._last_active > self._hub.limits.slow_reader_timeout_ms / 1000:
-            text = f"{self._held} bytes of answers wait for it, and all connections together hold too much"
+            text = f"{self._held} response bytes are unread while the broker's response memory is exhausted"
             self._tear_down(CloseReason.SLOW_READER, text)
 
     def check_frame(self, now: float, started: float, contended: Collection[BufferPool]) -> None:

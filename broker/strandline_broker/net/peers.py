@@ -391,7 +391,7 @@ class SocketPeerConnection:
             self._send()
             return await waiter
         except asyncio.CancelledError:
-            self._fail("a request was given up")
+            self._fail("a request was cancelled")
             raise
         finally:
             timer.cancel()
@@ -451,7 +451,7 @@ class SocketPeerConnection:
                 count = self._stream.recv_into(memoryview(bytearray(1)))
             except (BlockingIOError, InterruptedError):
                 return
-            self._fail("it sent something unasked" if count else "closed by the other side")
+            self._fail("received data without a request" if count else "closed by the other side")
             return
         for _ in range(_RECVS_PER_WAKEUP):
             room = answer.room()
@@ -472,16 +472,16 @@ class SocketPeerConnection:
     def _body(self, frame: memoryview) -> memoryview:
         """Validate the header of a response and return its body. Raises DecodeError."""
         if self._unsent:
-            raise DecodeError("an answer to a request that was not sent yet")
+            raise DecodeError("received a response before the request was fully sent")
         (correlation_id,) = _unpack_int32(frame, 4)
         if correlation_id != self._correlation_id:
             raise DecodeError(
-                f"the answer to request {correlation_id}, where {self._correlation_id} was asked"
+                f"received a response to request {correlation_id}, expected {self._correlation_id}"
             )
         if not self._header_version:
             return frame[_BODY_WITHOUT_TAGS:]
         if len(frame) == _BODY_WITHOUT_TAGS:
-            raise DecodeError("an answer without a header")
+            raise DecodeError("received a response with a truncated header")
         if frame[_BODY_WITHOUT_TAGS] == 0:
             return frame[_BODY_WITHOUT_TAGS + 1 :]
         try:
@@ -494,7 +494,7 @@ class SocketPeerConnection:
     def _too_late(self) -> None:
         waiter = self._waiter
         if waiter is not None and not waiter.done():
-            self._fail(f"no answer within {self._request_timeout_s:g} s")
+            self._fail(f"no response within {self._request_timeout_s:g} s")
 
     def _fail_unforeseen(self, error: Exception) -> None:
         logger.error("talking to %s failed", self._name, exc_info=error)
@@ -568,13 +568,13 @@ class AnswerBuffer:
             (size,) = _unpack_int32(self.view, 0)
             if not _PREFIX_BYTES <= size <= min(limit, self._limit):
                 raise DecodeError(
-                    f"an answer of {size} bytes, where at most {min(limit, self._limit)} are taken"
+                    f"invalid response size of {size} bytes; the limit is {min(limit, self._limit)}"
                 )
             self.need = size + _PREFIX_BYTES
             if self.need > len(self.view):
                 self._grow()
         if self.end > self.need:
-            raise DecodeError(f"{self.end - self.need} bytes behind an answer that nothing was asked after")
+            raise DecodeError(f"{self.end - self.need} unexpected bytes after the response")
 
     def _grow(self) -> None:
         grown = _allocate(_capacity_for(self.need))

@@ -382,7 +382,7 @@ class Ticker:
         try:
             self._callback()
         except Exception:  # logged; a periodic check must not end silently
-            logger.exception("a periodic check failed; it goes on")
+            logger.exception("a periodic check failed and will be retried")
 
     def stop(self) -> None:
         """Stop calling the callback. Idempotent."""

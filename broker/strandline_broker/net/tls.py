@@ -263,7 +263,7 @@ class TlsStream:
             except ssl.SSLWantReadError:
                 if self._outgoing.pending and not self._push() and self._outgoing.pending > _RECEIVE_BYTES:
                     # The peer requests key updates without reading the replies.
-                    raise OSError("the other side sends TLS messages and does not read the answers") from None
+                    raise OSError("the peer sends TLS messages without reading the replies") from None
                 if filled:
                     return filled
                 self._pull()

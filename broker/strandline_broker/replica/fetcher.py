@@ -342,7 +342,7 @@ class LeaderFetcher:
                 logger.log(level, "cannot fetch from broker %d, trying again: %s", self.leader_id, error)
             except Exception:
                 self._counters.failures += 1
-                logger.exception("copying from broker %d failed and begins again", self.leader_id)
+                logger.exception("replication from broker %d failed, reconnecting", self.leader_id)
             finally:
                 if connection is not None:
                     connection.close()
@@ -388,7 +388,7 @@ class LeaderFetcher:
             if code in _SESSION_ERRORS:
                 self._session.reset()
                 return
-            raise PeerError(f"broker {self.leader_id} refused a fetch: {code.name}")
+            raise PeerError(f"broker {self.leader_id} rejected a fetch: {code.name}")
         self._session.answered(response.session_id)
         for topic_id, rows in response.topics:
             for row in rows:
@@ -521,7 +521,7 @@ class LeaderFetcher:
             if row.diverging is not None:
                 offset = truncation_offset(partition.log, *row.diverging)
                 logger.info(
-                    "%r: cut at %d: its log parts from the leader's in epoch %d",
+                    "%r: truncating to %d because the log diverges from the leader's in epoch %d",
                     partition,
                     offset,
                     row.diverging[0],
@@ -551,13 +551,13 @@ class LeaderFetcher:
                 else:
                     partition.learn_from_leader(row.high_watermark, row.log_start_offset)
         except KafkaError as error:
-            logger.error("%r: cannot take what its leader sent: %s", partition, error)
+            logger.error("%r: cannot apply the leader's response: %s", partition, error)
             self._counters.refusals += 1
             self._delay(one, self._settings.backoff_s)
             return
         except Exception:
             # One partition must not stop the replication of the others.
-            logger.exception("%r: copying failed, it is tried again", partition)
+            logger.exception("%r: replication failed, retrying", partition)
             self._start_later(one)
             return
         one.backoff.reset()
@@ -594,7 +594,7 @@ class LeaderFetcher:
                 return
         else:
             self._counters.refusals += 1
-            logger.error("%r: broker %d refuses a fetch at %d: %s", partition, self.leader_id,
+            logger.error("%r: broker %d rejected a fetch at offset %d: %s", partition, self.leader_id,
                          partition.log.end_offset, code.name)  # fmt: skip
         self._delay(one, self._settings.backoff_s)
 
@@ -805,12 +805,15 @@ class Bootstraps:
                 tail = await self._source.tail_state(news.segment_key, news.tiered_through)
         except RemoteError as error:
             logger.warning(
-                "a replica that is to begin at %d waits, %s: %s", news.tiered_through, news.segment_key, error
+                "cannot read a new replica's state at offset %d from %s, retrying: %s",
+                news.tiered_through,
+                news.segment_key,
+                error,
             )
             self._tasks.pop(key, None)
             failed()
         except Exception:
-            logger.exception("the start of a replica at %d failed, it is tried again", news.tiered_through)
+            logger.exception("cannot start a replica at offset %d, retrying", news.tiered_through)
             self._tasks.pop(key, None)
             failed()
         else:

@@ -144,7 +144,7 @@ class IsrKeeper:
             try:
                 succeeded = not (is_whole or some) or await self._round(None if is_whole else some)
             except OSError as error:
-                logger.error("ISR changes wait, they cannot be recorded on this disk: %s", error)
+                logger.error("ISR changes are delayed because they cannot be persisted: %s", error)
                 succeeded = False
             if not succeeded:
                 # `wake` does not shorten the backoff, because every fetch may call it.
@@ -298,7 +298,7 @@ class IsrKeeper:
                         operations=patch.operations,
                     )
         except (Conflict, NotFound, Invalid) as error:
-            logger.info("ISR change of %s refused, deciding again: %s", slice_.name, error)
+            logger.info("ISR change of %s was rejected, re-evaluating: %s", slice_.name, error)
             self._refused.update(dict.fromkeys((slice_.topic_id, index) for index in changes))
             for index, (partition, state) in changes.items():
                 doubtful = self._doubtful.get((slice_.topic_id, index), ())

@@ -374,7 +374,9 @@ class ReplicaManager:
                 and state.leader_epoch > partition.leader_epoch
             ):
                 partition.step_down()  # `resign` alone would forget the ISR changes attempted in this epoch
-                logger.info("%r is led no more: epoch %d is over", partition, partition.leader_epoch)
+                logger.info(
+                    "%r stopped leading because epoch %d has ended", partition, partition.leader_epoch
+                )
                 deposed.append(key)
         self._tell_roles(deposed)
 
@@ -638,7 +640,7 @@ class ReplicaManager:
             log.fail(f"ends at {log.end_offset}, below {log.recovery.recovery_point}")
         else:
             logger.info(
-                "%s-%d: its log is open at last, it ends at %d", topic.topic_name, index, log.end_offset
+                "%s-%d: opened the log after a retry; it ends at %d", topic.topic_name, index, log.end_offset
             )
 
     def _apply(self, partition: Partition, topic: TopicView, index: int, state: PartitionState) -> None:
@@ -712,7 +714,7 @@ class ReplicaManager:
             if state.leader == self._broker_id:
                 self._say_once(
                     partition,
-                    f"waits for an epoch of its own: {state.leader_epoch} was given to another start",
+                    f"waiting for a new leader epoch, because this incarnation may not lead in {state.leader_epoch}",
                 )
             return
         self._waiting.discard((partition.topic_id, partition.index))
@@ -722,7 +724,7 @@ class ReplicaManager:
         key = (partition.topic_id, partition.index)
         if key not in self._waiting:
             self._waiting.add(key)
-            logger.info("%r is neither led nor copied here now: %s", partition, why)
+            logger.info("%r is neither leading nor following: %s", partition, why)
 
     def _may_lead(self, state: PartitionState) -> bool:
         return (
@@ -904,9 +906,9 @@ class ReplicaManager:
             if not names or not self._former_copies.note({key: epoch for key, _, epoch in taken_over}):
                 return True
         except OSError as error:
-            logger.error("old copies stay, their end cannot be noted: %s", error)
+            logger.error("keeping former replicas because their deletion cannot be recorded: %s", error)
             return False
-        logger.info("others have taken over, old copies are deleted: %s", format_partitions(names))
+        logger.info("deleting replicas that other brokers have taken over: %s", format_partitions(names))
         return self._logs.delete(names)
 
 

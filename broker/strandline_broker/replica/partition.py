@@ -479,7 +479,7 @@ class Partition:
         if self.recovery is Recovery.LOG:
             raise KafkaError(
                 ErrorCode.NOT_LEADER_OR_FOLLOWER,
-                "its log is not in line with the bucket yet: see design section 7.3",
+                "the leader is still recovering this partition from the bucket",
             )
         raise KafkaError(
             ErrorCode.NOT_ENOUGH_REPLICAS,
@@ -592,7 +592,9 @@ class Partition:
         if leadership is None:
             raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
         if broker_id not in leadership.state.replicas:
-            raise KafkaError(ErrorCode.UNKNOWN_LEADER_EPOCH, f"broker {broker_id} is no replica of {self!r}")
+            raise KafkaError(
+                ErrorCode.UNKNOWN_LEADER_EPOCH, f"broker {broker_id} is not a replica of {self!r}"
+            )
         follower = leadership.fetched(broker_id, generation, log_end, log_start, self.log.end_offset, now)
         if (log_end > self.high_watermark or leadership.recovered_end >= 0) and leadership.counts(broker_id):
             self.advance_high_watermark()
@@ -676,7 +678,9 @@ class Partition:
     def cut(self, offset: int) -> None:
         """Truncate the log to `offset`, where it diverges from the leader's. Raises KafkaError(KAFKA_STORAGE_ERROR)."""
         if offset < self.high_watermark:
-            logger.warning("%r: cut at %d, below its high watermark %d", self, offset, self.high_watermark)
+            logger.warning(
+                "%r: truncating to %d, below the high watermark %d", self, offset, self.high_watermark
+            )
         self.log.producers.settle_transactions(self.high_watermark)  # limits how far truncation looks back
         self.log.truncate_to(offset)
         self.high_watermark = min(self.high_watermark, self.log.end_offset)
@@ -890,7 +894,7 @@ class Partition:
         A follower gets `offset` from its leader. A recovering leader gets it from the manifest and starts its epoch there.
         Raises KafkaError(KAFKA_STORAGE_ERROR).
         """
-        logger.warning("%r: its log [%d, %d) is not what counts; starting over at %d", self,
+        logger.warning("%r: discarding the log [%d, %d) and starting over at %d", self,
                        self.log.start_offset, self.log.end_offset, offset)  # fmt: skip
         self.log.reset_to(offset, *(tail or ()))
         self.high_watermark = offset
@@ -908,7 +912,8 @@ class Partition:
         self.check_leader()
         if self.log.config.only_compact:
             raise KafkaError(
-                ErrorCode.POLICY_VIOLATION, "cleanup.policy is compact: records go by their keys"
+                ErrorCode.POLICY_VIOLATION,
+                "records cannot be deleted by offset because cleanup.policy is compact",
             )
         offset = self.high_watermark if before_offset == -1 else before_offset
         if not 0 <= offset <= self.high_watermark:

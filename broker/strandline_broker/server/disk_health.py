@@ -121,7 +121,7 @@ class DiskHealthWatch:
                 f"a write waits, raise the limit of open files (ulimit -n): {error}",
             )
         elif self.health.failed(self._clock.monotonic(), full=error.errno in _FULL):
-            logger.error("this broker cannot write, others are asked to do without it: %s", error)
+            logger.error("the disk is not writable; other brokers will take over where they can: %s", error)
             self._not_writable.set()
 
     def out_of_space(self, error: OSError) -> None:
@@ -154,14 +154,14 @@ class DiskHealthWatch:
             try:
                 await self._free_space()
             except OSError as error:
-                logger.info("not all that may be deleted is: %s", error)
+                logger.info("cannot free all expendable disk space: %s", error)
 
     def release_reserve(self) -> None:
         """Delete the reserve file. Use the space in the same loop iteration, before other writes consume it."""
         try:
             self._disk.remove(RESERVE_FILE)
         except OSError as error:
-            logger.info("%s stays: %s", RESERVE_FILE, error)
+            logger.info("cannot delete %s: %s", RESERVE_FILE, error)
 
     async def _keep_reserve(self) -> None:
         def write() -> None:

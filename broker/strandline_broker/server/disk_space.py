@@ -31,9 +31,9 @@ ROOM_INTERVAL_S: Final = 5.0
 """Minimum interval between attempts to free space."""
 
 _SAID: Final = {
-    Pressure.FREE: "there is room again, producers may write as they like",
-    Pressure.THROTTLED: "producers are slowed down, so that it does not run full",
-    Pressure.REFUSED: "producers are refused until there is room; replication, group offsets and reads go on",
+    Pressure.FREE: "producers are no longer throttled",
+    Pressure.THROTTLED: "producers are throttled to keep the disk from filling up",
+    Pressure.REFUSED: "produce requests are rejected until space is freed; replication, commits and reads continue",
 }
 
 
@@ -74,7 +74,7 @@ class DiskSpace:
             measured = await self._run_blocking(lambda: (self._disk.free_bytes(), self._disk.total_bytes()))
         except OSError as error:
             if not self._failing:
-                logger.warning("how full the disk is cannot be told: %s", error)
+                logger.warning("cannot measure disk usage: %s", error)
             self._failing = True
             return
         self._failing = False

@@ -206,7 +206,7 @@ class PlacementFile:
             if await self.check():
                 return
         if self._path is not None and timeout_s > 0:
-            logger.warning("%s says nothing about this broker's place; going on without", self._path)
+            logger.warning("%s has no placement; using the configured rack and addresses", self._path)
 
     async def check(self) -> bool:
         """Read the file; return whether there is a new placement."""
@@ -221,7 +221,7 @@ class PlacementFile:
         except ValueError as error:
             logger.error("%s is not used: %s", self._path, error)
             return False
-        logger.info("the place of this broker: %s", text)
+        logger.info("placement of this broker: %s", text)
         return True
 
     def _read(self) -> str:

@@ -198,7 +198,7 @@ class Registration:
             if not (await view.refresh(PARTITION_SET) and (leaving_round := await replicas.retire())):
                 await asyncio.sleep(RETIRE_AGAIN_S)
                 continue
-            logger.info("nothing is left on this broker, which leaves the cluster: it takes no partitions")
+            logger.info("this broker has no partitions left and is retiring from the cluster")
             with contextlib.suppress(LeaseLost):
                 await self.keeper.update(retired=leaving_round)
 

@@ -289,12 +289,13 @@ class Replication:
         try:
             async with asyncio.timeout(self._config.shutdown_timeout_ms / 1000):
                 while any(left := self._still_needed()) and self._view.fresh_since is not None:
-                    logger.info("waiting until others lead %d partitions and %d ISRs do without", *left)
+                    logger.info("waiting for handover (leaderships: %d, ISR memberships: %d)", *left)
                     self._roles_changed.clear()
                     await self._roles_changed.wait()
         except TimeoutError:
             logger.warning(
-                "stopping although %d partitions were not taken over and %d ISRs wait", *self._still_needed()
+                "stopping before the handover is complete (leaderships: %d, ISR memberships: %d)",
+                *self._still_needed(),
             )
 
     def _still_needed(self) -> tuple[int, int]:

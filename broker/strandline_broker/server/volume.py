@@ -317,7 +317,7 @@ class Identity:
             held = _data_without_identity(disk)
             if held:
                 raise IdentityError(
-                    f"the volume holds data ({held}) but no {META_FILE}: whose it is cannot be told"
+                    f"the volume holds data ({held}) but no {META_FILE}, so its owner is unknown"
                 )
             identity = cls(cluster_id, broker_id, str(new_uuid(rng)), new_id(rng), boot_id)
             identity.save(disk)

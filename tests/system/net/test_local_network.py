@@ -157,4 +157,4 @@ def test_a_ticker_survives_its_callback(caplog: pytest.LogCaptureFixture) -> Non
         assert len(calls) == seen
 
     run(scenario)
-    assert "it goes on" in caplog.text
+    assert "will be retried" in caplog.text

@@ -221,7 +221,7 @@ def pretend(behaviour: str, header: RequestHeader, frame: memoryview) -> bytes:
         ("silent", "the final message is not SCRAM"),
         ("weak", "4095 iterations"),
         ("expensive", "999999 iterations"),
-        ("huge", "an answer of 1048576 bytes, where at most 16384"),
+        ("huge", "invalid response size of 1048576 bytes; the limit is 16384"),
         ("malformed", "malformed SaslHandshake"),
         ("not between brokers", r"not a listener between brokers \(ILLEGAL_SASL_STATE\)"),
     ],
@@ -283,10 +283,13 @@ def test_what_a_server_does_to_a_request(tmp_path: Path) -> None:
                 raise ValueError("as told")
 
             for behaviour, why in (
-                (wrong_id, "the answer to request"),
+                (wrong_id, "a response to request"),
                 (malformed, "closed by the other side|reset"),
-                (lambda header, frame: Pending(), r"no answer within 0\.2 s"),
-                (lambda header, frame: answer(header, bytes(1 << 20)), "an answer of 1048581 bytes"),
+                (lambda header, frame: Pending(), r"no response within 0\.2 s"),
+                (
+                    lambda header, frame: answer(header, bytes(1 << 20)),
+                    "invalid response size of 1048581 bytes",
+                ),
             ):
                 here.handler.answer = behaviour
                 connection = await peers.connect("127.0.0.1", here.port)

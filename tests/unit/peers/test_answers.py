@@ -77,7 +77,7 @@ def test_views_of_an_answer_outlive_its_buffer() -> None:
 def test_lengths_that_nobody_should_send(size: int) -> None:
     buffer = AnswerBuffer(2 * LIMIT)
     buffer.begin()
-    with pytest.raises(DecodeError, match=f"an answer of {size} bytes"):
+    with pytest.raises(DecodeError, match=f"invalid response size of {size} bytes"):
         feed(buffer, struct.pack(">i", size) + b"x")
     assert buffer.capacity == SMALLEST_BYTES
 
@@ -86,12 +86,12 @@ def test_the_smaller_limit_counts() -> None:
     for buffer_limit, limit in ((100, LIMIT), (LIMIT, 100)):
         buffer = AnswerBuffer(buffer_limit)
         buffer.view[:4] = struct.pack(">i", 101)
-        with pytest.raises(DecodeError, match="where at most 100 are taken"):
+        with pytest.raises(DecodeError, match="the limit is 100"):
             buffer.received(4, limit)
 
 
 def test_bytes_behind_an_answer_are_refused() -> None:
     buffer = AnswerBuffer(LIMIT)
     buffer.begin()
-    with pytest.raises(DecodeError, match="2 bytes behind"):
+    with pytest.raises(DecodeError, match="2 unexpected bytes"):
         feed(buffer, frame(10) + b"xy")

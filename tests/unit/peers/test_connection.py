@@ -206,14 +206,14 @@ def test_requests_go_out_as_the_stream_takes_them(step: int) -> None:
 @pytest.mark.parametrize(
     ("data", "why"),
     [
-        (response(2, b"x"), "the answer to request 2, where 1 was asked"),
-        (response(1, b"x") + b"y", "1 bytes behind an answer"),
-        (struct.pack(">ii", 4, 1), "without a header"),
+        (response(2, b"x"), "a response to request 2, expected 1"),
+        (response(1, b"x") + b"y", "1 unexpected bytes after the response"),
+        (struct.pack(">ii", 4, 1), "truncated header"),
         (response(1, b"", b"\x01\x05\x09ab"), "tagged field exceeds"),
         (response(1, b"", b"\x81\x80"), "malformed response header|tagged fields in"),
-        (struct.pack(">i", (1 << 20) + 1), "an answer of 1048577 bytes, where at most 1048576"),
-        (struct.pack(">i", 3), "an answer of 3 bytes"),
-        (b"HTTP/1.1 400 Bad Request", "an answer of 1213486160 bytes"),
+        (struct.pack(">i", (1 << 20) + 1), "invalid response size of 1048577 bytes; the limit is 1048576"),
+        (struct.pack(">i", 3), "invalid response size of 3 bytes"),
+        (b"HTTP/1.1 400 Bad Request", "invalid response size of 1213486160 bytes"),
     ],
 )
 def test_answers_that_make_no_sense(data: bytes, why: str) -> None:
@@ -235,7 +235,7 @@ def test_an_answer_before_the_request_is_out_is_refused() -> None:
         stream.room = 5
         task = await asking(connection)
         stream.arrive(response(1, b"x"))
-        await refused(task, "was not sent yet", connection)
+        await refused(task, "before the request was fully sent", connection)
 
     run(scenario())
 
@@ -265,7 +265,7 @@ def test_the_other_side_goes_away() -> None:
 
 def test_what_happens_while_nothing_is_asked() -> None:
     async def scenario() -> None:
-        for data, why in ((b"", "closed by the other side"), (b"hello", "it sent something unasked")):
+        for data, why in ((b"", "closed by the other side"), (b"hello", "received data without a request")):
             connection, stream = connected()
             task = await asking(connection)
             stream.arrive(response(1, b"last"))
@@ -286,7 +286,7 @@ def test_an_answer_that_does_not_come_in_time() -> None:
         connection, stream = connected(request_timeout_s=0.01)
         task = await asking(connection)
         stream.arrive(response(1, b"abc")[:-1])
-        await refused(task, "no answer within 0.01 s", connection)
+        await refused(task, "no response within 0.01 s", connection)
         assert stream.closed == 1
 
     run(scenario())
@@ -300,7 +300,7 @@ def test_a_request_that_is_given_up_ends_the_connection() -> None:
         with pytest.raises(asyncio.CancelledError):
             await task
         assert stream.closed == 1
-        await refused(await asking(connection), "given up", connection)
+        await refused(await asking(connection), "was cancelled", connection)
 
     run(scenario())
 

@@ -95,7 +95,7 @@ def test_a_disk_that_cannot_be_measured_changes_nothing(caplog: pytest.LogCaptur
         assert watch.pressure.level.value == "free"
 
     virtually(test)
-    assert sum("cannot be told" in record.message for record in caplog.records) == 1
+    assert sum("cannot measure disk usage" in record.message for record in caplog.records) == 1
 
 
 def test_marks_are_as_configured() -> None:

@@ -18,7 +18,10 @@ OWN = ["broker_id=0", "data_dir=/d"]
 @pytest.mark.parametrize(
     ("settings", "said"),
     [
-        ((), "listener PLAINTEXT listens on every address of this machine without encryption or a login"),
+        (
+            (),
+            "listener PLAINTEXT listens on every address of this machine without encryption or authentication",
+        ),
         (("listeners=PLAINTEXT://[::]:9092", "advertised_listeners=PLAINTEXT://h:9092"), "every address"),
         (
             ("listeners=SASL_PLAINTEXT://:9092", "sasl_users_file=/u"),
