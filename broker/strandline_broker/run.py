@@ -61,7 +61,7 @@ def run(config: BrokerConfig) -> int:
     try:
         Path(config.data_dir).mkdir(parents=True, exist_ok=True)
         limit = raise_limit()
-        return asyncio.run(_serve(share_out(config, limit), most_connections(limit)))
+        return asyncio.run(_serve(fit_to_file_limit(config, limit), most_connections(limit)))
     except (IdentityError, OSError, StoreError) as error:
         print(f"strandline broker: {error}", file=sys.stderr)  # noqa: T201 - command output
         return 1
@@ -237,7 +237,7 @@ def most_connections(limit: int) -> int:
     return (limit - RESERVED) * 2 // 5
 
 
-def share_out(config: BrokerConfig, limit: int) -> BrokerConfig:
+def fit_to_file_limit(config: BrokerConfig, limit: int) -> BrokerConfig:
     """Return `config` with its connection and log file limits reduced to fit `limit`, and warn about reductions.
 
     Raises OSError with a message for the user if `limit` is too low for a broker.

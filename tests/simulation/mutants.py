@@ -155,7 +155,7 @@ def _all_means_one() -> list[Patch]:
 
     def mutated(self: Partition) -> bool:
         for waiter, _, _ in self._staged:
-            if waiter.acks == -1 and not waiter.patient:
+            if waiter.acks == -1 and not waiter.waits_below_min_isr:
                 waiter.acks = 1
         return commit(self)
 

@@ -111,7 +111,7 @@ class HeldRequests:
         """Return the time until which requests for a partition are held, or 0 if they are not held."""
         if self._replicas.is_coming(*name):
             patience_s = COMING_S
-        elif can_name_topic(name[0]) and self._replicas.is_unheard_of(*name):
+        elif can_name_topic(name[0]) and self._replicas.may_be_new(*name):
             name = (name[0], _ANY)  # one wait per topic, because a producer may try each partition in turn
             patience_s = UNHEARD_S
         else:

@@ -226,7 +226,7 @@ class _Waiter:
     """The `AppendWaiter` of one batch. It records only write errors, because the runtime awaits the high watermark."""
 
     acks = -1
-    patient = True
+    waits_below_min_isr = True
 
     def __init__(self) -> None:
         self.error = ErrorCode.NONE

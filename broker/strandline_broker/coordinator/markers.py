@@ -104,11 +104,11 @@ class _Local:
 class _Append:
     """The `replica.partition.AppendWaiter` of one marker."""
 
-    __slots__ = ("_ticket", "acks", "patient")
+    __slots__ = ("_ticket", "acks", "waits_below_min_isr")
 
     def __init__(self, ticket: Ticket) -> None:
         self.acks = -1
-        self.patient = True
+        self.waits_below_min_isr = True
         self._ticket = ticket
 
     def partition_done(self, row: list[object]) -> None:

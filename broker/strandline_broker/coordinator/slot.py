@@ -66,10 +66,10 @@ class PendingBatch(Generic[M]):
         "committed",
         "deadline",
         "error",
-        "patient",
         "settled",
         "slot",
         "token",
+        "waits_below_min_isr",
     )
 
     def __init__(
@@ -82,7 +82,7 @@ class PendingBatch(Generic[M]):
         on_settled: Callable[[], None],
     ) -> None:
         self.acks = -1
-        self.patient = True
+        self.waits_below_min_isr = True
         self.slot = slot
         self.base_offset = base_offset
         self.token = token

@@ -126,8 +126,8 @@ class BufferPool:
         "_huge_limit",
         "_large",
         "_large_limit",
-        "_lines",
         "_low",
+        "_queues",
     )
 
     def __init__(
@@ -153,7 +153,7 @@ class BufferPool:
         self._low: dict[int, int] = {}
         self._huge = 0
         # Three queues: for buffers of up to about 1 MiB, for larger buffers, and for permission to read.
-        self._lines: tuple[deque[MemoryRequest], ...] = (deque(), deque(), deque())
+        self._queues: tuple[deque[MemoryRequest], ...] = (deque(), deque(), deque())
 
     @property
     def in_use(self) -> int:
@@ -173,15 +173,15 @@ class BufferPool:
     @property
     def contended(self) -> bool:
         """Whether any connection is waiting for a buffer or for permission to read."""
-        return any(ticket.granted is not None for line in self._lines for ticket in line)
+        return any(ticket.granted is not None for line in self._queues for ticket in line)
 
     def try_acquire(self, size: int) -> PoolBuffer | None:
         """Return a buffer of at least `size` bytes, or None if the caller must `wait`. Queued requests have priority.
 
         Raises OSError when the system has no memory.
         """
-        line = self._lines[capacity_for(size) > _MODEST_BYTES]
-        if _is_waited_in(line):
+        line = self._queues[capacity_for(size) > _MODEST_BYTES]
+        if _has_waiters(line):
             return None
         return self._take(size)
 
@@ -194,7 +194,7 @@ class BufferPool:
             if self._huge and self._huge + capacity > self._huge_limit:
                 return None
         elif (
-            _is_waited_in(self._lines[1])
+            _has_waiters(self._queues[1])
             and self._large - self._huge + capacity > self._large_limit - self._huge_limit
         ):
             return None
@@ -220,7 +220,7 @@ class BufferPool:
         self._large -= capacity
         self._huge -= capacity * (capacity > _MODEST_BYTES)
         assert self._large >= 0, "a buffer was given back twice"
-        self._wake_line()
+        self._schedule_grants()
 
     def charge(self, size: int) -> None:
         """Account for received bytes that a connection must keep. This cannot fail, even above the limit."""
@@ -230,10 +230,10 @@ class BufferPool:
         """Release bytes that were charged."""
         self._charged -= size
         assert self._charged >= 0, "more memory given back than taken"
-        self._wake_line()
+        self._schedule_grants()
 
-    def _wake_line(self) -> None:
-        if not self._granting and any(self._lines):
+    def _schedule_grants(self) -> None:
+        if not self._granting and any(self._queues):
             self._granting = True
             self._call_soon(self._grant)
 
@@ -243,12 +243,12 @@ class BufferPool:
         `granted` gets the buffer (None for size 0, or when the system has no memory), in a later turn of the loop.
         """
         ticket = MemoryRequest(size, granted)
-        self._lines[capacity_for(size) > _MODEST_BYTES if size else 2].append(ticket)
+        self._queues[capacity_for(size) > _MODEST_BYTES if size else 2].append(ticket)
         return ticket
 
     def _grant(self) -> None:
         self._granting = False
-        modest, huge, gate = self._lines
+        modest, huge, gate = self._queues
         self._grant_buffers(modest)
         self._grant_buffers(huge)
         for _ in range(len(gate)):
@@ -283,7 +283,7 @@ class BufferPool:
             self._low[capacity] = len(free)
 
 
-def _is_waited_in(line: deque[MemoryRequest]) -> bool:
+def _has_waiters(line: deque[MemoryRequest]) -> bool:
     """Drop cancelled requests from the head of a queue, and return whether any request is still waiting."""
     while line and line[0].granted is None:
         line.popleft()

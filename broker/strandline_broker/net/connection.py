@@ -208,7 +208,6 @@ class Connection:
         "_closing_reason",
         "_collected",
         "_drain_deadline",
-        "_held",
         "_hub",
         "_inbox",
         "_last_active",
@@ -218,6 +217,7 @@ class Connection:
         "_queue",
         "_queued_bytes",
         "_reading",
+        "_reported_unsent_bytes",
         "_stream",
         "_ticket",
         "_writing",
@@ -245,7 +245,7 @@ class Connection:
         self._queue: deque[Pending | Response] = deque()
         self._queued_bytes = 0
         # Unsent memory last reported to the hub. Zero while responses are sent immediately.
-        self._held = 0
+        self._reported_unsent_bytes = 0
         self._blocked = 0
         self._reading = False
         self._writing = False
@@ -391,7 +391,7 @@ class Connection:
                 (size,) = _unpack_length(view, position)
                 if not 0 < size <= max_frame_bytes:
                     if not self._is_http(view, position, end):
-                        self._refuse_length(size, view, position, end)
+                        self._reject_length(size, view, position, end)
                     break
                 stop = position + 4 + size
                 if stop > end:
@@ -425,7 +425,7 @@ class Connection:
                 self._blocked |= YIELDED
         except Exception as error:  # noqa: BLE001  # a failed request closes only its own connection
             handled += 1
-            self._refuse_request(error)
+            self._reject_request(error)
         finally:
             self._measure(measured, measured_key, alike, arrived)
             self._end_burst(handled)
@@ -510,7 +510,7 @@ class Connection:
             self.close("an HTTP request was answered", CloseReason.HTTP_ANSWERED)
         return True
 
-    def _refuse_length(self, size: int, view: memoryview, position: int, end: int) -> None:
+    def _reject_length(self, size: int, view: memoryview, position: int, end: int) -> None:
         kind, text = describe_bad_length(
             size,
             bytes(view[position : min(end, position + 8)]),
@@ -519,7 +519,7 @@ class Connection:
         )
         self.close(text, kind)
 
-    def _refuse_request(self, error: Exception) -> None:
+    def _reject_request(self, error: Exception) -> None:
         if isinstance(error, ValueError):
             self.close(f"malformed request: {quoted(error)}", CloseReason.MALFORMED)
         else:
@@ -623,7 +623,7 @@ class Connection:
             return
         if not self._writing:
             if self._send():
-                if self._queued_bytes or self._held:
+                if self._queued_bytes or self._reported_unsent_bytes:
                     self._count_unsent()
                 return
             self._writing = True
@@ -634,16 +634,16 @@ class Connection:
         """Report the change in unsent memory to the hub. Queued responses count in full, including their file ranges."""
         outbox = self._outbox
         held = outbox.size - outbox.in_files + self._queued_bytes
-        if held != self._held:
-            self._hub.count_unsent(held - self._held)
-            self._held = held
+        if held != self._reported_unsent_bytes:
+            self._hub.count_unsent(held - self._reported_unsent_bytes)
+            self._reported_unsent_bytes = held
 
     def _on_writable(self) -> None:
         try:
             if self._send() and not self._closed:
                 self._writing = False
                 self._stream.set_writer(None)
-            if self._held:
+            if self._reported_unsent_bytes:
                 self._count_unsent()
         except Exception as error:  # noqa: BLE001  # only this connection fails
             self.fail(error)
@@ -772,8 +772,11 @@ class Connection:
 
     def check_reader(self, now: float) -> None:
         """Close the connection if the client has stopped reading. Called while response memory is exhausted."""
-        if self._held and now - self._last_active > self._hub.limits.slow_reader_timeout_ms / 1000:
-            text = f"{self._held} response bytes are unread while the broker's response memory is exhausted"
+        if (
+            self._reported_unsent_bytes
+            and now - self._last_active > self._hub.limits.slow_reader_timeout_ms / 1000
+        ):
+            text = f"{self._reported_unsent_bytes} bytes are unsent while the broker's response memory is exhausted"
             self._tear_down(CloseReason.SLOW_READER, text)
 
     def check_frame(self, now: float, started: float, contended: Collection[BufferPool]) -> None:

@@ -59,7 +59,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 SMALLEST_BYTES: Final = 64 * 1024
-ANSWERS_TO_SHRINK: Final = 100
+RESPONSES_TO_SHRINK: Final = 100
 _PREFIX_BYTES: Final = 4
 _pack_header = struct.Struct(">ihhi").pack
 _HEADER_BYTES = 8  # of the frame: key, version, correlation id
@@ -70,7 +70,7 @@ _RECVS_PER_WAKEUP = 8
 _CORRELATION_IDS = 0x7FFFFFFF
 
 # Applies until the server is authenticated.
-_MAX_LOGIN_ANSWER_BYTES = 16 * 1024
+_MAX_AUTH_RESPONSE_BYTES = 16 * 1024
 # Kafka's maximum, which costs 7 ms of CPU. A server that demands more is not a Strandline broker.
 _MAX_ITERATIONS = 16_384
 _MAX_CACHED_KEYS = 64
@@ -198,7 +198,7 @@ class SocketPeers:
                 name,
                 client_id=self._client_id,
                 request_timeout_s=self._request_timeout_s,
-                max_response_bytes=_MAX_LOGIN_ANSWER_BYTES,
+                max_response_bytes=_MAX_AUTH_RESPONSE_BYTES,
                 buffer_bytes=self._max_response_bytes,
             )
         except BaseException:
@@ -269,13 +269,13 @@ class SocketPeers:
             raise PeerError(f"{name}: not a listener between brokers ({_name_of(error_code)})")
         salt, iterations = login.challenged((await _exchange(name, connection, login.first())).token)
         keys = await self._keys_of(token, salt, iterations)
-        answer = await _exchange(name, connection, login.final(keys))
-        login.verify(answer.token)
-        if answer.session_lifetime_ms > 0:
+        response = await _exchange(name, connection, login.final(keys))
+        login.verify(response.token)
+        if response.session_lifetime_ms > 0:
             # Jitter spreads the reauthentications, and all of them happen before the session expires.
             share = self._rng.uniform(*_LOG_IN_AGAIN)
             now = asyncio.get_running_loop().time()
-            connection.session_ends = now + share * answer.session_lifetime_ms / 1000
+            connection.session_ends = now + share * response.session_lifetime_ms / 1000
 
     async def _keys_of(self, token: str, salt: bytes, iterations: int) -> ClientKeys:
         from strandline_broker.security.scram import derive_client_keys
@@ -294,15 +294,15 @@ class SocketPeers:
 
 async def _exchange(name: str, connection: SocketPeerConnection, token: bytes) -> AuthenticateResponse:
     """Send a SASL message and return the response."""
-    answer = decode_sasl_authenticate_response(
+    response = decode_sasl_authenticate_response(
         await connection.request(
             ApiKey.SASL_AUTHENTICATE, AUTHENTICATE_VERSION, encode_sasl_authenticate_request(token)
         )
     )
-    if answer.error_code:
-        message = (answer.error_message or _name_of(answer.error_code))[:_MAX_MESSAGE_CHARACTERS]
+    if response.error_code:
+        message = (response.error_message or _name_of(response.error_code))[:_MAX_MESSAGE_CHARACTERS]
         raise TokenRefused(f"{name}: it does not accept our token: {message!r}")
-    return answer
+    return response
 
 
 def _name_of(error_code: int) -> str:
@@ -316,7 +316,6 @@ class SocketPeerConnection:
     """A `PeerConnection` over a stream. `max_response_bytes` may be raised once the peer is authenticated."""
 
     __slots__ = (
-        "_answer",
         "_client_id",
         "_correlation_id",
         "_failure",
@@ -324,6 +323,7 @@ class SocketPeerConnection:
         "_loop",
         "_name",
         "_request_timeout_s",
+        "_response",
         "_stream",
         "_unsent",
         "_waiter",
@@ -350,7 +350,7 @@ class SocketPeerConnection:
         self._client_id = encode_string(client_id)
         self._request_timeout_s = request_timeout_s
         self._loop = asyncio.get_running_loop()
-        self._answer = AnswerBuffer(buffer_bytes)
+        self._response = ResponseBuffer(buffer_bytes)
         self._correlation_id = 0
         self._header_version = 0
         self._waiter: asyncio.Future[memoryview] | None = None
@@ -376,7 +376,7 @@ class SocketPeerConnection:
             raise PeerError(str(self._failure))
         if self._waiter is not None:
             raise RuntimeError(f"{self._name}: a request is under way already")
-        self._answer.begin()
+        self._response.begin()
         self._correlation_id = correlation_id = (self._correlation_id + 1) & _CORRELATION_IDS
         self._header_version = response_header_version(api_key, version)
         tail = self._client_id
@@ -385,7 +385,7 @@ class SocketPeerConnection:
         size = _HEADER_BYTES + len(tail) + len(body)
         waiter: asyncio.Future[memoryview] = self._loop.create_future()
         self._waiter = waiter
-        timer = self._loop.call_later(self._request_timeout_s, self._too_late)
+        timer = self._loop.call_later(self._request_timeout_s, self._on_timeout)
         try:
             self._unsent = [_pack_header(size, api_key, version, correlation_id) + tail, body]
             self._send()
@@ -407,7 +407,7 @@ class SocketPeerConnection:
         try:
             self._send()
         except Exception as error:  # noqa: BLE001 - only this connection fails
-            self._fail_unforeseen(error)
+            self._fail_unexpectedly(error)
 
     def _send(self) -> None:
         """Send as much as the stream accepts, and register the writer callback for the rest."""
@@ -440,10 +440,10 @@ class SocketPeerConnection:
         except OSError as error:
             self._fail(_why_not_received(error))
         except Exception as error:  # noqa: BLE001 - only this connection fails
-            self._fail_unforeseen(error)
+            self._fail_unexpectedly(error)
 
     def _receive(self) -> None:
-        answer = self._answer
+        response = self._response
         waiter = self._waiter
         if waiter is None or waiter.done():
             # Use a separate buffer, because a view of the last response may still be in use.
@@ -454,7 +454,7 @@ class SocketPeerConnection:
             self._fail("received data without a request" if count else "closed by the other side")
             return
         for _ in range(_RECVS_PER_WAKEUP):
-            room = answer.room()
+            room = response.room()
             try:
                 count = self._stream.recv_into(room)
             except (BlockingIOError, InterruptedError):
@@ -462,9 +462,9 @@ class SocketPeerConnection:
             if count == 0:
                 self._fail("closed by the other side")
                 return
-            answer.received(count, self.max_response_bytes)
-            if answer.complete:
-                waiter.set_result(self._body(answer.view[: answer.need]))
+            response.received(count, self.max_response_bytes)
+            if response.complete:
+                waiter.set_result(self._body(response.view[: response.need]))
                 return
             if count < len(room):
                 return  # the socket is drained
@@ -491,12 +491,12 @@ class SocketPeerConnection:
 
     # --- failures -----------------------------------------------------------------------------------------------------
 
-    def _too_late(self) -> None:
+    def _on_timeout(self) -> None:
         waiter = self._waiter
         if waiter is not None and not waiter.done():
             self._fail(f"no response within {self._request_timeout_s:g} s")
 
-    def _fail_unforeseen(self, error: Exception) -> None:
+    def _fail_unexpectedly(self, error: Exception) -> None:
         logger.error("talking to %s failed", self._name, exc_info=error)
         self._fail(f"{type(error).__name__}: {error}")
 
@@ -518,14 +518,14 @@ def _why_not_received(error: OSError) -> str:
     return f"receiving failed: {error}"
 
 
-class AnswerBuffer:
+class ResponseBuffer:
     """Bytes [0, `end`) of `view` were received. `need` is the response size with its length prefix, or 0 if unknown."""
 
-    __slots__ = ("_answers", "_largest", "_limit", "end", "need", "view")
+    __slots__ = ("_largest", "_limit", "_responses", "end", "need", "view")
 
-    def __init__(self, max_answer_bytes: int) -> None:
-        self._limit = max_answer_bytes
-        self._answers = 0
+    def __init__(self, max_response_bytes: int) -> None:
+        self._limit = max_response_bytes
+        self._responses = 0
         self._largest = 0
         self.view = _allocate(SMALLEST_BYTES)
         self.end = 0
@@ -545,11 +545,11 @@ class AnswerBuffer:
         """Prepare for the next response. Views of the previous response become invalid."""
         if self.need:
             self._largest = max(self._largest, self.need)
-            self._answers += 1
-            if self._answers >= ANSWERS_TO_SHRINK:
+            self._responses += 1
+            if self._responses >= RESPONSES_TO_SHRINK:
                 if len(self.view) > SMALLEST_BYTES and self._largest * 4 <= len(self.view):
                     self.view = _allocate(_capacity_for(self._largest))
-                self._answers = self._largest = 0
+                self._responses = self._largest = 0
         self.end = self.need = 0
 
     def room(self) -> memoryview:

@@ -373,7 +373,7 @@ class TlsStream:
 
     # --- closing --------------------------------------------------------------------------------------------
 
-    def _say_goodbye(self) -> None:
+    def _send_close_notify(self) -> None:
         try:
             self._ssl.unwrap()
         except OSError:
@@ -382,7 +382,7 @@ class TlsStream:
 
     def shutdown_write(self) -> None:
         """See `Stream.shutdown_write`."""
-        self._say_goodbye()
+        self._send_close_notify()
         if not len(self._cipher):
             self._raw.shutdown_write()
 
@@ -394,5 +394,5 @@ class TlsStream:
         if self._again is not None:
             self._again.cancel()
         self._handshake_done = None
-        self._say_goodbye()
+        self._send_close_notify()
         self._raw.close()

@@ -43,19 +43,19 @@ MOST_RATE: Final = 4.0 * (1 << 30)
 ABOVE_WRITTEN: Final = 1.5
 """The floor is this multiple of the produce rate of the copied partitions, plus `LEAST_RATE`."""
 
-_SLOWER: Final = 1.3
+_SLOW_FACTOR: Final = 1.3
 """A request is slow if it exceeds the baseline p99 by this factor."""
 _SLOW_SHARE: Final = 0.01
 _TOLERANCE: Final = 1.25
 """Slow requests are ignored up to this multiple of their expected share."""
-_ENOUGH: Final = 100
-_PATIENCE_S: Final = 5.0
-"""An evaluation waits for `_ENOUGH` requests, but for at most `_PATIENCE_S` seconds."""
-_CALM_MEMORY: Final = 60
+_MIN_REQUESTS: Final = 100
+_MAX_WINDOW_S: Final = 5.0
+"""An evaluation waits for `_MIN_REQUESTS` requests, but for at most `_MAX_WINDOW_S` seconds."""
+_BASELINE_SAMPLES: Final = 60
 """Number of evaluations over which the baseline p99 is averaged."""
-_REST_S: Final = 30.0
+_IDLE_RESET_S: Final = 30.0
 """After this long without copying, the rate is reset to `FIRST_RATE`."""
-_USED: Final = 1 / 8
+_MIN_UTILIZATION: Final = 1 / 8
 """The rate is raised only if more than this fraction of it is used. Otherwise the rate is not the bottleneck."""
 _NEAR_FLOOR: Final = 2.0
 """Up to this multiple of the floor, copying is slow enough for the baseline latency to be measured."""
@@ -63,7 +63,7 @@ _BURST_S: Final = 0.02
 LEAST_PIECE: Final = 64 << 10
 _PIECE_S: Final = 0.004
 """One fetch carries this many seconds' worth of the rate, but at least `LEAST_PIECE` bytes."""
-_FORGOTTEN_S: Final = 5.0
+_TRACKING_TIMEOUT_S: Final = 5.0
 """A partition that is not requested for this long is no longer tracked. Throttled followers retry every second."""
 
 
@@ -95,16 +95,16 @@ class CopyPace:
     def __init__(self) -> None:
         self.rate = FIRST_RATE
         self.calm_s: float | None = None
-        self._calm_looks = 0
+        self._baseline_samples = 0
         # The measurements since the last evaluation.
         self._known: Sequence[int] = ()
         self._counts = [0] * (len(DURATION_BOUNDS_S) + 1)
         self._copied = 0
         self._since: float | None = None
         self._was_silent = False
-        self._rested_s = 0.0
+        self._idle_s = 0.0
         # The rate at which copying last slowed down producers.
-        self._trouble = MOST_RATE
+        self._congested_rate = MOST_RATE
         # Cumulative number of slow requests above the tolerated share.
         self._excess = 0.0
 
@@ -123,23 +123,23 @@ class CopyPace:
         ]
         self._copied += copied
         elapsed, requests = now - self._since, sum(self._counts)
-        if 0 < requests < _ENOUGH and elapsed < _PATIENCE_S:
+        if 0 < requests < _MIN_REQUESTS and elapsed < _MAX_WINDOW_S:
             self.rate = max(self.rate, floor)
             return
-        self._judge(self._copied / elapsed if elapsed > 0 else 0.0, elapsed, requests, floor)
+        self._adjust_rate(self._copied / elapsed if elapsed > 0 else 0.0, elapsed, requests, floor)
         self._since = now
         self._counts = [0] * len(self._counts)
         self._copied = 0
 
-    def _judge(self, used: float, elapsed: float, requests: int, floor: float) -> None:
+    def _adjust_rate(self, used: float, elapsed: float, requests: int, floor: float) -> None:
         silent, self._was_silent = self._was_silent, requests == 0
         if used == 0:
-            self._rested_s += elapsed
-            if self._rested_s >= _REST_S:
-                self.rate, self._trouble = FIRST_RATE, MOST_RATE
-            self._learn(requests)
+            self._idle_s += elapsed
+            if self._idle_s >= _IDLE_RESET_S:
+                self.rate, self._congested_rate = FIRST_RATE, MOST_RATE
+            self._update_baseline(requests)
             return
-        self._rested_s = 0.0
+        self._idle_s = 0.0
         if requests == 0:
             # One interval without requests may mean that all producers are waiting for responses.
             if silent:
@@ -147,20 +147,20 @@ class CopyPace:
         elif self.calm_s is None:
             self.rate = 0.0
         elif self._is_slow(requests):
-            self._trouble = min(self.rate, 4 * used)
-            self.rate = self._trouble / 2
+            self._congested_rate = min(self.rate, 4 * used)
+            self.rate = self._congested_rate / 2
         else:
             # Rise slowly if little of the rate is used, because a higher rate then acts only later, through larger fetches.
-            self._rise(used, quickly=used > self.rate / 2 and self.rate < self._trouble / 2)
+            self._rise(used, quickly=used > self.rate / 2 and self.rate < self._congested_rate / 2)
         if self.rate <= _NEAR_FLOOR * floor:
-            self._learn(requests)
+            self._update_baseline(requests)
         self.rate = max(self.rate, floor)
 
     def _is_slow(self, requests: int) -> bool:
         """Return whether more requests are slow than chance explains, either at once or over several intervals."""
         assert self.calm_s is not None
         usual = _SLOW_SHARE * requests
-        slow = _slower_than(self._counts, _SLOWER * self.calm_s)
+        slow = _slower_than(self._counts, _SLOW_FACTOR * self.calm_s)
         self._excess = max(0.0, self._excess + slow - _TOLERANCE * usual)
         if self._excess <= 1 + 2 * sqrt(usual):
             return False
@@ -169,14 +169,16 @@ class CopyPace:
 
     def _rise(self, used: float, *, quickly: bool) -> None:
         """Raise the rate if enough of it is used."""
-        if used > _USED * self.rate:
+        if used > _MIN_UTILIZATION * self.rate:
             self.rate = min(MOST_RATE, self.rate * (2.0 if quickly else 1.1))
 
-    def _learn(self, requests: int) -> None:
+    def _update_baseline(self, requests: int) -> None:
         if requests:
-            self._calm_looks = min(self._calm_looks + 1, _CALM_MEMORY)
+            self._baseline_samples = min(self._baseline_samples + 1, _BASELINE_SAMPLES)
             p99 = _quantile(self._counts, 1 - _SLOW_SHARE)
-            self.calm_s = p99 if self.calm_s is None else self.calm_s + (p99 - self.calm_s) / self._calm_looks
+            self.calm_s = (
+                p99 if self.calm_s is None else self.calm_s + (p99 - self.calm_s) / self._baseline_samples
+            )
 
 
 class Standing(Enum):
@@ -196,7 +198,7 @@ def standing(state: PartitionState, min_isr: int, broker_id: int) -> Standing:
     return Standing.AWAITED if len(state.isr) < min_isr else Standing.BEHIND
 
 
-class _Seen(NamedTuple):
+class _Sample(NamedTuple):
     """A sample of the counters of a copied partition."""
 
     written: int
@@ -218,8 +220,8 @@ class CopyLimit:
         self._standing_of = standing_of
         self._bucket = TokenBucket(_BURST_S)
         # The time of the last request for each partition that is being copied.
-        self._asked_at: dict[Partition, float] = {}
-        self._seen: dict[Partition, _Seen] = {}
+        self._requested_at: dict[Partition, float] = {}
+        self._seen: dict[Partition, _Sample] = {}
         self.copied_bytes = 0
         self.held_back = 0
         """Bytes copied by out-of-sync replicas, and the number of times that a replica was delayed, for metrics."""
@@ -231,7 +233,7 @@ class CopyLimit:
 
     def rate_of(self, partition: Partition) -> float | None:
         """Return a partition's limit in bytes per second, or None if it is not being copied or has no limit."""
-        if partition not in self._asked_at:
+        if partition not in self._requested_at:
             return None
         named = self._throttle.names(partition.topic, partition.index)
         return self._throttle.rate if named else self._bucket.rate
@@ -240,7 +242,7 @@ class CopyLimit:
         """Return how many seconds a broker's replica must wait before it copies more."""
         standing = self._standing_of(partition, broker_id)
         if standing is not Standing.IN_SYNC:
-            self._asked_at[partition] = now
+            self._requested_at[partition] = now
         if self._throttle.names(partition.topic, partition.index):
             return self._throttle.wait_s(partition.topic, partition.index, now)
         if standing is not Standing.BEHIND:
@@ -251,7 +253,10 @@ class CopyLimit:
 
     def most_bytes(self, partition: Partition, broker_id: int, usual: int) -> int:
         """Return the maximum fetch size for a broker's replica. A large fetch would delay the logs synced with it."""
-        if partition not in self._asked_at or self._standing_of(partition, broker_id) is not Standing.BEHIND:
+        if (
+            partition not in self._requested_at
+            or self._standing_of(partition, broker_id) is not Standing.BEHIND
+        ):
             return usual
         rate = self._bucket.rate
         if rate is None or self._throttle.names(partition.topic, partition.index):
@@ -263,7 +268,10 @@ class CopyLimit:
         named = self._throttle.names(partition.topic, partition.index)
         if named:
             self._throttle.passed(partition.topic, partition.index, byte_count, now)
-        if partition in self._asked_at and self._standing_of(partition, broker_id) is not Standing.IN_SYNC:
+        if (
+            partition in self._requested_at
+            and self._standing_of(partition, broker_id) is not Standing.IN_SYNC
+        ):
             self.copied_bytes += byte_count
             if not named:
                 self._bucket.spend(byte_count, now)
@@ -272,11 +280,11 @@ class CopyLimit:
         """Sample the copied partitions and return how many bytes producers have added to them since the last call."""
         written = 0
         before, self._seen = self._seen, {}
-        for partition, asked_at in list(self._asked_at.items()):
-            if now - asked_at > _FORGOTTEN_S:
-                del self._asked_at[partition]
+        for partition, requested_at in list(self._requested_at.items()):
+            if now - requested_at > _TRACKING_TIMEOUT_S:
+                del self._requested_at[partition]
                 continue
-            seen = self._seen[partition] = _Seen(
+            seen = self._seen[partition] = _Sample(
                 partition.bytes_in,
                 partition.replicated_in,
                 partition.log.end_offset,
@@ -291,7 +299,7 @@ class CopyLimit:
         self._bucket.set_rate(rate, now)
 
 
-def _written(partition: Partition, before: _Seen, now: _Seen) -> int:
+def _written(partition: Partition, before: _Sample, now: _Sample) -> int:
     """Return the bytes produced between two samples, multiplied on a leader by the number of out-of-sync replicas.
 
     A follower estimates the bytes from the leader's high watermark.

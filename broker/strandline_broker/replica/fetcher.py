@@ -70,7 +70,7 @@ _SESSION_ERRORS = (
 )
 _GAPS = "its log was compacted against records that the new leader may not have"
 _MISSED_REMOVAL = "the leader has removed tombstones or transaction markers that this replica had not copied"
-_NOT_HEARD_YET = (
+_STALE_METADATA_ERRORS = (
     ErrorCode.NOT_LEADER_OR_FOLLOWER,
     ErrorCode.UNKNOWN_LEADER_EPOCH,
     ErrorCode.FENCED_LEADER_EPOCH,
@@ -272,7 +272,7 @@ class LeaderFetcher:
         # Unsynced partitions that are left out of fetches until their sync completes.
         self._slow: set[FetchKey] = set()
         self._wake = asyncio.Event()
-        self._complained = False
+        self._failure_logged = False
 
     def __len__(self) -> int:
         return len(self._followed)
@@ -334,10 +334,10 @@ class LeaderFetcher:
                 while True:
                     await self._round(connection)
                     backoff.reset()
-                    self._complained = False
+                    self._failure_logged = False
             except (PeerError, DecodeError) as error:
-                level = logging.DEBUG if self._complained else logging.WARNING
-                self._complained = True
+                level = logging.DEBUG if self._failure_logged else logging.WARNING
+                self._failure_logged = True
                 self._counters.failures += 1
                 logger.log(level, "cannot fetch from broker %d, trying again: %s", self.leader_id, error)
             except Exception:
@@ -359,7 +359,7 @@ class LeaderFetcher:
 
     async def _round(self, connection: PeerConnection) -> None:
         await self._until_durable()
-        wait_ms = self._take_back_delayed()
+        wait_ms = self._resume_delayed()
         entries = self._entries()
         if len(self._followed) == len(self._delayed):
             await self._pause(wait_ms / 1000)
@@ -484,7 +484,7 @@ class LeaderFetcher:
             self._delay(one, wait_s)
         return wait_s > 0
 
-    def _take_back_delayed(self) -> int:
+    def _resume_delayed(self) -> int:
         """Resume the partitions whose delay has expired. Return the maximum wait (ms) of the next Fetch."""
         wait_s = self._settings.wait_max_ms / 1000
         if self._slow:
@@ -578,7 +578,7 @@ class LeaderFetcher:
 
     def _refused(self, one: _Followed, code: ErrorCode, row: FetchedPartition) -> None:
         partition = one.partition
-        if code in _NOT_HEARD_YET:
+        if code in _STALE_METADATA_ERRORS:
             logger.debug("%r: broker %d answers %s", partition, self.leader_id, code.name)
             self._delay(one, one.backoff.next_s())
             return

@@ -57,7 +57,7 @@ def may_delete(state: PartitionState, broker_id: int, log_epoch: int) -> bool:
     )
 
 
-def begins_anew(state: PartitionState, own: ReplicaRef, given_up: int) -> bool:
+def is_new_replica(state: PartitionState, own: ReplicaRef, given_up: int) -> bool:
     """Return whether a broker that deleted its replica in epoch `given_up` is a new replica, outside the ISR and ELR."""
     return state.leader_epoch >= given_up and own not in state.isr and own not in state.elr
 
@@ -92,7 +92,9 @@ class FormerCopies:
         if not self._epochs:
             return []
         return [
-            key for key, state in states if key in self._epochs and begins_anew(state, own, self._epochs[key])
+            key
+            for key, state in states
+            if key in self._epochs and is_new_replica(state, own, self._epochs[key])
         ]
 
     def note(self, given_up: Mapping[_Key, int]) -> bool:

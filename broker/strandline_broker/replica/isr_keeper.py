@@ -118,7 +118,7 @@ class IsrKeeper:
         # Changes that were stored but are not in the view yet, and changes whose outcome is unknown. If a retry of the
         # latter is rejected, the first write may still have succeeded.
         self._stored: dict[TopicIdPartition, PartitionState] = {}
-        self._doubtful: dict[TopicIdPartition, list[PartitionState]] = {}
+        self._unknown_outcomes: dict[TopicIdPartition, list[PartitionState]] = {}
         self.shrinks = 0
         self.expansions = 0
         """ISR members removed and added so far, for metrics."""
@@ -138,11 +138,11 @@ class IsrKeeper:
         while True:
             some, self._some, self._refused = self._refused | self._some, {}, {}
             now = loop.time()
-            is_whole = now >= (self._all_from if self._all else self._all_until)
-            if is_whole:
+            is_full_scan = now >= (self._all_from if self._all else self._all_until)
+            if is_full_scan:
                 self._all = False
             try:
-                succeeded = not (is_whole or some) or await self._round(None if is_whole else some)
+                succeeded = not (is_full_scan or some) or await self._round(None if is_full_scan else some)
             except OSError as error:
                 logger.error("ISR changes are delayed because they cannot be persisted: %s", error)
                 succeeded = False
@@ -152,7 +152,7 @@ class IsrKeeper:
                 self._all, self._all_from = True, 0.0
                 continue
             backoff.reset()
-            if is_whole:
+            if is_full_scan:
                 self._all_from = now + self._led_count * _PAUSE_S
                 self._all_until = now + self._lag_max_s() / 2
             until = self._all_from if self._all else self._all_until
@@ -170,10 +170,10 @@ class IsrKeeper:
         # Step-downs go first because they need no disk write, and a disk failure may be their cause.
         stepped_down = await self._write_all(self._step_downs(live, some))
         due: _Due = {}
-        looked_at = list(self._led() if some is None else self._led(some))
+        candidates = list(self._led() if some is None else self._led(some))
         if some is None:
-            self._led_count = len(looked_at)
-        for key, partition in looked_at:
+            self._led_count = len(candidates)
+        for key, partition in candidates:
             if key in self._writing or partition.leadership is None:
                 continue
             found = self._decide(key, partition, partition.leadership, live)
@@ -188,9 +188,9 @@ class IsrKeeper:
     def _step_downs(self, live: Live, some: Collection[TopicIdPartition] | None) -> _Due:
         """Return the changes that give up leadership of partitions whose logs are unusable."""
         due: _Due = {}
-        looked_at = self._led() if some is None else self._led(some)
+        candidates = self._led() if some is None else self._led(some)
         unfit = [
-            (key, p, p.unfit_epoch) for key, p in looked_at if p.leadership is None and p.unfit_epoch >= 0
+            (key, p, p.unfit_epoch) for key, p in candidates if p.leadership is None and p.unfit_epoch >= 0
         ]
         unusable = self._unusable() if some is None else ()
         for key, partition, epoch in [*unfit, *((key, None, -1) for key in unusable)]:
@@ -232,10 +232,10 @@ class IsrKeeper:
         if (newest is not state and newest != state) or self._stored.get(key) in leadership.attempts:
             return None  # the view and the applied state differ; the keeper is woken again when they match
         self._stored.pop(key, None)
-        if key in self._doubtful:
-            doubtful = [doubt for doubt in self._doubtful.pop(key) if doubt in leadership.attempts]
+        if key in self._unknown_outcomes:
+            doubtful = [doubt for doubt in self._unknown_outcomes.pop(key) if doubt in leadership.attempts]
             if doubtful:
-                self._doubtful[key] = doubtful
+                self._unknown_outcomes[key] = doubtful
         end, high_watermark, now = partition.log.end_offset, partition.high_watermark, self._clock.monotonic()
         min_isr = slice_.min_insync_replicas
         lagging = leadership.lagging(end, high_watermark, now, self._lag_max_s())
@@ -301,17 +301,17 @@ class IsrKeeper:
             logger.info("ISR change of %s was rejected, re-evaluating: %s", slice_.name, error)
             self._refused.update(dict.fromkeys((slice_.topic_id, index) for index in changes))
             for index, (partition, state) in changes.items():
-                doubtful = self._doubtful.get((slice_.topic_id, index), ())
+                doubtful = self._unknown_outcomes.get((slice_.topic_id, index), ())
                 if partition is not None and state not in doubtful:
                     partition.withdraw_isr_change(state)
             return not isinstance(error, Invalid)
         except (Unavailable, TimeoutError) as error:
             logger.warning("ISR change of %s: the outcome is unknown: %s", slice_.name, error)
-            self._doubt(slice_, changes)
+            self._record_unknown_outcome(slice_, changes)
             return False
         except StoreError as error:
             logger.error("ISR change of %s: %s", slice_.name, error)
-            self._doubt(slice_, changes)
+            self._record_unknown_outcome(slice_, changes)
             return False
         finally:
             self._writing -= keys
@@ -333,10 +333,10 @@ class IsrKeeper:
             )
         return True
 
-    def _doubt(self, slice_: PartitionSet, changes: dict[int, _Change]) -> None:
+    def _record_unknown_outcome(self, slice_: PartitionSet, changes: dict[int, _Change]) -> None:
         """Remember that these changes may have been stored. They are attempts, so `MAX_ATTEMPTS` limits their number."""
         for index, (_, state) in changes.items():
-            doubtful = self._doubtful.setdefault((slice_.topic_id, index), [])
+            doubtful = self._unknown_outcomes.setdefault((slice_.topic_id, index), [])
             if state not in doubtful:
                 doubtful.append(state)
 

@@ -57,7 +57,7 @@ class Follower:
     """The progress that one follower has reported in this epoch. Unknown offsets are -1."""
 
     __slots__ = (
-        "_leader_end_then",
+        "_leader_end_at_last_fetch",
         "broker_id",
         "caught_up_at",
         "fetched_at",
@@ -80,7 +80,7 @@ class Follower:
         # The last time at which the follower is known to have had the leader's whole log (Kafka's lastCaughtUpTimeMs).
         self.caught_up_at = float("-inf")
         self.fetched_at = float("-inf")
-        self._leader_end_then = 0
+        self._leader_end_at_last_fetch = 0
         # When the follower was last proposed for the ISR, and the earliest time at which it may rejoin.
         self.offered_at = float("-inf")
         self.rejoin_after = float("-inf")
@@ -90,20 +90,20 @@ class Follower:
         """Record a fetch at `log_end`. The follower has all earlier records, synced if the flush mode requires it."""
         if log_end >= leader_end:
             self.caught_up_at = now
-        elif log_end >= self._leader_end_then:
+        elif log_end >= self._leader_end_at_last_fetch:
             self.caught_up_at = max(self.caught_up_at, self.fetched_at)
         self.left = False
         self.fetched_at = now
-        self._leader_end_then = leader_end
+        self._leader_end_at_last_fetch = leader_end
         self.log_end = log_end
         self.log_start = log_start
 
-    def taken_in(self) -> None:
+    def start_rejoin_backoff(self) -> None:
         """Start the rejoin backoff, because the follower has just joined the ISR."""
         self.rejoin_after = self.offered_at + self.rejoin_wait_s
         self.rejoin_wait_s = min(2 * self.rejoin_wait_s, REJOIN_MAX_S)
 
-    def stays(self, now: float) -> None:
+    def reset_backoff_if_stable(self, now: float) -> None:
         """Reset the rejoin backoff if the follower has stayed in the ISR for long enough."""
         if now > self.rejoin_after + REJOIN_MAX_S:
             self.rejoin_wait_s = REJOIN_FIRST_S
@@ -174,7 +174,7 @@ class Leadership:
                 self.followers[ref.broker_id].left = True
         for ref in state.isr:
             if ref not in self.state.isr and ref.broker_id in self.followers:
-                self.followers[ref.broker_id].taken_in()
+                self.followers[ref.broker_id].start_rejoin_backoff()
         if state.partition_epoch > self.state.partition_epoch:
             # A replica that was removed and is added again may have deleted its log, so its reported progress is stale.
             for broker_id in state.adding:
@@ -242,7 +242,7 @@ class Leadership:
         found = []
         for follower in self.followers.values():
             if (follower.broker_id, follower.generation) in in_sync:
-                follower.stays(now)
+                follower.reset_backoff_if_stable(now)
                 continue
             if follower.left or now < follower.rejoin_after or now - follower.fetched_at > JOIN_WITHIN_S:
                 continue

@@ -293,7 +293,7 @@ class ReplicaManager:
             or (topic.topic_id, index) in self._former_copies
         )
 
-    def is_unheard_of(self, key: str | bytes, index: int) -> bool:
+    def may_be_new(self, key: str | bytes, index: int) -> bool:
         """Return whether a partition may be so new that other brokers know it before this one does.
 
         A topic name can be reused at any time, but a topic id cannot.
@@ -356,7 +356,7 @@ class ReplicaManager:
             while await self._reconcile_once():
                 pass
 
-    def open_no_more(self) -> None:
+    def stop_opening_logs(self) -> None:
         """Stop opening logs before shutdown. Other brokers take over the partitions that are not open yet."""
         self._opens_logs = False
 
@@ -378,7 +378,7 @@ class ReplicaManager:
                     "%r stopped leading because epoch %d has ended", partition, partition.leader_epoch
                 )
                 deposed.append(key)
-        self._tell_roles(deposed)
+        self._notify_roles(deposed)
 
     def configure(self) -> None:
         """Apply the newest topic configurations to the logs, even if the cluster state cannot be persisted.
@@ -401,7 +401,7 @@ class ReplicaManager:
             gone = [key for key in self._open if key[0] in purged or key in taken_over]
             if gone:
                 self._close(gone)
-                self._tell_roles(gone)
+                self._notify_roles(gone)
             await self._purge()
 
     async def _reconcile_once(self) -> bool:
@@ -431,14 +431,14 @@ class ReplicaManager:
         version = self._view.version
         scope = _Scope(self.has_retired, self._view.format_version >= HIDDEN_PARTITIONS_VERSION)
         found = {name: self._find_topic_here(name, scope) for name in self._changed_names(scope)}
-        begun_anew = self._former_copies.ended(
+        new_replicas = self._former_copies.ended(
             ((key, one[2]) for here in found.values() for key, one in here.partitions.items()), self._own_ref
         )
         save = self._persist_view(self._view)
 
         def persist() -> None:
             save()
-            self._former_copies.forget(begun_anew)
+            self._former_copies.forget(new_replicas)
 
         await self._run_blocking(persist)
         # Apply the persisted state even if the view has moved on. Under frequent changes the newest is never persisted.
@@ -459,7 +459,7 @@ class ReplicaManager:
                     self._wanted.pop(key, None)
                     to_close.append(key)
             self._wanted.update(here.partitions)
-            changed = here.partitions if begun_anew else here.changed_since(former)
+            changed = here.partitions if new_replicas else here.changed_since(former)
             self._due.update(dict.fromkeys(changed))
             for key in changed:
                 if key not in self._open:
@@ -538,9 +538,9 @@ class ReplicaManager:
                     self._due[key] = None
                     continue  # this epoch has already ended; the next pass applies the newer one
             self._apply(partition, topic, index, state)
-        self._tell_roles(due)
+        self._notify_roles(due)
 
-    def _tell_roles(self, keys: Collection[TopicIdPartition]) -> None:
+    def _notify_roles(self, keys: Collection[TopicIdPartition]) -> None:
         self._count_followers(keys)
         self.on_roles(keys)
 
@@ -602,7 +602,7 @@ class ReplicaManager:
                 )
                 continue
             if self._unopened.opened((topic.topic_id, index)) or late:
-                self._judge_late(topic, index, log)
+                self._check_late_log(topic, index, log)
             self._add_partition(topic, index, log)
 
     def _add_partition(self, topic: TopicView, index: int, log: Log) -> None:
@@ -629,7 +629,7 @@ class ReplicaManager:
         self._closed.pop(key, None)
         self._due[key] = None
 
-    def _judge_late(self, topic: TopicView, index: int, log: Log) -> None:
+    def _check_late_log(self, topic: TopicView, index: int, log: Log) -> None:
         """Check a log that was opened only after the log generation had been decided.
 
         If the log has lost synced records that other brokers may rely on, it stays out of service (see `revive`).
@@ -657,13 +657,15 @@ class ReplicaManager:
         key = (topic.topic_id, index)
         if state.leader_epoch < max(partition.leader_epoch, partition.log.last_epoch):
             # A state older than the log is ignored (design section 3.3). The partition keeps its current role.
-            self._say_once(partition, f"the cluster state is older than its log: epoch {state.leader_epoch}")
+            self._log_idle_once(
+                partition, f"the cluster state is older than its log: epoch {state.leader_epoch}"
+            )
         elif key in self._lost:
             partition.resign(state.leader, state.leader_epoch)
         elif state.leader == self._broker_id and key in self._former_copies:
             self._fetchers.unfollow(partition)
             partition.resign(-1, partition.leader_epoch)
-            self._say_once(
+            self._log_idle_once(
                 partition, "the cluster state counts on a copy that was given up, from an old backup?"
             )
         elif self._may_lead(state) and partition.may_lead_in(state.leader_epoch):
@@ -712,7 +714,7 @@ class ReplicaManager:
         if state.leader in (-1, self._broker_id):
             self._fetchers.unfollow(partition)
             if state.leader == self._broker_id:
-                self._say_once(
+                self._log_idle_once(
                     partition,
                     f"waiting for a new leader epoch, because this incarnation may not lead in {state.leader_epoch}",
                 )
@@ -720,7 +722,7 @@ class ReplicaManager:
         self._waiting.discard((partition.topic_id, partition.index))
         self._fetchers.follow(partition, state.leader, state.leader_epoch)
 
-    def _say_once(self, partition: Partition, why: str) -> None:
+    def _log_idle_once(self, partition: Partition, why: str) -> None:
         key = (partition.topic_id, partition.index)
         if key not in self._waiting:
             self._waiting.add(key)

@@ -124,11 +124,11 @@ class Partition:
         "_fsync",
         "_gap_grace_since_ms",
         "_inherited_end",
+        "_notified_stable_offset",
         "_on_store_update",
         "_on_synced",
         "_size_at_high_watermark",
         "_size_at_stable_offset",
-        "_stable_offset_told",
         "_staged",
         "_until_committed",
         "_until_synced",
@@ -180,7 +180,7 @@ class Partition:
         self.topic_id = topic_id
         self.index = index
         self.log = log
-        self.tier = PartitionTier(log, self._tell_followers) if log.tier is not None else None
+        self.tier = PartitionTier(log, self._notify_followers) if log.tier is not None else None
         """The remote tier, or None if the partition is not tiered."""
         self._fsync = flush is FlushMode.FSYNC
         self.high_watermark = max(log.start_offset, min(high_watermark, log.synced_end))
@@ -218,7 +218,7 @@ class Partition:
         self.stable_waiters: dict[FetchWaiter, None] = {}
         """`read_committed` fetches that wait for the last stable offset to advance."""
         # The values when the first of these fetches began to wait, or when they were last notified.
-        self._stable_offset_told = self._size_at_stable_offset = 0
+        self._notified_stable_offset = self._size_at_stable_offset = 0
         self.replica_waiters: dict[ReplicaWaiter, tuple[str | bytes, int]] = {}
         # DeleteRecords requests that wait for the low watermark. The connection limits cap their number.
         self._deletions: dict[asyncio.Future[None], None] = {}
@@ -261,7 +261,7 @@ class Partition:
         if self.leadership is not None and epoch == self.leader_epoch:
             self.leadership.confirm(state, min_isr)
             if self.leadership.frozen:
-                self.pending_appends.fail_impatient()
+                self.pending_appends.fail_under_min_isr()
             if recovery is Recovery.NONE:
                 self.recovered()
             self.advance_high_watermark()
@@ -269,7 +269,7 @@ class Partition:
             return
         self.pending_appends.fail(ErrorCode.NOT_LEADER_OR_FOLLOWER)
         if self.tier is not None:
-            self.tier.forget_role()
+            self.tier.clear_leader_state()
         self.leader_id = own.broker_id
         self.leader_epoch = epoch
         self.is_leader = True
@@ -365,7 +365,7 @@ class Partition:
         self.leader_epoch = max(self.leader_epoch, leader_epoch)
         self.isr_size = 0
         if self.tier is not None:
-            self.tier.forget_role()
+            self.tier.clear_leader_state()
         self.pending_appends.fail(ErrorCode.NOT_LEADER_OR_FOLLOWER)
         self._wake_fetches(0)
 
@@ -413,7 +413,7 @@ class Partition:
         if not self.is_leader or self.recovery is Recovery.LOG:
             raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
         if current_leader_epoch >= 0 and current_leader_epoch != self.leader_epoch:
-            self._refuse_epoch(current_leader_epoch)
+            self._reject_epoch(current_leader_epoch)
 
     def check_reader(self, current_leader_epoch: int = -1) -> None:
         """Reject a consumer that this broker can serve neither as the leader nor as a follower (KIP-392).
@@ -423,9 +423,9 @@ class Partition:
         if not self.is_leader and self.leader_id < 0:
             raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
         if current_leader_epoch >= 0 and current_leader_epoch != self.leader_epoch:
-            self._refuse_epoch(current_leader_epoch)
+            self._reject_epoch(current_leader_epoch)
 
-    def _refuse_epoch(self, current_leader_epoch: int) -> None:
+    def _reject_epoch(self, current_leader_epoch: int) -> None:
         if current_leader_epoch < self.leader_epoch:
             raise KafkaError(ErrorCode.FENCED_LEADER_EPOCH)
         raise KafkaError(ErrorCode.UNKNOWN_LEADER_EPOCH)
@@ -634,7 +634,7 @@ class Partition:
                 reader.data_arrived(max(arrived, 1))
         if self.stable_waiters:
             self._wake_stable()
-        self._tell_followers()
+        self._notify_followers()
 
     @property
     def leader_epoch_start_offset(self) -> int:
@@ -742,7 +742,7 @@ class Partition:
     def wait_for_stable(self, waiter: FetchWaiter) -> None:
         """Notify a `read_committed` fetch when the last stable offset advances."""
         if not self.stable_waiters:
-            self._stable_offset_told = self.last_stable_offset
+            self._notified_stable_offset = self.last_stable_offset
             self._size_at_stable_offset = self.log.size_bytes
         self.stable_waiters[waiter] = None
 
@@ -778,7 +778,7 @@ class Partition:
 
         Raises KafkaError LEADER_NOT_AVAILABLE or KAFKA_STORAGE_ERROR if the bucket is needed but cannot be read.
         """
-        remote = await self._ask_bucket(
+        remote = await self._search_bucket(
             end, lambda bucket, upper: bucket.offset_for_timestamp(timestamp, upper)
         )
         if remote is not None:
@@ -791,7 +791,7 @@ class Partition:
 
         Raises KafkaError as `offset_for_timestamp` does.
         """
-        remote = await self._ask_bucket(end, lambda bucket, upper: bucket.max_timestamp(upper))
+        remote = await self._search_bucket(end, lambda bucket, upper: bucket.max_timestamp(upper))
         found = await self.log.max_timestamp(end)
         if remote is not None and (found is None or remote.timestamp >= found[0]):
             return remote
@@ -804,11 +804,11 @@ class Partition:
             self.log, self.tier, start, self.last_stable_offset, max_batches
         )
 
-    async def _ask_bucket(
+    async def _search_bucket(
         self, end: int, ask: Callable[[RemoteLog, int], Awaitable[OffsetAt | None]]
     ) -> OffsetAt | None:
         """Run a lookup on the records below `end` that exist only in the bucket. Raises KafkaError."""
-        if self.tier is None or self.tier.is_whole_here:
+        if self.tier is None or self.tier.is_fully_local:
             return None
         while True:
             local_start = self.log.start_offset
@@ -837,7 +837,7 @@ class Partition:
         """The log start offset for clients, after any records lost in the bucket. Raises LEADER_NOT_AVAILABLE."""
         if self.tier is None:
             return self.log.start_offset
-        if not self.tier.is_whole_here:
+        if not self.tier.is_fully_local:
             self.tier.loaded()
         return self.tier.readable_from
 
@@ -874,7 +874,7 @@ class Partition:
     def start_tiering(self) -> PartitionTier:
         """Enable tiered storage for this partition. Raises KafkaError(KAFKA_STORAGE_ERROR)."""
         if self.tier is None:
-            self.tier = PartitionTier(self.log, self._tell_followers)
+            self.tier = PartitionTier(self.log, self._notify_followers)
         return self.tier
 
     def raise_log_start(self, offset: int) -> None:
@@ -886,7 +886,7 @@ class Partition:
             self.tier.raise_log_start(offset)
         self.log.advance_start(offset)
         self._wake_stable()
-        self._tell_followers()
+        self._notify_followers()
 
     def start_over(self, offset: int, tail: TailState | None = None) -> None:
         """Discard the log and restart it at `offset`. `tail` is the state of the earlier records in the bucket.
@@ -944,7 +944,7 @@ class Partition:
 
     # -- notifying waiters ---------------------------------------------------------------------------------------------
 
-    def _tell_followers(self) -> None:
+    def _notify_followers(self) -> None:
         """Notify follower fetches and DeleteRecords requests that an offset has changed."""
         for follower, key in tuple(self.replica_waiters.items()):
             follower.high_watermark_moved(key)
@@ -953,11 +953,11 @@ class Partition:
     def _wake_stable(self) -> None:
         """Notify `read_committed` fetches if the last stable offset has advanced."""
         stable_offset = self.last_stable_offset
-        if not self.stable_waiters or stable_offset <= self._stable_offset_told:
+        if not self.stable_waiters or stable_offset <= self._notified_stable_offset:
             return
         size = self.log.size_bytes
         arrived = max(size - self._size_at_stable_offset, 1)
-        self._stable_offset_told, self._size_at_stable_offset = stable_offset, size
+        self._notified_stable_offset, self._size_at_stable_offset = stable_offset, size
         for waiter in tuple(self.stable_waiters):
             waiter.data_arrived(arrived)
 
@@ -992,12 +992,13 @@ class Marker(NamedTuple):
 class AppendWaiter(Protocol):
     """A produce request that waits for one of its partitions.
 
-    A `patient` waiter does not fail with NOT_ENOUGH_REPLICAS_AFTER_APPEND when the ISR shrinks below its minimum. It waits
-    until the record is committed or the leader changes. Coordinators need this, because their state reflects their writes.
+    With `waits_below_min_isr`, the waiter does not fail with NOT_ENOUGH_REPLICAS_AFTER_APPEND when the ISR shrinks below
+    its minimum. It waits until the record is committed or the leader changes. Coordinators need this, because their state
+    already reflects their writes.
     """
 
     acks: int
-    patient: bool
+    waits_below_min_isr: bool
 
     def partition_done(self, row: list[object]) -> None:
         """Handle the completion of one partition. `row` contains its result."""
@@ -1037,12 +1038,12 @@ class PendingAppends:
         self.until_committed.clear()
         settle(entries, code)
 
-    def fail_impatient(self) -> None:
+    def fail_under_min_isr(self) -> None:
         """Fail producers' appends because the ISR has shrunk below its minimum. The records may still be committed."""
         queue = self.until_committed
-        entries = [entry for entry in queue if not entry[0].patient]
+        entries = [entry for entry in queue if not entry[0].waits_below_min_isr]
         if entries:
-            _keep(queue, [entry for entry in queue if entry[0].patient])
+            _keep(queue, [entry for entry in queue if entry[0].waits_below_min_isr])
             settle(entries, ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND)
 
     def forget(self, waiter: AppendWaiter) -> list[list[object]]:

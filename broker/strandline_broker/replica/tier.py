@@ -98,13 +98,13 @@ class PartitionTier:
         return self._bounds.log_start <= offset < self._log.start_offset
 
     @property
-    def is_whole_here(self) -> bool:
+    def is_fully_local(self) -> bool:
         """Whether the local log contains all records of the partition."""
         return self._bounds.log_start >= self._log.start_offset
 
     # -- roles ---------------------------------------------------------------------------------------------------------
 
-    def forget_role(self) -> None:
+    def clear_leader_state(self) -> None:
         """Reset the leader's fields, because the epoch has ended."""
         self.remote = None
         self.segment_key = ""
@@ -151,7 +151,7 @@ class PartitionTier:
         `is_added` means that a reassignment is adding the follower. Until the start offset is ready, this raises
         KafkaError(UNKNOWN_LEADER_EPOCH), which followers retry quickly.
         """
-        if not self._begins_anew(fetch_offset, last_fetched_epoch, is_added=is_added):
+        if not self._needs_new_start(fetch_offset, last_fetched_epoch, is_added=is_added):
             return False
         if self.on_newcomer is None:
             return True
@@ -164,7 +164,7 @@ class PartitionTier:
             return last_fetched_epoch < 0 and bool(start.epochs)
         return last_fetched_epoch < 0 or fetch_offset < start.offset
 
-    def _begins_anew(self, fetch_offset: int, last_fetched_epoch: int, *, is_added: bool) -> bool:
+    def _needs_new_start(self, fetch_offset: int, last_fetched_epoch: int, *, is_added: bool) -> bool:
         """Return whether this fetch suggests that the follower should start after the tiered records.
 
         A follower without an epoch has never had a record, or was interrupted while starting. A returning follower keeps

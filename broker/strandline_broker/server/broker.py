@@ -59,10 +59,10 @@ from strandline_broker.server.endpoints import Endpoints
 from strandline_broker.server.log_failures import RETRY_INTERVAL_S, LogFailures
 from strandline_broker.server.registration import (
     Registration,
-    hear_of_cluster,
-    hear_of_rules,
     take_lease,
-    while_nobody_waits,
+    wait_for_acls,
+    wait_for_cluster_state,
+    wait_unless_needed,
 )
 from strandline_broker.server.replication import Replication
 from strandline_broker.server.view_follower import DynamicConfig, ViewFollower
@@ -253,9 +253,9 @@ class Broker:
             self.view, dynamic_config=dynamic_config, replicas=self.replicas, storage=self.storage
         )
         self.tasks.keep(self.view.run)
-        await hear_of_cluster(self.view, knows_cluster=knows_cluster)
+        await wait_for_cluster_state(self.view, knows_cluster=knows_cluster)
         if self.access.enabled:
-            await hear_of_rules(self.view)
+            await wait_for_acls(self.view)
         await self._listen()
         dynamic_config.apply(self.view.state)
         known = self.view.leases.get(config.broker_id)
@@ -279,7 +279,7 @@ class Broker:
         self._start_upkeep()
         self._start_cleaning()
         if prepare is not None and not self.replication.is_awaited():
-            await while_nobody_waits(prepare(), self.view, self.replication.is_awaited)
+            await wait_unless_needed(prepare(), self.view, self.replication.is_awaited)
         await self._registration.keeper.set_state(BrokerPhase.RUNNING)
         self.ready = True
 
@@ -490,7 +490,7 @@ class Broker:
     async def stop(self) -> None:
         """Stop gracefully: hand over leadership, send outstanding responses, close the logs and release the Lease."""
         self.ready = False
-        self.replicas.open_no_more()
+        self.replicas.stop_opening_logs()
         if self.keeper is not None:
             # A successor that is the last broker to stop cannot load the offsets, because its ISR is too small.
             await self.keeper.before_stop()

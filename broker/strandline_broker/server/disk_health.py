@@ -45,7 +45,7 @@ FREE_BYTES: Final = 16 << 20
 _TRIAL_BYTES = 4096
 _ANNOUNCE_TIMEOUT_S = 10.0
 _FULL = (errno.ENOSPC, errno.EDQUOT)
-_PLAINLY_WRITING = (*_FULL, errno.EROFS)
+_WRITE_ONLY_ERRNOS = (*_FULL, errno.EROFS)
 
 
 class DiskHealth:
@@ -126,7 +126,7 @@ class DiskHealthWatch:
 
     def out_of_space(self, error: OSError) -> None:
         """Report the error of a read or write. It counts only if its errno can come from writes alone."""
-        if error.errno in _PLAINLY_WRITING:
+        if error.errno in _WRITE_ONLY_ERRNOS:
             self.write_failed(error)
 
     async def run(self) -> None:

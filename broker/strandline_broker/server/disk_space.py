@@ -30,7 +30,7 @@ LOOK_INTERVAL_S: Final = 1.0
 ROOM_INTERVAL_S: Final = 5.0
 """Minimum interval between attempts to free space."""
 
-_SAID: Final = {
+_LEVEL_MESSAGES: Final = {
     Pressure.FREE: "producers are no longer throttled",
     Pressure.THROTTLED: "producers are throttled to keep the disk from filling up",
     Pressure.REFUSED: "produce requests are rejected until space is freed; replication, commits and reads continue",
@@ -61,9 +61,9 @@ class DiskSpace:
         """Watch until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self.retention.run())
-            group.create_task(self._look_again_and_again())
+            group.create_task(self._measure_periodically())
 
-    async def _look_again_and_again(self) -> None:
+    async def _measure_periodically(self) -> None:
         while True:
             await self.look()
             await asyncio.sleep(LOOK_INTERVAL_S)
@@ -86,7 +86,7 @@ class DiskSpace:
                 "%.1f %% of the disk is used, %d bytes are free: %s",
                 100 * pressure.used_ratio,
                 pressure.free_bytes,
-                _SAID[pressure.level],
+                _LEVEL_MESSAGES[pressure.level],
             )
         await self._make_room()
 

@@ -44,16 +44,16 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 STALE_AFTER_S: Final = 2.0
 """How long startup waits for the cluster store if it can fall back to the saved cluster state."""
-AWAY_AFTER_FAILURES: Final = 16
+UNAVAILABLE_AFTER_FAILURES: Final = 16
 """After this many failed list requests, a few per kind of object, startup treats the store as unavailable."""
 
 RETIRE_AGAIN_S: Final = 1.0
 """Delay before retirement is retried because a partition was assigned here or the store was unavailable."""
-LAST_WORDS_S: Final = 2.0
+SHUTDOWN_UPDATE_TIMEOUT_S: Final = 2.0
 """How long shutdown waits for each of its two Lease updates."""
 
 
-async def hear_of_cluster(view: ClusterView, *, knows_cluster: bool) -> None:
+async def wait_for_cluster_state(view: ClusterView, *, knows_cluster: bool) -> None:
     """Wait for the current cluster state before clients connect. `knows_cluster` means that a saved state is loaded.
 
     Without any state, the broker would report that topics do not exist. A saved state may have outdated leaders, so it
@@ -64,13 +64,14 @@ async def hear_of_cluster(view: ClusterView, *, knows_cluster: bool) -> None:
         return
     with contextlib.suppress(TimeoutError):
         await view.wait_until(
-            lambda view: view.fresh_since is not None or view.failures >= AWAY_AFTER_FAILURES, STALE_AFTER_S
+            lambda view: view.fresh_since is not None or view.failures >= UNAVAILABLE_AFTER_FAILURES,
+            STALE_AFTER_S,
         )
     if view.fresh_since is None:
         logger.warning("the cluster store does not answer; serving from the last known cluster state")
 
 
-async def hear_of_rules(view: ClusterView) -> None:
+async def wait_for_acls(view: ClusterView) -> None:
     """Wait briefly for the current ACLs before clients connect. Saved ACLs suffice only while the store is unavailable."""
     with contextlib.suppress(TimeoutError):
         await view.wait_until(
@@ -108,7 +109,7 @@ async def take_lease(
         acquiring.cancel()
 
 
-async def while_nobody_waits(
+async def wait_unless_needed(
     preparing: asyncio.Future[None], view: ClusterView, is_awaited: Callable[[], bool]
 ) -> None:
     """Wait until `preparing` finishes with any outcome, or until a change of the view makes `is_awaited` true."""
@@ -209,13 +210,13 @@ class Registration:
     async def drain(self) -> None:
         """Mark the Lease as `draining`, if the store responds in time."""
         with contextlib.suppress(LeaseLost, Unavailable, TimeoutError):
-            async with asyncio.timeout(LAST_WORDS_S):
+            async with asyncio.timeout(SHUTDOWN_UPDATE_TIMEOUT_S):
                 await self.keeper.set_state(BrokerPhase.DRAINING)
 
     async def release(self) -> None:
         """Release the Lease, if the store responds in time."""
         with contextlib.suppress(LeaseLost, Unavailable, TimeoutError):
-            async with asyncio.timeout(LAST_WORDS_S):
+            async with asyncio.timeout(SHUTDOWN_UPDATE_TIMEOUT_S):
                 await self.keeper.release()
 
     def _lost(self, successor: BrokerLease | None) -> None:

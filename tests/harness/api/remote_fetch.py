@@ -74,7 +74,7 @@ async def settle() -> None:
 
 class Waiter:
     acks = 1
-    patient = False
+    waits_below_min_isr = False
 
     def partition_done(self, row: list[object]) -> None:
         """Take the answer."""

@@ -178,7 +178,7 @@ class Leader:
 
 class Waiter:
     acks = -1
-    patient = False
+    waits_below_min_isr = False
 
     def partition_done(self, row: list[object]) -> None:
         """Take the answer."""

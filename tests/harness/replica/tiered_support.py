@@ -72,7 +72,7 @@ class Waiter:
     """Whoever produces without wanting to know."""
 
     acks = 1
-    patient = False
+    waits_below_min_isr = False
 
     def partition_done(self, row: list[object]) -> None:
         """Take the answer."""

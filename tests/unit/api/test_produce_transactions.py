@@ -49,7 +49,7 @@ def batch(sequence: int = 0, *, epoch: int = 0, producer_id: int = 7, count: int
 
 
 def end(bench: Bench, *, epoch: int = 0, index: int = 0, committed: bool = True, version: int = 1) -> None:
-    waiter: Any = SimpleNamespace(acks=-1, patient=True, partition_done=lambda row: None)
+    waiter: Any = SimpleNamespace(acks=-1, waits_below_min_isr=True, partition_done=lambda row: None)
     partition = bench.partitions[index]
     partition.write_marker(waiter, [index, 0, -1, -1, -1], Marker(7, epoch, 0, committed, version), NOW_MS)
     partition.commit()
@@ -177,7 +177,7 @@ def test_with_version_2_an_unknown_producer_begins_at_zero() -> None:
     async def scenario() -> None:
         bench = Bench(gate=Gate())
         bench.partitions[0].stage(
-            SimpleNamespace(acks=1, patient=False, partition_done=lambda row: None),  # type: ignore[arg-type]
+            SimpleNamespace(acks=1, waits_below_min_isr=False, partition_done=lambda row: None),  # type: ignore[arg-type]
             [0, 0, -1, -1, -1], memoryview(make_batch()), NOW_MS - 60_000
         )  # fmt: skip
         bench.partitions[0].commit()

@@ -110,7 +110,7 @@ def test_several_consumers_share_a_read() -> None:
 def test_a_leader_that_has_not_loaded_the_manifest_answers_empty() -> None:
     async def test(broker: Broker, consumer: Consumer) -> None:
         assert broker.tiered.tier is not None
-        broker.tiered.tier.forget_role()
+        broker.tiered.tier.clear_leader_state()
         consumer.fetch({0: 1})
         rows = consumer.turn(MAX_WAIT_MS / 1000)
         assert rows is not None

@@ -98,7 +98,7 @@ def test_a_new_replica_begins_behind_the_bucket_although_more_is_here() -> None:
 def test_a_leader_that_has_not_looked_gives_what_it_has() -> None:
     leader = Leader(1)
     partition, tier = tiered(leader)
-    tier.forget_role()
+    tier.clear_leader_state()
     new = Follower(leader)
     new.fetch()
     assert new.rows is not None

@@ -5,12 +5,12 @@ import struct
 import pytest
 
 from strandline_broker.errors import DecodeError
-from strandline_broker.net.peers import ANSWERS_TO_SHRINK, SMALLEST_BYTES, AnswerBuffer
+from strandline_broker.net.peers import RESPONSES_TO_SHRINK, SMALLEST_BYTES, ResponseBuffer
 
 LIMIT = 1 << 20
 
 
-def feed(buffer: AnswerBuffer, data: bytes) -> int:
+def feed(buffer: ResponseBuffer, data: bytes) -> int:
     """Let bytes arrive as a socket would deliver them; return how many pieces it took."""
     pieces = 0
     while data:
@@ -28,7 +28,7 @@ def frame(size: int) -> bytes:
     return struct.pack(">i", size) + bytes(i & 0xFF for i in range(size))
 
 
-def take(buffer: AnswerBuffer, size: int) -> memoryview:
+def take(buffer: ResponseBuffer, size: int) -> memoryview:
     buffer.begin()
     feed(buffer, frame(size)[:-1])
     assert not buffer.complete
@@ -38,7 +38,7 @@ def take(buffer: AnswerBuffer, size: int) -> memoryview:
 
 
 def test_it_grows_to_what_an_answer_needs_and_keeps_what_was_received() -> None:
-    buffer = AnswerBuffer(LIMIT)
+    buffer = ResponseBuffer(LIMIT)
     assert buffer.capacity == SMALLEST_BYTES
     for size in (4, SMALLEST_BYTES - 4, SMALLEST_BYTES - 3, 300_000, LIMIT, 100):
         assert bytes(take(buffer, size)) == frame(size)[4:]
@@ -49,25 +49,25 @@ def test_it_grows_to_what_an_answer_needs_and_keeps_what_was_received() -> None:
 
 
 def test_it_shrinks_when_large_answers_no_longer_come() -> None:
-    buffer = AnswerBuffer(LIMIT)
+    buffer = ResponseBuffer(LIMIT)
     take(buffer, 500_000)
-    for _ in range(ANSWERS_TO_SHRINK - 1):
+    for _ in range(RESPONSES_TO_SHRINK - 1):
         take(buffer, 10)
     take(buffer, 10)
     assert buffer.capacity == 1 << 19, "the large one was among the hundred"
-    for _ in range(ANSWERS_TO_SHRINK - 1):
+    for _ in range(RESPONSES_TO_SHRINK - 1):
         take(buffer, 100_000)
     assert buffer.capacity == 1 << 19
     buffer.begin()
     assert buffer.capacity == 1 << 17
-    for _ in range(2 * ANSWERS_TO_SHRINK):
+    for _ in range(2 * RESPONSES_TO_SHRINK):
         take(buffer, 10)
     buffer.begin()
     assert buffer.capacity == SMALLEST_BYTES
 
 
 def test_views_of_an_answer_outlive_its_buffer() -> None:
-    buffer = AnswerBuffer(LIMIT)
+    buffer = ResponseBuffer(LIMIT)
     body = take(buffer, 1000)
     take(buffer, 500_000)
     assert bytes(body) == frame(1000)[4:]
@@ -75,7 +75,7 @@ def test_views_of_an_answer_outlive_its_buffer() -> None:
 
 @pytest.mark.parametrize("size", [-1, 0, 3, LIMIT + 1, 0x7FFFFFFF, -(1 << 31)])
 def test_lengths_that_nobody_should_send(size: int) -> None:
-    buffer = AnswerBuffer(2 * LIMIT)
+    buffer = ResponseBuffer(2 * LIMIT)
     buffer.begin()
     with pytest.raises(DecodeError, match=f"invalid response size of {size} bytes"):
         feed(buffer, struct.pack(">i", size) + b"x")
@@ -84,14 +84,14 @@ def test_lengths_that_nobody_should_send(size: int) -> None:
 
 def test_the_smaller_limit_counts() -> None:
     for buffer_limit, limit in ((100, LIMIT), (LIMIT, 100)):
-        buffer = AnswerBuffer(buffer_limit)
+        buffer = ResponseBuffer(buffer_limit)
         buffer.view[:4] = struct.pack(">i", 101)
         with pytest.raises(DecodeError, match="the limit is 100"):
             buffer.received(4, limit)
 
 
 def test_bytes_behind_an_answer_are_refused() -> None:
-    buffer = AnswerBuffer(LIMIT)
+    buffer = ResponseBuffer(LIMIT)
     buffer.begin()
     with pytest.raises(DecodeError, match="2 unexpected bytes"):
         feed(buffer, frame(10) + b"xy")

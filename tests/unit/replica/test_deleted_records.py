@@ -22,7 +22,7 @@ class Producer:
     """A produce request that nobody waits for."""
 
     acks = 1
-    patient = False
+    waits_below_min_isr = False
 
     def partition_done(self, row: list[object]) -> None:
         """Take the answer."""

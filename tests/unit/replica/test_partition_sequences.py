@@ -20,7 +20,7 @@ class Waiter:
     """A produce request."""
 
     acks = -1
-    patient = False
+    waits_below_min_isr = False
 
     def partition_done(self, row: list[object]) -> None:
         """Take the answer."""

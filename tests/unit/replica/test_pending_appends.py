@@ -11,9 +11,9 @@ NOT_TOLD: list[object] = [0, ErrorCode.NONE, 7, 1_700_000_000_000, 0]
 class Waiter:
     """A produce request, or a coordinator if it is patient."""
 
-    def __init__(self, pending: PendingAppends, *, acks: int = -1, patient: bool = False) -> None:
+    def __init__(self, pending: PendingAppends, *, acks: int = -1, waits_below_min_isr: bool = False) -> None:
         self.acks = acks
-        self.patient = patient
+        self.waits_below_min_isr = waits_below_min_isr
         self.told: list[list[object]] = []
         self.left_behind: list[int] = []
         self._pending = pending
@@ -39,7 +39,7 @@ def _refusal(code: ErrorCode) -> list[object]:
 
 def test_all_fail_at_once_each_with_its_row() -> None:
     pending = PendingAppends()
-    one, all_in_sync = Waiter(pending, acks=1), Waiter(pending, patient=True)
+    one, all_in_sync = Waiter(pending, acks=1), Waiter(pending, waits_below_min_isr=True)
     rows = [one.waits(3), all_in_sync.waits(5)]
     pending.fail(ErrorCode.NOT_LEADER_OR_FOLLOWER)
     assert rows == [_refusal(ErrorCode.NOT_LEADER_OR_FOLLOWER)] * 2
@@ -49,11 +49,15 @@ def test_all_fail_at_once_each_with_its_row() -> None:
 
 def test_only_the_impatient_are_told_of_an_isr_below_its_minimum() -> None:
     pending = PendingAppends()
-    hasty, patient, synced = Waiter(pending), Waiter(pending, patient=True), Waiter(pending, acks=1)
+    hasty, patient, synced = (
+        Waiter(pending),
+        Waiter(pending, waits_below_min_isr=True),
+        Waiter(pending, acks=1),
+    )
     first, _, kept, _, last = (
         hasty.waits(3), synced.waits(4), patient.waits(5), patient.waits(6), hasty.waits(7)
     )  # fmt: skip
-    pending.fail_impatient()
+    pending.fail_under_min_isr()
     assert hasty.told == [first, last] == [_refusal(ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND)] * 2
     assert (patient.told, synced.told, kept) == ([], [], NOT_TOLD)
     assert [offset for _, _, offset in pending.until_committed] == [5, 6]
@@ -78,7 +82,7 @@ def test_the_queues_stay_the_same_objects() -> None:
     synced, committed = pending.until_synced, pending.until_committed
     waiter = Waiter(pending)
     for end in (
-        pending.fail_impatient,
+        pending.fail_under_min_isr,
         lambda: pending.forget(waiter),
         lambda: pending.fail(ErrorCode.NONE),
     ):

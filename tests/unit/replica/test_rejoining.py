@@ -54,7 +54,7 @@ def test_one_that_catches_up_for_the_first_time_joins_at_once() -> None:
 def test_one_that_is_taken_out_as_often_as_it_is_taken_in_waits_longer_each_time() -> None:
     leadership = _leadership()
     epoch = 0
-    taken_in: list[float] = []
+    start_rejoin_backoff: list[float] = []
     now = 2.0
     while now < 40.0:
         leadership.fetched(2, 1, 5, 0, 5, now=now)
@@ -63,12 +63,12 @@ def test_one_that_is_taken_out_as_often_as_it_is_taken_in_waits_longer_each_time
             if isr == ALL:
                 if [found.broker_id for found in leadership.joiners(LIVE, 5, now)] != [2]:
                     continue
-                taken_in.append(now)
+                start_rejoin_backoff.append(now)
             epoch += 1
             leadership.confirm(state_of(*isr, partition_epoch=epoch, replicas=(0, 1, 2)), 2)
             leadership.fetched(2, 1, 5, 0, 5, now=now)
         now += 0.25
-    waits = [later - sooner for sooner, later in itertools.pairwise(taken_in)]
+    waits = [later - sooner for sooner, later in itertools.pairwise(start_rejoin_backoff)]
     assert waits == [1.0, 2.0, 4.0, REJOIN_MAX_S, REJOIN_MAX_S, REJOIN_MAX_S]
 
 

@@ -295,7 +295,7 @@ def test_a_broker_that_stops_opens_no_more_logs() -> None:
     broker = Broker()
     broker.set("old", LED)
     asyncio.run(broker.replicas.reconcile())
-    broker.replicas.open_no_more()
+    broker.replicas.stop_opening_logs()
     broker.set("old", FOLLOWED)
     broker.set("new", LED)
     asyncio.run(broker.replicas.reconcile())

@@ -51,7 +51,7 @@ class Remote:
 
 class Waiter:
     acks = 1
-    patient = False
+    waits_below_min_isr = False
 
     def partition_done(self, row: list[object]) -> None:
         """Take the answer."""
@@ -186,7 +186,7 @@ def test_only_who_loaded_the_manifest_may_authorise_and_only_below_its_end() -> 
     assert partition.tier is not None
     with pytest.raises(AssertionError):
         partition.tier.authorise(9, "key")
-    partition.tier.forget_role()
+    partition.tier.clear_leader_state()
     with pytest.raises(AssertionError):
         partition.tier.authorise(7, "key")
 
@@ -251,7 +251,7 @@ def test_who_begins_anew_waits_until_it_is_worked_out_where() -> None:
 
 def test_without_a_manifest_only_replicas_that_are_added_wait() -> None:
     tier = followed()
-    tier.forget_role()
+    tier.clear_leader_state()
     asked: list[int] = []
     tier.on_newcomer = lambda: asked.append(1) is None
     assert not tier.has_moved(30, -1), "the followers of a new topic are not held up"

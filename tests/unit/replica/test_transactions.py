@@ -23,7 +23,7 @@ class Waiter:
     """A coordinator that writes a marker."""
 
     acks = -1
-    patient = True
+    waits_below_min_isr = True
 
     def __init__(self) -> None:
         self.done = 0

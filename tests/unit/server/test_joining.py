@@ -12,11 +12,11 @@ from tests.harness.tiered.virtual_time import virtually
 from strandline_broker.cluster.model import CLUSTER_STATE, ClusterState
 from strandline_broker.cluster.view import ClusterCache
 from strandline_broker.server.registration import (
-    AWAY_AFTER_FAILURES,
     STALE_AFTER_S,
-    hear_of_cluster,
+    UNAVAILABLE_AFTER_FAILURES,
     take_lease,
-    while_nobody_waits,
+    wait_for_cluster_state,
+    wait_unless_needed,
 )
 from strandline_broker.server.replication import is_awaited
 
@@ -47,7 +47,7 @@ class View:
 def test_a_known_cluster_is_served_while_the_store_is_silent(caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
         view: Any = View(fresh=False)
-        await hear_of_cluster(view, knows_cluster=True)
+        await wait_for_cluster_state(view, knows_cluster=True)
         assert now() == STALE_AFTER_S
 
     virtually(scenario)
@@ -59,14 +59,14 @@ def test_a_store_that_refuses_again_and_again_is_not_waited_for() -> None:
         view: Any = View(fresh=False)
 
         async def refuse() -> None:
-            for _ in range(AWAY_AFTER_FAILURES):
+            for _ in range(UNAVAILABLE_AFTER_FAILURES):
                 await asyncio.sleep(0.01)
                 view.failures += 1
                 view.changed.set()
 
         refusing = asyncio.create_task(refuse())
-        await hear_of_cluster(view, knows_cluster=True)
-        assert now() == 0.01 * AWAY_AFTER_FAILURES
+        await wait_for_cluster_state(view, knows_cluster=True)
+        assert now() == 0.01 * UNAVAILABLE_AFTER_FAILURES
         await refusing
 
     virtually(scenario)
@@ -76,7 +76,7 @@ def test_an_unknown_cluster_is_waited_for() -> None:
     async def scenario() -> None:
         view: Any = View()
         asyncio.get_running_loop().call_later(100 * STALE_AFTER_S, view.changed.set)
-        await hear_of_cluster(view, knows_cluster=False)
+        await wait_for_cluster_state(view, knows_cluster=False)
         assert now() == 100 * STALE_AFTER_S
 
     virtually(scenario)
@@ -112,7 +112,7 @@ def test_a_preparation_is_waited_for_until_somebody_waits_for_this_broker() -> N
         view: Any = View()
         needed: list[str] = []
         preparing = asyncio.get_running_loop().create_future()
-        waiting = asyncio.create_task(while_nobody_waits(preparing, view, lambda: bool(needed)))
+        waiting = asyncio.create_task(wait_unless_needed(preparing, view, lambda: bool(needed)))
         view.changed.set()
         await asyncio.sleep(1.0)
         assert not waiting.done(), "a change that needs nobody"
@@ -129,7 +129,7 @@ def test_a_preparation_that_fails_is_its_owners_to_hear_of() -> None:
         view: Any = View()
         preparing = asyncio.get_running_loop().create_future()
         preparing.set_exception(OSError("in use"))
-        await while_nobody_waits(preparing, view, lambda: False)
+        await wait_unless_needed(preparing, view, lambda: False)
         with pytest.raises(OSError, match="in use"):
             await preparing
 

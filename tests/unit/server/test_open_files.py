@@ -9,7 +9,7 @@ import resource
 import pytest
 
 from strandline_broker.config.broker import BrokerConfig
-from strandline_broker.run import LEAST_LIMIT, RESERVED, most_connections, raise_limit, share_out
+from strandline_broker.run import LEAST_LIMIT, RESERVED, fit_to_file_limit, most_connections, raise_limit
 from strandline_broker.seams.disk import DiskError, lacks_descriptors
 
 CONFIG = BrokerConfig(broker_id=0, data_dir="/d", store="sqlite:/d/c")
@@ -17,7 +17,7 @@ CONFIG = BrokerConfig(broker_id=0, data_dir="/d", store="sqlite:/d/c")
 
 @pytest.mark.parametrize("limit", [LEAST_LIMIT, 1024, 4096, 20_000])
 def test_clients_and_logs_fit_into_the_limit(limit: int, caplog: pytest.LogCaptureFixture) -> None:
-    config = share_out(CONFIG, limit)
+    config = fit_to_file_limit(CONFIG, limit)
     strangers = config.max_connections_before_login
     assert config.max_connections + strangers + config.log_open_files_max + RESERVED <= limit
     assert config.max_connections_per_ip <= config.max_connections // 2
@@ -27,13 +27,13 @@ def test_clients_and_logs_fit_into_the_limit(limit: int, caplog: pytest.LogCaptu
 
 
 def test_nothing_is_lowered_where_there_is_enough(caplog: pytest.LogCaptureFixture) -> None:
-    assert share_out(CONFIG, 524_288) == CONFIG
+    assert fit_to_file_limit(CONFIG, 524_288) == CONFIG
     assert not caplog.text
 
 
 def test_a_broker_that_could_not_work_does_not_start() -> None:
     with pytest.raises(OSError, match="raise the limit"):
-        share_out(CONFIG, LEAST_LIMIT - 1)
+        fit_to_file_limit(CONFIG, LEAST_LIMIT - 1)
 
 
 def test_the_soft_limit_is_raised_to_the_hard_one(

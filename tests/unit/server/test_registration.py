@@ -15,7 +15,7 @@ from strandline_broker.cluster.model import BrokerLease, BrokerPhase, Endpoint, 
 from strandline_broker.cluster.store import NotFound, Unavailable
 from strandline_broker.config.broker import load
 from strandline_broker.server.endpoints import Advertised
-from strandline_broker.server.registration import LAST_WORDS_S, Registration
+from strandline_broker.server.registration import SHUTDOWN_UPDATE_TIMEOUT_S, Registration
 
 HERE = Advertised({"CLIENTS": Endpoint("here", 9092)}, "a")
 THERE = Advertised({"CLIENTS": Endpoint("there", 9092)}, "b")
@@ -98,9 +98,9 @@ def test_a_stop_does_not_wait_for_a_store_that_is_away() -> None:
         made.store.failure = Unavailable("the test says so")
         began = asyncio.get_running_loop().time()
         await made.registration.drain()
-        assert round(asyncio.get_running_loop().time() - began, 3) == LAST_WORDS_S
+        assert round(asyncio.get_running_loop().time() - began, 3) == SHUTDOWN_UPDATE_TIMEOUT_S
         await made.registration.release()
-        assert round(asyncio.get_running_loop().time() - began, 3) <= 2 * LAST_WORDS_S
+        assert round(asyncio.get_running_loop().time() - began, 3) <= 2 * SHUTDOWN_UPDATE_TIMEOUT_S
         assert made.lost == []
 
     registered(test)

@@ -103,11 +103,11 @@ class ProduceOperation(Pending):
         "deadline",
         "node_endpoints",
         "partitions",
-        "patient",
         "throttle_ms",
         "topics",
         "unsettled",
         "version",
+        "waits_below_min_isr",
     )
 
     def __init__(self, version: int, correlation_id: int, acks: int, deadline: float) -> None:
@@ -116,7 +116,7 @@ class ProduceOperation(Pending):
         self.version = version
         self.correlation_id = correlation_id
         self.acks = acks
-        self.patient = False
+        self.waits_below_min_isr = False
         self.deadline = deadline
         self.throttle_ms = 0
         self.topics: list[tuple[str | bytes, list[list[object]]]] = []
