@@ -13,7 +13,7 @@ from tests.harness.raw_client import PRODUCE_V, produce, row
 from tests.harness.tiered_trio import Away
 from tests.harness.trio import TOPIC, trio
 
-from strandline_broker.server.reports import TopicTier
+from strandline_broker.monitoring.reports import TopicTier
 from strandline_broker.wire.apis import ApiKey
 from strandline_broker.wire.batch import Record, build_batch
 from strandline_tiered.keys import SegmentName, parse_key

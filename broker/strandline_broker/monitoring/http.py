@@ -29,7 +29,7 @@ from strandline_broker.monitoring.metrics import (
     count_partitions,
 )
 from strandline_broker.monitoring.overview import Overview
-from strandline_broker.server.reports import RateSampler, TierReport, report, storage_report
+from strandline_broker.monitoring.reports import RateSampler, TierReport, report, storage_report
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Iterable

@@ -32,9 +32,9 @@ from prometheus_client.registry import Collector
 
 from strandline_broker import limits
 from strandline_broker.log.cleaner import CleanerMetrics
+from strandline_broker.monitoring.reports import TopicTier
 from strandline_broker.net.metrics import DURATION_BOUNDS_S
 from strandline_broker.replica.disk_pressure import Pressure
-from strandline_broker.server.reports import TopicTier
 from strandline_broker.wire.apis import ApiKey
 from strandline_tiered.counting_store import MonthlyCost, monthly_cost
 

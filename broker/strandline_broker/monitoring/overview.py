@@ -46,9 +46,9 @@ if TYPE_CHECKING:
 
     from strandline_broker.cluster.model import Object
     from strandline_broker.monitoring.group_lag import Lags
+    from strandline_broker.monitoring.reports import RateSampler
     from strandline_broker.replica.partition import Partition
     from strandline_broker.server.broker import Broker
-    from strandline_broker.server.reports import RateSampler
 
 logger = logging.getLogger(__name__)
 

@@ -51,7 +51,7 @@ from strandline_broker.replica.compaction import removal_limit
 from strandline_broker.replica.copying import LOOK_INTERVAL_S
 from strandline_broker.replica.transaction_watch import WATCH_INTERVAL_S, TransactionWatch
 from strandline_broker.seams.local_disk import LocalDisk
-from strandline_broker.server import reports
+from strandline_broker.server import log_dirs
 from strandline_broker.server.coordinators import Coordinators
 from strandline_broker.server.disk_health import DiskHealthWatch
 from strandline_broker.server.disk_space import DiskSpace
@@ -542,7 +542,7 @@ class Broker:
     async def describe_log_dirs(self) -> Sequence[LogDir]:
         """Return the one directory that holds logs, with every replica in it."""
         return [
-            await reports.describe(self.config.data_dir, self._disk, self.replicas, self.disk_threads.run)
+            await log_dirs.describe(self.config.data_dir, self._disk, self.replicas, self.disk_threads.run)
         ]
 
     async def allocate_producer_id(self) -> int:

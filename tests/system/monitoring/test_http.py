@@ -24,9 +24,9 @@ from strandline_broker.monitoring import http
 from strandline_broker.monitoring.group_lag import GroupLag, Lags
 from strandline_broker.monitoring.http import KEPT_S, HttpServer
 from strandline_broker.monitoring.metrics import MetricsRegistry, take_snapshot
+from strandline_broker.monitoring.reports import RateSampler, report
 from strandline_broker.net.metrics import CloseReason
 from strandline_broker.replica.copying import FIRST_RATE
-from strandline_broker.server.reports import RateSampler, report
 from strandline_broker.wire.apis import ApiKey
 
 

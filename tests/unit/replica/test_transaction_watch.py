@@ -9,9 +9,9 @@ from tests.harness.replica.transactional import end, write
 from tests.harness.server.fake_broker import fake_broker
 
 from strandline_broker.monitoring.metrics import MetricsRegistry, take_snapshot
+from strandline_broker.monitoring.reports import TierReport
 from strandline_broker.replica.transaction_watch import GRACE_S, HangingTransaction, TransactionWatch
 from strandline_broker.seams.clock import ManualClock
-from strandline_broker.server.reports import TierReport
 
 
 def test_a_transaction_hangs_when_it_is_open_for_longer_than_any_may_be() -> None:

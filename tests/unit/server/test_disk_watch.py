@@ -13,11 +13,11 @@ from tests.harness.replica.tiered_support import LoopClock
 from tests.harness.tiered.virtual_time import virtually
 
 from strandline_broker.config.broker import load
+from strandline_broker.monitoring.reports import storage_report
 from strandline_broker.replica.disk_pressure import Pressure
 from strandline_broker.seams.disk import DiskError
 from strandline_broker.server.disk_health import DiskHealth
 from strandline_broker.server.disk_space import LOOK_INTERVAL_S, ROOM_INTERVAL_S, DiskSpace
-from strandline_broker.server.reports import storage_report
 
 SIZE = 1000
 

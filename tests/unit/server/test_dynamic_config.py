@@ -16,7 +16,7 @@ from strandline_broker.replica.throttle import FOLLOWER_RATE, LEADER_RATE
 from strandline_broker.seams.clock import ManualClock
 from strandline_broker.seams.disk import DiskError
 from strandline_broker.seams.local_disk import LocalDisk
-from strandline_broker.server import reports
+from strandline_broker.server import log_dirs
 from strandline_broker.server.replication import Throttles
 from strandline_broker.server.view_follower import DynamicConfig
 
@@ -74,7 +74,7 @@ def test_a_directory_and_its_replicas(tmp_path: Path) -> None:
         replica("a", 11, 6, lag=3),
         replica("a", 2, 7, lag=2, failed="disk"),
     ]
-    found = asyncio.run(reports.describe(str(tmp_path), LocalDisk(tmp_path), replicas, _at_once))
+    found = asyncio.run(log_dirs.describe(str(tmp_path), LocalDisk(tmp_path), replicas, _at_once))
     assert (found.path, found.error) == (str(tmp_path), ErrorCode.NONE)
     assert 0 < found.usable_bytes <= found.total_bytes
     assert found.replicas == [("a", 2, 7, -1), ("a", 11, 6, 3), ("b", 0, 5, 0)]
@@ -85,5 +85,5 @@ def test_a_directory_that_cannot_be_looked_at() -> None:
         raise DiskError(5, "Input/output error")
 
     disk: Any = SimpleNamespace(total_bytes=fails, free_bytes=fails)
-    found = asyncio.run(reports.describe("/data", disk, [replica("a", 0, 1, lag=0)], _at_once))
+    found = asyncio.run(log_dirs.describe("/data", disk, [replica("a", 0, 1, lag=0)], _at_once))
     assert found == ("/data", ErrorCode.KAFKA_STORAGE_ERROR, -1, -1, ())

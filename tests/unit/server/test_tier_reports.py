@@ -13,10 +13,10 @@ from tests.harness.server.single_leader import Replicas
 
 from strandline_broker.config.broker import load
 from strandline_broker.monitoring.metrics import MetricsRegistry, take_snapshot
+from strandline_broker.monitoring.reports import RateSampler, TierReport, report
 from strandline_broker.replica.partition import Partition
 from strandline_broker.seams.clock import ManualClock
 from strandline_broker.seams.threads import SystemThreads
-from strandline_broker.server.reports import RateSampler, TierReport, report
 from strandline_broker.tiering.bucket import Tiering, local_only_bytes, unprotected_bytes
 from strandline_tiered.counting_store import RequestCounts
 

@@ -1,73 +1,33 @@
-"""A broker's statistics: the JSON bodies of the HTTP API and the DescribeLogDirs response.
+"""The JSON bodies of the broker's HTTP API.
 
 `/v1/partitions` reports each partition with its rates, `/v1/tiers` the size of each topic on volumes and in the bucket,
-and `/v1/storage` the disk usage. Times are arguments, and only `describe` touches the disk.
+and `/v1/storage` the disk usage. This module does no I/O, and times are arguments.
 """
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import UUID
 
-from strandline_broker.api.context import LogDir, LogDirReplica
-from strandline_broker.errors import ErrorCode
 from strandline_broker.replica.partition import Partition
 from strandline_tiered.protocol import ArchiverPhase
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Iterable, Iterator
 
     from strandline_broker.replica.copying import Copying
     from strandline_broker.replica.transaction_watch import HangingTransaction
-    from strandline_broker.seams.disk import Disk
     from strandline_broker.server.disk_health import DiskHealth
     from strandline_broker.server.disk_space import DiskSpace
     from strandline_broker.tiering.bucket import TierFigures, Tiering, TierTrouble
 
-logger = logging.getLogger(__name__)
 _UNKNOWN = -1
 MAX_TOPIC_TROUBLES = 5
 """Maximum number of problems reported per topic."""
 
 _Counts = tuple[int, int, int, int]
 _Sample = tuple[float, dict[Partition, _Counts]]
-
-
-async def describe(
-    path: str,
-    disk: Disk,
-    partitions: Iterable[Partition],
-    blocking: Callable[[Callable[[], object]], Awaitable[object]],
-) -> LogDir:
-    """Return the directory's size and free space in bytes, and the size of every replica in it."""
-    directory = _absolute(path)
-    replicas = sorted(map(_replica, partitions))
-    space: list[int] = []
-
-    def measure() -> None:
-        space[:] = disk.total_bytes(), disk.free_bytes()
-
-    try:
-        await blocking(measure)  # a hanging disk must not block the event loop
-    except OSError as error:
-        logger.error("%s cannot be described: %s", directory, error)
-        return LogDir(directory, ErrorCode.KAFKA_STORAGE_ERROR, _UNKNOWN, _UNKNOWN, ())
-    total_bytes, usable_bytes = space
-    return LogDir(directory, ErrorCode.NONE, total_bytes, usable_bytes, replicas)
-
-
-def _absolute(path: str) -> str:
-    return str(Path(path).absolute())
-
-
-def _replica(partition: Partition) -> LogDirReplica:
-    log = partition.log
-    lag = _UNKNOWN if log.failed else partition.lag
-    return LogDirReplica(partition.topic, partition.index, log.size_bytes, lag)
 
 
 class Rates(NamedTuple):
