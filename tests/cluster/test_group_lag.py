@@ -34,7 +34,7 @@ def test_the_coordinator_knows_the_lag_of_partitions_that_others_lead(tmp_path: 
                 assert [code for _, code in rows(answer)] == [ErrorCode.NONE] * 3
             lags = GroupLags(broker)
             async with asyncio.timeout(60):
-                while (found := await lags.look()) != Lags([GroupLag("g", TOPIC, 1 + 1 + 2)], 0):
+                while (found := await lags.compute()) != Lags([GroupLag("g", TOPIC, 1 + 1 + 2)], 0):
                     assert replicas == 3 or not found.shown, "leaders were asked, so it is exact at once"
                     await asyncio.sleep(0.01)
             others = [GroupLags(one) for one in three.brokers.values() if one is not broker]
@@ -45,8 +45,10 @@ def test_the_coordinator_knows_the_lag_of_partitions_that_others_lead(tmp_path: 
                     one.config.broker_id for i in range(3) if (one := three.leader(i)) not in (None, broker)
                 )
                 await three.crash(gone, seen=False)
-                assert (await lags.look()).shown == [GroupLag("g", TOPIC, 4)], "what it said last counts"
-                assert (await GroupLags(broker).look()).shown == [], "nobody knows where its partition ends"
+                assert (await lags.compute()).shown == [GroupLag("g", TOPIC, 4)], "what it said last counts"
+                assert (await GroupLags(broker).compute()).shown == [], (
+                    "nobody knows where its partition ends"
+                )
 
     run(scenario())
 
@@ -69,7 +71,7 @@ def test_the_groups_that_are_most_behind_are_shown(tmp_path: Path, monkeypatch: 
                     answer = await ask(client, ApiKey.OFFSET_COMMIT, commit_body({0: offset}, group=name))
                     assert [code for _, code in rows(answer)] == [ErrorCode.NONE]
                 await until(lambda: broker.replicas.find(TOPIC, 0).leader_high_watermark in (3, -1))
-            found = await GroupLags(broker).look()
+            found = await GroupLags(broker).compute()
             assert found == Lags([GroupLag(own[0], TOPIC, 3), GroupLag(own[1], TOPIC, 2)], 2)
 
     run(scenario())

@@ -46,7 +46,7 @@ async def commit(three: Trio, offsets: dict[int, int]) -> GroupLags:
 
 
 async def lag(lags: GroupLags) -> int:
-    (one,) = (await lags.look()).shown
+    (one,) = (await lags.compute()).shown
     return one.lag
 
 

@@ -42,7 +42,7 @@ class Tiered:
     def reported_age_s(self):
         """The value of `strandline_tier_unprotected_age_seconds`."""
         tier = TopicTier()
-        tier.add(self.three.leader().tiering.figures(self.three.partition(self.leader_id)))
+        tier.add(self.three.leader().tiering.stats(self.three.partition(self.leader_id)))
         return tier.unprotected_age_s
 
     async def write(self, timestamp=1_000):

@@ -30,6 +30,7 @@ from strandline_tiered.keys import ClaimName, ManifestName, Name, SegmentName
 from strandline_tiered.manifest import Entry, Manifest, Stamped, Uploaded, apply, empty_manifest
 from strandline_tiered.protocol import ArchiverState, Context, LocalLog, begin, step
 from strandline_tiered.protocol_messages import (
+    CheckSuccessor,
     Delete,
     Deleted,
     Effect,
@@ -38,7 +39,6 @@ from strandline_tiered.protocol_messages import (
     ListAll,
     Listed,
     ListManifests,
-    Look,
     ManifestRead,
     NotFound,
     PutClaim,
@@ -252,7 +252,7 @@ class Tiering:
         asked.remove(effect)
         broker = broker._replace(asked=tuple(asked))
         self._bucket = bucket
-        if isinstance(effect, Look) and self.switches.looking is Looking.BEFORE_WRITING:
+        if isinstance(effect, CheckSuccessor) and self.switches.looking is Looking.BEFORE_WRITING:
             return broker._replace(saw_successor=bool(self._higher(broker, bucket))), ()
         return self.hear(broker, self._read(broker, effect, bucket))
 
@@ -263,7 +263,7 @@ class Tiering:
                 return Listed(
                     effect, tuple(one for one in names if isinstance(one, ManifestName | ClaimName))
                 )
-            case Look():
+            case CheckSuccessor():
                 return Listed(effect, self._higher(broker, bucket))
             case ListAll():
                 return Listed(effect, names)
@@ -302,7 +302,7 @@ class Tiering:
                     manifest = replace(manifest, name=ONLY_KEY)
                 broker = self._put(broker, manifest.name, manifest, effect, Stored(effect))
                 if self.switches.looking is Looking.BEFORE_WRITING:
-                    broker = _asks(broker, Look(manifest.name))
+                    broker = _asks(broker, CheckSuccessor(manifest.name))
                 return broker, ()
             case Upload():
                 return self._upload(broker, effect), ()
@@ -324,10 +324,10 @@ class Tiering:
                 return broker._replace(may_delete=may_delete, log_start=log_start), (Show(log_start),)
             case ResetLocalLog():
                 return self._reset(broker, effect), ()
-            case Look() if self.switches.looking is not Looking.AFTER_WRITING:
+            case CheckSuccessor() if self.switches.looking is not Looking.AFTER_WRITING:
                 seen = (ClaimName(broker.epoch + 1),) if broker.saw_successor else ()
                 return self.hear(broker, Listed(effect, seen))
-            case ListManifests() | Look() | ListAll() | ReadManifest():
+            case ListManifests() | CheckSuccessor() | ListAll() | ReadManifest():
                 return _asks(broker, effect), ()
             case _:  # Report: the phase tells it as well
                 return broker, ()

@@ -140,7 +140,7 @@ MUTANTS = (
     Mutant(
         "keeps-its-log-after-unclean-election",
         "after an unclean election, a log that differs from the manifest is dropped",
-        without(must_start_again=lambda agreed_end, manifest_end: False),
+        without(must_reset_log=lambda agreed_end, manifest_end: False),
         replace(APPENDED, unclean_elections=1),
         slow=True,
     ),

@@ -26,10 +26,10 @@ from tests.model.tiering_state import (
 
 from strandline_tiered.protocol import ArchiverPhase, may_append
 from strandline_tiered.protocol_messages import (
+    CheckSuccessor,
     Effect,
     ListAll,
     LogChanged,
-    Look,
     PutManifest,
     RaiseLogStart,
     ReadManifest,
@@ -215,7 +215,7 @@ class World:
             looks = self.switches.looking is Looking.BEFORE_WRITING and isinstance(
                 request.effect, PutManifest
             )
-            if not (looks and any(isinstance(effect, Look) for effect in broker.asked)):
+            if not (looks and any(isinstance(effect, CheckSuccessor) for effect in broker.asked)):
                 yield f"broker {me} stores {name}", self.tiering.stored(broker, number)
                 if self.bounds.late_answers:
                     yield f"broker {me}'s PUT of {name} lands", self.tiering.landed(broker, number)
@@ -364,7 +364,7 @@ def _reading(effect: Effect) -> str:
     match effect:
         case ReadManifest(name):
             return f"reads {name_of(name)}"
-        case Look():
+        case CheckSuccessor():
             return "looks for successors"
         case ListAll():
             return "lists everything"

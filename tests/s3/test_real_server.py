@@ -13,7 +13,7 @@ import pytest
 from tests.harness.tiered.s3_fault_proxy import Harm, Request, S3FaultProxy
 from tests.harness.tiered.store_contract import MIB, FileLike, StoreContract, keys, pattern, run
 
-from strandline_tiered.object_store import AlreadyThere, InvalidKey, ObjectStore, Refused
+from strandline_tiered.object_store import InvalidKey, ObjectExists, ObjectStore, Rejected
 from strandline_tiered.probe import probe
 from strandline_tiered.retrying_store import RetryingStore, RetryPolicy
 from strandline_tiered.s3_client import MIN_PART_BYTES, S3Config
@@ -33,7 +33,7 @@ def _bucket_exists(bucket: str) -> None:
         store = store_of(bucket, "")
         try:
             await keys(store, "no-such-prefix/")
-        except Refused as refused:
+        except Rejected as refused:
             if refused.reason != "NoSuchBucket":
                 raise
             async with store._client.use() as client:
@@ -83,7 +83,7 @@ class TestRealServer(StoreContract):
 def test_a_wrong_secret_is_refused_by_name(monkeypatch: pytest.MonkeyPatch, bucket: str, prefix: str) -> None:
     async def scenario() -> None:
         store = store_of(bucket, prefix)
-        with pytest.raises(Refused) as refusal:
+        with pytest.raises(Rejected) as refusal:
             await store.put("a", [b"x"])
         assert refusal.value.reason in ("SignatureDoesNotMatch", "AccessDenied")
         assert "wrong-secret" not in str(refusal.value)
@@ -133,7 +133,7 @@ def test_an_upload_survives(bucket: str, prefix: str, harm: Harm, size: int) -> 
             assert await store.get("a") == data
             await proxy.land()
             assert await store.get("a") == data
-            with pytest.raises(AlreadyThere):
+            with pytest.raises(ObjectExists):
                 await store.put("a", [b"other"], if_absent=True)
             await store.close()
 

@@ -22,9 +22,9 @@ from tests.simulation.loop import VirtualLoop, current_process
 
 from strandline_tiered.keys import ClaimName, ManifestName, PageName, ParsedKey, SegmentName, parse_key
 from strandline_tiered.object_store import (
-    AlreadyThere,
     Content,
     NoSuchObject,
+    ObjectExists,
     ObjectInfo,
     ObjectStoreError,
     as_source,
@@ -120,9 +120,9 @@ class Bucket:
     # -- what is done --------------------------------------------------------------------------------------------------
 
     def put(self, key: str, data: bytes, *, if_absent: bool) -> None:
-        """Store an object. Raises AlreadyThere."""
+        """Store an object. Raises ObjectExists."""
         if if_absent and key in self.objects:
-            raise AlreadyThere(key)
+            raise ObjectExists(key)
         if self._written.setdefault(key, data) != data:
             self.journal.violation("overwritten", f"{short(key)} with other content")
         self.objects[key] = data

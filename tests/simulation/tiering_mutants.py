@@ -44,7 +44,7 @@ class TieringMutant(Mutant):
 
 def _release_through(end_of: Any) -> list[Patch]:
     """Let local deletion go as far as `end_of` says of the protocol's state."""
-    hear = Archiver.hear
+    hear = Archiver.handle
 
     def mutated(self: Archiver, event: Any) -> None:
         hear(self, event)
@@ -53,7 +53,7 @@ def _release_through(end_of: Any) -> list[Patch]:
             self._tier._bounds.raise_tiered_through(end)
             self._tier._moved()
 
-    return [(Archiver, "hear", mutated)]
+    return [(Archiver, "handle", mutated)]
 
 
 def _deletes_before_publishing() -> list[Patch]:
@@ -96,13 +96,13 @@ def _followers_trust_manifests() -> list[Patch]:
     def through(self: PartitionTier) -> int:
         return max(self._bounds.tiered_through, self.remote.end_offset if self.remote is not None else 0)
 
-    hear = Archiver.hear
+    hear = Archiver.handle
 
     def mutated(self: Archiver, event: Any) -> None:
         hear(self, event)
         self._tier._moved()
 
-    return [(PartitionTier, "tiered_through", property(through)), (Archiver, "hear", mutated)]
+    return [(PartitionTier, "tiered_through", property(through)), (Archiver, "handle", mutated)]
 
 
 def _does_not_look() -> list[Patch]:
@@ -124,7 +124,7 @@ def _scrubs_by_age() -> list[Patch]:
 
 
 def _keeps_its_log() -> list[Patch]:
-    return [(RULES, "must_start_again", lambda agreed_end, manifest_end: False)]
+    return [(RULES, "must_reset_log", lambda agreed_end, manifest_end: False)]
 
 
 def _bucket(when: float, lasts: float, requests: str, *nodes: int, **rates: float) -> Step:

@@ -97,7 +97,7 @@ def test_a_broker_that_hangs_does_not_hold_up_the_page(tmp_path: Path) -> None:
             )
             server = HttpServer(three.brokers[0])
             try:
-                await server._overview.whole()
+                await server._overview.build()
                 assert server._overview.rest_s < REST * ANSWER_S, "waiting for others is no work"
                 assert server._overview._silent == {2}
             finally:

@@ -54,18 +54,18 @@ class Evicted(NamedTuple, Generic[V]):
 
     name: ChunkName
     value: V
-    passing: bool
+    sequential: bool
     unused: bool
 
 
 class _Entry(Generic[V]):
-    __slots__ = ("passing", "size", "unused", "value")
+    __slots__ = ("sequential", "size", "unused", "value")
 
-    def __init__(self, value: V, size: int, *, unused: bool, passing: bool) -> None:
+    def __init__(self, value: V, size: int, *, unused: bool, sequential: bool) -> None:
         self.value = value
         self.size = size
         self.unused = unused
-        self.passing = passing
+        self.sequential = sequential
 
 
 class ChunkCache(Generic[V]):
@@ -109,7 +109,7 @@ class ChunkCache(Generic[V]):
                 raise MemoryError(f"no room for {size} bytes beside {self.used_bytes} of {self.limit_bytes}")
             name, entry = self._entries.popitem(last=False)
             self._forget(entry)
-            evicted.append(Evicted(name, entry.value, entry.passing, entry.unused))
+            evicted.append(Evicted(name, entry.value, entry.sequential, entry.unused))
         self.used_bytes += size
         return evicted
 
@@ -118,10 +118,10 @@ class ChunkCache(Generic[V]):
         self.used_bytes -= size
         assert self.used_bytes >= 0, "more was given back than was reserved"
 
-    def fill(self, name: ChunkName, value: V, size: int, *, unused: bool, passing: bool = False) -> None:
+    def fill(self, name: ChunkName, value: V, size: int, *, unused: bool, sequential: bool = False) -> None:
         """Turn a reservation of `size` bytes into an entry. See `Evicted` for the flags."""
         self.discard(name)
-        self._entries[name] = _Entry(value, size, unused=unused, passing=passing)
+        self._entries[name] = _Entry(value, size, unused=unused, sequential=sequential)
         if unused:
             self.unused_bytes += size
 
@@ -163,7 +163,7 @@ class DiskCache:
         self._tasks: set[asyncio.Task[None]] = set()
         self._writing = 0
         # Serializes file operations, so that they happen in the same order as the changes to the index.
-        self._turn = asyncio.Lock()
+        self._file_lock = asyncio.Lock()
         self.used_bytes = 0
         self.failures = 0
         self.damaged = 0
@@ -229,7 +229,7 @@ class DiskCache:
 
     async def _write(self, name: ChunkName, head: bytes, data: bytes) -> None:
         try:
-            async with self._turn:
+            async with self._file_lock:
                 await self._in_thread(self._write_file, self._path(name), head, data)
         except OSError as error:
             self._failed(error)
@@ -239,7 +239,7 @@ class DiskCache:
 
     async def _remove(self, name: ChunkName) -> None:
         try:
-            async with self._turn:
+            async with self._file_lock:
                 await self._in_thread(_unlink, self._path(name))
         except OSError as error:
             self._failed(error)

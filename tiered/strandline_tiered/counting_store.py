@@ -13,9 +13,9 @@ from collections.abc import AsyncIterator, Iterator, Sequence
 from dataclasses import dataclass, field, fields, replace
 
 from strandline_tiered.object_store import (
-    AlreadyThere,
     Content,
     NoSuchObject,
+    ObjectExists,
     ObjectInfo,
     ObjectStore,
     ObjectStoreError,
@@ -45,7 +45,7 @@ class RequestCounts:
     bytes_put: int = 0
     bytes_got: int = 0
     failures: int = 0
-    answers: int = field(default=0, compare=False)
+    responses: int = field(default=0, compare=False)
     last_failure: str = field(default="", compare=False)
 
     def copy(self) -> RequestCounts:
@@ -74,12 +74,12 @@ class CountingStore:
         except BaseException as error:
             self._failed(error)
             raise
-        self.counts.answers += 1
+        self.counts.responses += 1
 
     def _failed(self, error: BaseException) -> None:
         self.counts.failures += 1
-        if isinstance(error, NoSuchObject | AlreadyThere):
-            self.counts.answers += 1
+        if isinstance(error, NoSuchObject | ObjectExists):
+            self.counts.responses += 1
         elif isinstance(error, ObjectStoreError):
             self.counts.last_failure = str(error)
 
@@ -120,7 +120,7 @@ class CountingStore:
             self._failed(error)
             raise
         else:
-            self.counts.answers += 1
+            self.counts.responses += 1
         finally:
             self.counts.lists += found == 0
 

@@ -18,9 +18,9 @@ from typing import ParamSpec, TypeVar
 from uuid import uuid4
 
 from strandline_tiered.object_store import (
-    AlreadyThere,
     Content,
     NoSuchObject,
+    ObjectExists,
     ObjectInfo,
     Source,
     Unavailable,
@@ -30,9 +30,9 @@ from strandline_tiered.object_store import (
 )
 
 _TEMPORARY = ".incoming"
-_LONGEST_NAME = 255
+_MAX_NAME_BYTES = 255
 """Maximum length of a file name in bytes. A key component may be longer."""
-_GOES_ON = "\\"
+_CONTINUATION = "\\"
 """Suffix of a directory that holds the first piece of a split component. Keys cannot contain this character."""
 _DURABLE_FOLDERS = 10_000
 """Maximum number of directories remembered as synced."""
@@ -89,7 +89,7 @@ class DirectoryStore:
         return self._root / _to_path(key)
 
     def _key(self, path: Path) -> str:
-        return path.relative_to(self._root).as_posix().replace(f"{_GOES_ON}/", "")
+        return path.relative_to(self._root).as_posix().replace(f"{_CONTINUATION}/", "")
 
     def _put(self, key: str, source: Source, if_absent: bool) -> None:
         path = self._path(key)
@@ -106,7 +106,7 @@ class DirectoryStore:
                 try:
                     os.link(temporary, path)
                 except FileExistsError:
-                    raise AlreadyThere(key) from None
+                    raise ObjectExists(key) from None
             else:
                 Path(temporary).replace(path)
             self._sync_names(path.parent)
@@ -206,15 +206,15 @@ class DirectoryStore:
 
 def _to_path(key: str) -> str:
     """Return the relative path of a key. Components that are too long are split into several directories."""
-    if len(key) <= _LONGEST_NAME // 4:
+    if len(key) <= _MAX_NAME_BYTES // 4:
         return key
     return "/".join(_split(part) for part in key.split("/"))
 
 
 def _split(part: str) -> str:
     found = []
-    while len(part.encode()) > _LONGEST_NAME:
-        beginning = part.encode()[: _LONGEST_NAME - 1].decode(errors="ignore")
-        found.append(f"{beginning}{_GOES_ON}/")
+    while len(part.encode()) > _MAX_NAME_BYTES:
+        beginning = part.encode()[: _MAX_NAME_BYTES - 1].decode(errors="ignore")
+        found.append(f"{beginning}{_CONTINUATION}/")
         part = part[len(beginning) :]
     return "".join((*found, part))

@@ -15,6 +15,7 @@ from strandline_tiered.keys import MANIFESTS, Name, PartitionKeys
 from strandline_tiered.manifest_format import decode_manifest, encode_manifest, load_page, make_page
 from strandline_tiered.object_store import NoSuchObject, ObjectStore, ObjectStoreError
 from strandline_tiered.protocol_messages import (
+    CheckSuccessor,
     Damaged,
     Delete,
     Deleted,
@@ -23,7 +24,6 @@ from strandline_tiered.protocol_messages import (
     ListAll,
     Listed,
     ListManifests,
-    Look,
     ManifestRead,
     NotFound,
     PageRead,
@@ -37,7 +37,15 @@ from strandline_tiered.protocol_messages import (
 )
 
 BucketEffect: TypeAlias = (
-    PutClaim | ListManifests | ReadManifest | PutPage | ReadPage | PutManifest | Look | ListAll | Delete
+    PutClaim
+    | ListManifests
+    | ReadManifest
+    | PutPage
+    | ReadPage
+    | PutManifest
+    | CheckSuccessor
+    | ListAll
+    | Delete
 )
 """The effects that need nothing but the bucket."""
 
@@ -76,7 +84,7 @@ class BucketEffects:
                 return Stored(effect)
             case ListManifests():
                 return Listed(effect, await self._list(MANIFESTS))
-            case Look():
+            case CheckSuccessor():
                 return Listed(effect, await self._list(MANIFESTS, keys.after_epoch(self._leader_epoch)))
             case ListAll():
                 return Listed(effect, await self._list(""))

@@ -68,7 +68,7 @@ def without_before(history: History, offset: int) -> History:
     return history[max(after - 1, 0) :]
 
 
-def agree_until(one: History, one_end: int, other: History, other_end: int) -> int:
+def divergence_offset(one: History, one_end: int, other: History, other_end: int) -> int:
     """Return the offset up to which two logs with these histories and end offsets are identical.
 
     An epoch has only one leader, so two logs that share a record of an epoch are identical up to that record. The result

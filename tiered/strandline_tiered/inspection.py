@@ -65,7 +65,7 @@ async def scan(
 
 
 async def clusters(store: ObjectStore) -> AsyncGenerator[UUID, None]:
-    """Yield the ids of clusters that have objects. Raises Refused, Unavailable."""
+    """Yield the ids of clusters that have objects. Raises Rejected, Unavailable."""
     after = ""
     while True:
         found: UUID | None = None
@@ -150,10 +150,10 @@ class TopicOverview:
 async def read_overview(
     store: ObjectStore, *, cluster_id: UUID | None = None, topic: str | None = None, at_once: int = AT_ONCE
 ) -> list[TopicOverview]:
-    """Return the topics of one cluster or of all, in the order of keys. Raises Refused, Unavailable."""
+    """Return the topics of one cluster or of all, in the order of keys. Raises Rejected, Unavailable."""
     topics: dict[TopicKeys, TopicOverview] = {}
 
-    async def look(listing: Listing) -> None:
+    async def visit(listing: Listing) -> None:
         keys = TopicKeys(*listing.keys[:3])
         overview = topics.setdefault(keys, TopicOverview(keys))
         if isinstance(listing, PartitionListing):
@@ -162,7 +162,7 @@ async def read_overview(
             await _describe_topic(store, listing, overview)
 
     async with contextlib.aclosing(scan(store, cluster_id=cluster_id, topic=topic)) as listings:
-        await for_each(listings, look, at_once=at_once)
+        await for_each(listings, visit, at_once=at_once)
     for overview in topics.values():
         overview.partitions.sort(key=lambda one: one.partition)
     return [topics[keys] for keys in sorted(topics)]
@@ -261,10 +261,10 @@ async def report_leftovers(
     cluster_id: UUID | None,
     topic: str | None,
 ) -> tuple[int, int]:
-    """Report each object that no manifest needs; return their number and bytes. Raises Refused, Unavailable."""
+    """Report each object that no manifest needs; return their number and bytes. Raises Rejected, Unavailable."""
     count = total = 0
 
-    async def look(listing: Listing) -> None:
+    async def visit(listing: Listing) -> None:
         nonlocal count, total
         if not isinstance(listing, PartitionListing) or listing.manifest is None:
             return
@@ -280,7 +280,7 @@ async def report_leftovers(
             report({"key": listing.keys.key(name), "size": size, "waitsFor": waits_for})
 
     async with contextlib.aclosing(scan(store, cluster_id=cluster_id, topic=topic)) as listings:
-        await for_each(listings, look, at_once=AT_ONCE)
+        await for_each(listings, visit, at_once=AT_ONCE)
     return count, total
 
 

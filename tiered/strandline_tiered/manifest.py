@@ -326,10 +326,10 @@ def apply(manifest: Manifest, event: Event) -> Manifest:
             return replace(manifest, parts=rest, epochs=without_before(manifest.epochs, manifest.log_start))
         case Spilled(page):
             first = _position_of(manifest, page.start_offset)
-            behind = first + page.count
-            if not page.holds(_entries(manifest.parts[first:behind])):
+            after = first + page.count
+            if not page.holds(_entries(manifest.parts[first:after])):
                 raise ValueError(f"{page.name} does not hold the {page.count} entries that are to spill")
-            return replace(manifest, parts=(*manifest.parts[:first], page, *manifest.parts[behind:]))
+            return replace(manifest, parts=(*manifest.parts[:first], page, *manifest.parts[after:]))
         case Unspilled(entries):
             if not manifest.parts or not _is_page_of(manifest.parts[0], entries):
                 raise ValueError("these are not the entries of the first page")
@@ -355,12 +355,12 @@ def _uploaded(manifest: Manifest, event: Uploaded) -> Manifest:
 
 def removable(manifest: Manifest) -> tuple[Entry, ...]:
     """Return the entries that `EntriesRemoved` would remove."""
-    gone: list[Entry] = []
+    removed: list[Entry] = []
     for part in manifest.parts:
         if isinstance(part, PageRef) or part.end_offset > manifest.log_start:
             break
-        gone.append(part)
-    return tuple(gone)
+        removed.append(part)
+    return tuple(removed)
 
 
 def spillable(manifest: Manifest, tail: int = TAIL_ENTRIES, count: int = PAGE_ENTRIES) -> tuple[Entry, ...]:
@@ -369,10 +369,10 @@ def spillable(manifest: Manifest, tail: int = TAIL_ENTRIES, count: int = PAGE_EN
     These are the oldest `count` entries after the last page, once there are more than `tail`. If there is no page yet,
     the first `count` entries stay inline, because retention reaches them next and would have to load them again.
     """
-    behind = _entries(manifest.parts)
+    after = _entries(manifest.parts)
     if not any(isinstance(part, PageRef) for part in manifest.parts):
-        behind = behind[count:]
-    return behind[:count] if len(behind) > tail else ()
+        after = after[count:]
+    return after[:count] if len(after) > tail else ()
 
 
 def _entries(parts: tuple[Part, ...]) -> tuple[Entry, ...]:

@@ -44,10 +44,10 @@ KEPT = 2
 """Number of objects that collection keeps: the newest, and its predecessor for diagnosis if the newest is corrupt."""
 MAX_DELETE = 1000
 """S3's limit on the keys in one delete request."""
-_MAX_LOOKS = 5
+_MAX_ATTEMPTS = 5
 NameT = TypeVar("NameT", OffsetsName, TopicManifestName)
 
-FEW_KEYS = 1000
+KEYS_LISTED_PER_TOPIC = 1000
 """Number of keys listed per topic before the rest are skipped. This is about one page of a listing."""
 _AFTER_SLASH = chr(ord("/") + 1)
 
@@ -66,7 +66,7 @@ async def load_newest(
     `parse` converts a key to its name, or to None for an unrelated key. Raises Rejected, Unavailable.
     """
     key = ""
-    for _ in range(_MAX_LOOKS):
+    for _ in range(_MAX_ATTEMPTS):
         newest: tuple[NameT, str] | None = None
         async for info in store.list(prefix):
             name = parse(info.key)
@@ -121,9 +121,9 @@ def offsets_of(keys: PartitionKeys, name: OffsetsName, data: bytes) -> OffsetsSn
 async def collect_offsets(store: ObjectStore, keys: PartitionKeys, stored: OffsetsName) -> int:
     """Delete the snapshots that `stored` supersedes and return their number. Raises Rejected, Unavailable."""
     names = [keys.parse(info.key) async for info in store.list(f"{keys.prefix}{OFFSETS}")]
-    gone = superseded([name for name in names if isinstance(name, OffsetsName)], stored)
-    await delete_all(store, [keys.key(name) for name in gone])
-    return len(gone)
+    obsolete = superseded([name for name in names if isinstance(name, OffsetsName)], stored)
+    await delete_all(store, [keys.key(name) for name in obsolete])
+    return len(obsolete)
 
 
 async def load_newest_topic_manifest(store: ObjectStore, topic: TopicKeys) -> TopicManifest | None:
@@ -163,9 +163,9 @@ async def write_topic_manifest(store: ObjectStore, topic: TopicKeys, manifest: T
 async def collect_topic_manifests(store: ObjectStore, topic: TopicKeys, stored: TopicManifestName) -> int:
     """Delete the topic manifests that `stored` supersedes and return their number. Raises Rejected, Unavailable."""
     names = [_name_of(topic, info.key) async for info in store.list(f"{topic.prefix}{TOPIC_MANIFESTS}")]
-    gone = superseded([name for name in names if name is not None], stored)
-    await delete_all(store, [topic.key(name) for name in gone])
-    return len(gone)
+    obsolete = superseded([name for name in names if name is not None], stored)
+    await delete_all(store, [topic.key(name) for name in obsolete])
+    return len(obsolete)
 
 
 class TopicObjects(NamedTuple):
@@ -196,7 +196,7 @@ async def list_topics(store: ObjectStore, cluster_id: UUID) -> AsyncIterator[Top
                 if topic is not None:
                     yield TopicObjects(topic, tuple(keys), is_whole=True)
                 topic, keys = parsed.topic, []
-            if len(keys) == FEW_KEYS:
+            if len(keys) == KEYS_LISTED_PER_TOPIC:
                 # This key sorts after all keys of the topic and before those of the next topic.
                 after = topic.prefix[:-1] + _AFTER_SLASH
                 break
@@ -240,10 +240,10 @@ async def sweep(store: ObjectStore, topic: TopicKeys) -> int:
             keys.append(info.key)
             if len(keys) == MAX_DELETE:
                 break
-        gone = swept(topic, keys)
-        if gone:
-            await store.delete(gone)
-            count += len(gone)
+        obsolete = swept(topic, keys)
+        if obsolete:
+            await store.delete(obsolete)
+            count += len(obsolete)
         if len(keys) < MAX_DELETE:
             return count
         after = keys[-1]

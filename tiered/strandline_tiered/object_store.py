@@ -41,7 +41,7 @@ class NoSuchObject(ObjectStoreError):  # noqa: N818 - S3's name for it
     """No object has this key."""
 
 
-class AlreadyThere(ObjectStoreError):  # noqa: N818 - names what was found
+class ObjectExists(ObjectStoreError):  # noqa: N818 - names what was found
     """A `put` with `if_absent` found an existing object. Nothing was written."""
 
 
@@ -60,11 +60,11 @@ class Unavailable(ObjectStoreError):  # noqa: N818 - names what was found
         self.retry_after_s = retry_after_s
 
 
-class DamagedAnswer(Unavailable):
+class CorruptResponse(Unavailable):
     """The response is truncated, fails its checksum or does not match the request. A retry may succeed."""
 
 
-class Refused(ObjectStoreError):  # noqa: N818 - names what was found
+class Rejected(ObjectStoreError):  # noqa: N818 - names what was found
     """The store rejected the request because of permissions, credentials, the bucket, the region or the clock.
 
     Nothing was written. An administrator must fix the cause, so long-running callers retry only occasionally. `reason`
@@ -122,8 +122,8 @@ class ObjectStore(Protocol):
     async def put(self, key: str, content: Content, *, if_absent: bool = False) -> None:
         """Store an object.
 
-        Raises InvalidKey, AlreadyThere (only with `if_absent`, and only where conditional writes are supported),
-        SourceFailed, Refused, Unavailable.
+        Raises InvalidKey, ObjectExists (only with `if_absent`, and only where conditional writes are supported),
+        SourceFailed, Rejected, Unavailable.
         """
         ...
 

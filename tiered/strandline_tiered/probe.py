@@ -13,11 +13,11 @@ import random
 from dataclasses import dataclass, replace
 
 from strandline_tiered.object_store import (
-    AlreadyThere,
     NoSuchObject,
+    ObjectExists,
     ObjectStore,
     ObjectStoreError,
-    Refused,
+    Rejected,
     Unavailable,
 )
 
@@ -33,7 +33,7 @@ class Capabilities:
     """
 
     reason: str = "Ready"
-    trouble: str = ""
+    problem: str = ""
     range_reads: bool = False
     list_after_put: bool = False
     delete: bool = False
@@ -45,12 +45,12 @@ class Capabilities:
     @property
     def usable(self) -> bool:
         """Whether tiering can work here."""
-        return not self.trouble
+        return not self.problem
 
     def describe(self) -> str:
         """Return a one-line summary for logs and conditions."""
-        if self.trouble:
-            return self.trouble
+        if self.problem:
+            return self.problem
         guard = "honoured" if self.conditional_writes else "ignored (not needed for safety)"
         parts = {None: "not tried", True: "work", False: "do not work"}[self.large_objects]
         return f"reachable; conditional writes {guard}; uploads in parts {parts}"
@@ -72,13 +72,13 @@ async def probe(
                 found = await _probe_large(store, f"{key}-large", large_bytes, found)
         finally:
             found = await _probe_delete(store, [key, f"{key}-large"], found)
-    except Refused as refused:
-        return replace(found, reason=refused.reason, trouble=str(refused))
+    except Rejected as rejected:
+        return replace(found, reason=rejected.reason, problem=str(rejected))
     except Unavailable as error:
-        return replace(found, reason="Unavailable", trouble=str(error))
+        return replace(found, reason="Unavailable", problem=str(error))
     except ObjectStoreError as error:
-        return replace(found, reason="Unusable", trouble=str(error))
-    return _judge(found)
+        return replace(found, reason="Unusable", problem=str(error))
+    return _check_required(found)
 
 
 async def _probe_small(store: ObjectStore, key: str, found: Capabilities) -> Capabilities:
@@ -87,12 +87,12 @@ async def _probe_small(store: ObjectStore, key: str, found: Capabilities) -> Cap
     found = replace(found, list_after_put=[info.key async for info in store.list(key)] == [key])
     try:
         found = replace(found, range_reads=await store.get(key, 100, 200) == content[100:200])
-    except Refused as refused:
-        if refused.reason != "NoRangeReads":
+    except Rejected as rejected:
+        if rejected.reason != "NoRangeReads":
             raise
     try:
         await store.put(key, [content], if_absent=True)
-    except AlreadyThere:
+    except ObjectExists:
         return replace(found, conditional_writes=True)
     return found
 
@@ -103,7 +103,7 @@ async def _probe_large(store: ObjectStore, key: str, size: int, found: Capabilit
     try:
         await store.put(key, parts)
         end = await store.get(key, size - 100, size)
-    except Refused:
+    except Rejected:
         return replace(found, large_objects=False)
     whole = (await store.head(key)).size == size
     return replace(found, large_objects=whole and end == (piece + parts[-1])[-100:])
@@ -118,7 +118,7 @@ async def _probe_delete(store: ObjectStore, keys: list[str], found: Capabilities
     return found
 
 
-def _judge(found: Capabilities) -> Capabilities:
+def _check_required(found: Capabilities) -> Capabilities:
     """Mark the bucket as unusable if a required capability is missing."""
     missing = [
         words
@@ -131,5 +131,5 @@ def _judge(found: Capabilities) -> Capabilities:
         if not works
     ]
     if missing:
-        return replace(found, reason="Unusable", trouble=f"the bucket has no {', no '.join(missing)}")
+        return replace(found, reason="Unusable", problem=f"the bucket has no {', no '.join(missing)}")
     return found

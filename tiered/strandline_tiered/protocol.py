@@ -28,7 +28,7 @@ from enum import Enum
 from typing import TypeAlias
 from uuid import UUID
 
-from strandline_tiered.epochs import History, agree_until
+from strandline_tiered.epochs import History, divergence_offset
 from strandline_tiered.keys import ClaimName, ManifestName, Name, PageName, SegmentName
 from strandline_tiered.manifest import (
     PAGE_ENTRIES,
@@ -48,6 +48,7 @@ from strandline_tiered.manifest import (
     spillable,
 )
 from strandline_tiered.protocol_messages import (
+    CheckSuccessor,
     Damaged,
     Delete,
     Deleted,
@@ -57,7 +58,6 @@ from strandline_tiered.protocol_messages import (
     ListAll,
     Listed,
     ListManifests,
-    Look,
     ManifestRead,
     NotFound,
     PageNeeded,
@@ -172,7 +172,7 @@ class ArchiverState:
     sequence: int = 0
     loading: ManifestName | None = None
     writing: Manifest | None = None
-    looking: Manifest | None = None
+    confirming: Manifest | None = None
     uploads: tuple[PendingUpload, ...] = ()
     is_spilling: bool = False
     is_unspilling: bool = False
@@ -228,25 +228,25 @@ def may_append(state: ArchiverState, rules: Rules = RULES) -> bool:
 
 def step(state: ArchiverState, event: Event, context: Context) -> Step:
     """Return the state after an event, and the effects to execute."""
-    state, effects = _hear(state, event, context)
+    state, effects = _handle(state, event, context)
     for effect in effects:
         if isinstance(effect, ResetLocalLog):
             # The old log is about to be discarded, so the rest of this step must not upload any of it.
-            context = replace(context, local=_started_again(effect))
+            context = replace(context, local=_log_after_reset(effect))
     if state.phase is ArchiverPhase.READY and state.may_write:
         # After every event, start whatever work has become possible. The order matters.
-        for move in (_absorb, _plan_uploads, _plan_pages, _write, _look, _delete):
+        for move in (_absorb_uploads, _plan_uploads, _plan_pages, _write, _check_successor, _delete):
             state, more = move(state, context)
             effects += more
     return state, effects
 
 
-def _started_again(reset: ResetLocalLog) -> LocalLog:
+def _log_after_reset(reset: ResetLocalLog) -> LocalLog:
     start = reset.start_offset
     return LocalLog(reset.log_start, start, start, start, start, reset.epochs)
 
 
-def _hear(state: ArchiverState, event: Event, context: Context) -> Step:
+def _handle(state: ArchiverState, event: Event, context: Context) -> Step:
     if state.phase in (ArchiverPhase.SUPERSEDED, ArchiverPhase.STUCK):
         if state.phase is ArchiverPhase.STUCK and isinstance(event, RaiseLogStart):
             return _give_up(state, event.log_start, context)
@@ -258,8 +258,10 @@ def _hear(state: ArchiverState, event: Event, context: Context) -> Step:
             return replace(state, writing=None, published=manifest), ()
         case Listed(ListManifests(), names) if state.phase is ArchiverPhase.LISTING:
             return _listed(state, names, context)
-        case Listed(Look(name), names) if state.looking is not None and name == state.looking.name:
-            return _looked(state, names, context)
+        case Listed(CheckSuccessor(name), names) if (
+            state.confirming is not None and name == state.confirming.name
+        ):
+            return _successor_checked(state, names, context)
         case Listed(ListAll(), names) if state.is_scrubbing:
             return _scrubbed(state, names, context)
         case ManifestRead(name, manifest) if state.phase is ArchiverPhase.LOADING and name == state.loading:
@@ -307,8 +309,8 @@ def _failed(state: ArchiverState, effect: Effect) -> Step:
             return replace(state, uploads=kept), ()
         case PutManifest(manifest) if manifest == state.writing:
             return replace(state, writing=None, is_dirty=True), ()
-        case Look():
-            return replace(state, looking=None), ()
+        case CheckSuccessor():
+            return replace(state, confirming=None), ()
         case PutPage():
             return replace(state, is_spilling=False), ()
         case ListAll():
@@ -351,17 +353,17 @@ def _loaded(state: ArchiverState, manifest: Manifest, context: Context) -> Step:
         return _stuck(state, problem)
     agreed = min(manifest.end_offset, local.end_offset)
     if local.start_offset < manifest.end_offset and manifest.epochs:
-        agreed = agree_until(manifest.epochs, manifest.end_offset, local.epochs, local.end_offset)
+        agreed = divergence_offset(manifest.epochs, manifest.end_offset, local.epochs, local.end_offset)
     effects: tuple[Effect, ...] = ()
-    lacks = rules.must_start_again(agreed, manifest.end_offset)
+    needs_reset = rules.must_reset_log(agreed, manifest.end_offset)
     # If the local log ends below the manifest's log start, new records would get offsets that are already deleted.
-    lacks = lacks or rules.must_start_again(local.end_offset, manifest.upload_from)
-    if lacks and not state.recovering:
+    needs_reset = needs_reset or rules.must_reset_log(local.end_offset, manifest.upload_from)
+    if needs_reset and not state.recovering:
         problem = f"{manifest.name} ends at {manifest.end_offset}; the local log agrees to {agreed}"
         if agreed >= manifest.end_offset:
             problem = f"{manifest.name} has log start {manifest.log_start}; the local log ends at {local.end_offset}"
         return _stuck(state, problem)
-    if lacks or (state.recovering and _knows_nothing(state, manifest, local)):
+    if needs_reset or (state.recovering and _is_blank(state, manifest, local)):
         last = manifest.parts[-1] if manifest.parts else None
         log_start = max(manifest.log_start, log_start)
         effects = (ResetLocalLog(max(manifest.upload_from, log_start), log_start, manifest.epochs, last),)
@@ -378,7 +380,7 @@ def _loaded(state: ArchiverState, manifest: Manifest, context: Context) -> Step:
     return state, effects
 
 
-def _knows_nothing(state: ArchiverState, manifest: Manifest, local: LocalLog) -> bool:
+def _is_blank(state: ArchiverState, manifest: Manifest, local: LocalLog) -> bool:
     """Whether the log is empty and has no earlier epochs, which is the state after an interrupted reset."""
     is_empty = local.start_offset == local.end_offset
     return (
@@ -409,20 +411,20 @@ def _damaged(state: ArchiverState, name: ManifestName, problem: str, context: Co
     return _stuck(state, f"{name}: {problem}")
 
 
-def _absorb(state: ArchiverState, context: Context) -> Step:
+def _absorb_uploads(state: ArchiverState, context: Context) -> Step:
     """Move the finished uploads that continue the draft into it."""
     assert state.draft is not None
     draft, uploads = state.draft, state.uploads
-    useless: list[Name] = []
+    obsolete: list[Name] = []
     while uploads and uploads[0].entry is not None and uploads[0].start_offset <= draft.upload_from:
         entry, uploads = uploads[0].entry, uploads[1:]
         if entry.end_offset <= draft.upload_from:
-            useless.append(entry.name)
+            obsolete.append(entry.name)
         else:
             draft = apply(draft, Uploaded(entry.clipped(draft.upload_from), context.local.epochs))
     is_dirty = state.is_dirty or draft is not state.draft
     state = replace(state, draft=draft, uploads=uploads, is_dirty=is_dirty)
-    return _with_garbage(state, useless, context.rules), ()
+    return _with_garbage(state, obsolete, context.rules), ()
 
 
 def _plan_uploads(state: ArchiverState, context: Context) -> Step:
@@ -544,27 +546,27 @@ def _write(state: ArchiverState, context: Context) -> Step:
     return state, (PutManifest(manifest),)
 
 
-def _look(state: ArchiverState, context: Context) -> Step:
+def _check_successor(state: ArchiverState, context: Context) -> Step:
     """Check for a successor if the newest stored manifest is not confirmed yet."""
     published = state.published
     assert published is not None
-    if state.looking is not None or not context.rules.is_own(published.name, state.leader_epoch):
+    if state.confirming is not None or not context.rules.is_own(published.name, state.leader_epoch):
         return state, ()
     if state.confirmed is not None and state.confirmed.name >= published.name:
         return state, ()
-    return replace(state, looking=published), (Look(published.name),)
+    return replace(state, confirming=published), (CheckSuccessor(published.name),)
 
 
-def _looked(state: ArchiverState, names: tuple[Name, ...], context: Context) -> Step:
+def _successor_checked(state: ArchiverState, names: tuple[Name, ...], context: Context) -> Step:
     """Stop if there is a successor. Otherwise confirm the manifest and release the garbage that it covers."""
-    assert state.looking is not None
+    assert state.confirming is not None
     if context.rules.shows_successor(names, state.leader_epoch):
         return _superseded(state)
-    confirmed = state.looking
-    ripe = [one.name for one in state.garbage if one.since <= confirmed.name.sequence]
+    confirmed = state.confirming
+    deletable = [one.name for one in state.garbage if one.since <= confirmed.name.sequence]
     rest = tuple(one for one in state.garbage if one.since > confirmed.name.sequence)
-    state = replace(state, confirmed=confirmed, looking=None, garbage=rest)
-    state = replace(state, condemned=(*state.condemned, *ripe)[:MAX_CONDEMNED])
+    state = replace(state, confirmed=confirmed, confirming=None, garbage=rest)
+    state = replace(state, condemned=(*state.condemned, *deletable)[:MAX_CONDEMNED])
     return state, (Release(confirmed.end_offset, confirmed.log_start),)
 
 

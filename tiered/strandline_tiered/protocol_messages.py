@@ -91,7 +91,7 @@ class PutManifest:
 
 
 @dataclass(frozen=True, slots=True)
-class Look:
+class CheckSuccessor:
     """List the claims and manifests of higher epochs, in order to confirm the stored manifest `name`."""
 
     name: ManifestName
@@ -136,7 +136,7 @@ Effect: TypeAlias = (
     | PutPage
     | ReadPage
     | PutManifest
-    | Look
+    | CheckSuccessor
     | ListAll
     | Delete
     | Release
@@ -184,7 +184,7 @@ class Stored:
 class Listed:
     """The result of a listing, without unrecognized keys."""
 
-    effect: ListManifests | Look | ListAll
+    effect: ListManifests | CheckSuccessor | ListAll
     names: tuple[Name, ...]
 
 

@@ -49,7 +49,7 @@ def uploadable_end(high_watermark: int, last_stable_offset: int) -> int:
     return min(high_watermark, last_stable_offset)
 
 
-def must_start_again(agreed_end: int, manifest_end: int) -> bool:
+def must_reset_log(agreed_end: int, manifest_end: int) -> bool:
     """Whether the log must be reset after an unclean election, because it is shorter than the manifest or diverges."""
     return agreed_end < manifest_end
 
@@ -70,7 +70,7 @@ class Rules:
     forgotten_from: Callable[[int], int] = forgotten_from
     is_collectable: Callable[[int, int], bool] = is_collectable
     uploadable_end: Callable[[int, int], int] = uploadable_end
-    must_start_again: Callable[[int, int], bool] = must_start_again
+    must_reset_log: Callable[[int, int], bool] = must_reset_log
     may_append: Callable[[bool, bool], bool] = may_append
 
 

@@ -135,8 +135,8 @@ class RemoteReader:
         if position < 0 or end <= position:
             return b""
         starts = range(first, end, size)
-        goes_on = any(ChunkName(segment.key, start) in self._streams for start in (first, first + size))
-        wanted = [self._chunk(segment, start, goes_on=goes_on) for start in starts]
+        sequential = any(ChunkName(segment.key, start) in self._streams for start in (first, first + size))
+        wanted = [self._chunk(segment, start, sequential=sequential) for start in starts]
         self._read_ahead(segment, starts, then)
         parts = []
         for start, chunk in zip(starts, wanted, strict=True):
@@ -167,7 +167,7 @@ class RemoteReader:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
-    def _chunk(self, segment: SegmentRef, start: int, *, goes_on: bool) -> bytes | asyncio.Task[bytes]:
+    def _chunk(self, segment: SegmentRef, start: int, *, sequential: bool) -> bytes | asyncio.Task[bytes]:
         """Return a cached chunk or the task that fetches it. Raises Unavailable if the queue is full."""
         name = ChunkName(segment.key, start)
         cached = self._cache.get(name)
@@ -177,7 +177,7 @@ class RemoteReader:
         self.counters.hits += name in self._fetches
         self._ahead.discard(name)
         self._check_waiting(name)
-        return self._start(name, lambda: self._fetch_chunk(segment, name, goes_on=goes_on))
+        return self._start(name, lambda: self._fetch_chunk(segment, name, sequential=sequential))
 
     def _tail(self, segment: SegmentRef, *, for_chunk: bool = False) -> Tail | asyncio.Task[Tail]:
         """Return the cached tail or the task that fetches it. A chunk fetch has already passed the queue limit."""
@@ -214,19 +214,19 @@ class RemoteReader:
         size = self._config.chunk_bytes
         first, last = starts[0], starts[-1]
         # The next read starts near the end of this one, but may step back to the beginning of a batch.
-        grants = (self._streams.pop(ChunkName(segment.key, start), 0) for start in (first, first + size))
-        grant = max(grants)
+        windows = (self._streams.pop(ChunkName(segment.key, start), 0) for start in (first, first + size))
+        window = max(windows)
         following = segment if last + size < segment.log_bytes or then is None else then
         expected = last if following is segment else 0
-        self._streams[ChunkName(segment.key, last)] = min(max(1, 2 * grant), self._config.max_ahead_chunks)
+        self._streams[ChunkName(segment.key, last)] = min(max(1, 2 * window), self._config.max_ahead_chunks)
         if following is not segment:
             self._streams[ChunkName(following.key, expected)] = min(
-                max(1, grant), self._config.max_ahead_chunks
+                max(1, window), self._config.max_ahead_chunks
             )
         while len(self._streams) > MAX_STREAMS:
             self._streams.popitem(last=False)
         target, start = segment, last + size
-        for _ in range(grant):
+        for _ in range(window):
             if start >= target.log_bytes:
                 if target is not segment or then is None or then.log_bytes == 0:
                     return
@@ -244,7 +244,7 @@ class RemoteReader:
             return
         self.counters.read_ahead += 1
         self._ahead.add(name)
-        self._start(name, lambda: self._fetch_chunk(segment, name, goes_on=True))
+        self._start(name, lambda: self._fetch_chunk(segment, name, sequential=True))
 
     async def _fetch_tail(self, segment: SegmentRef, name: ChunkName) -> Tail:
         size = segment.object_bytes - segment.log_bytes
@@ -260,7 +260,7 @@ class RemoteReader:
             self._cache.fill(name, tail, size, unused=False)
             return tail
 
-    async def _fetch_chunk(self, segment: SegmentRef, name: ChunkName, *, goes_on: bool) -> bytes:
+    async def _fetch_chunk(self, segment: SegmentRef, name: ChunkName, *, sequential: bool) -> bytes:
         size = min(self._config.chunk_bytes, segment.log_bytes - name.start)
         async with self._slots:
             self._reserve(size)
@@ -275,18 +275,18 @@ class RemoteReader:
                 raise
             # A chunk counts as sequential even if it was requested in flight, because readers often keep pace with the
             # bucket.
-            self._cache.fill(name, data, size, unused=name in self._ahead, passing=goes_on)
+            self._cache.fill(name, data, size, unused=name in self._ahead, sequential=sequential)
             return data
 
     def _reserve(self, size: int) -> None:
         for evicted in self._cache.reserve(size):
             if evicted.unused:
                 self.counters.unused += 1
-            elif self._disk is not None and not evicted.passing and isinstance(evicted.value, bytes):
+            elif self._disk is not None and not evicted.sequential and isinstance(evicted.value, bytes):
                 self._disk.offer(evicted.name, evicted.value)
 
     async def _get_tail(self, segment: SegmentRef) -> Tail:
-        def understood(data: bytes) -> Tail:
+        def parse(data: bytes) -> Tail:
             tail = parse_tail(data, segment.object_bytes)
             if tail.footer.log_bytes != segment.log_bytes:
                 raise FormatError(
@@ -295,7 +295,7 @@ class RemoteReader:
             return tail
 
         data = await self._get(segment.key, segment.log_bytes, segment.object_bytes)
-        return await self._sound(segment, segment.log_bytes, segment.object_bytes, data, understood)
+        return await self._validated(segment, segment.log_bytes, segment.object_bytes, data, parse)
 
     async def _get_chunk(self, segment: SegmentRef, start: int, end: int) -> bytes:
         """Fetch a chunk concurrently with the tail that holds its checksums."""
@@ -307,15 +307,15 @@ class RemoteReader:
             tail.check(start, data)
             return data
 
-        return await self._sound(segment, start, end, data, checked)
+        return await self._validated(segment, start, end, data, checked)
 
-    async def _sound(
-        self, segment: SegmentRef, start: int, end: int, data: bytes, understand: Callable[[bytes], T]
+    async def _validated(
+        self, segment: SegmentRef, start: int, end: int, data: bytes, validate: Callable[[bytes], T]
     ) -> T:
         """Validate the data, and refetch it on failure in case it was corrupted in transit. Raises FormatError."""
         for attempt in range(ATTEMPTS):
             try:
-                return understand(data)
+                return validate(data)
             except FormatError as error:
                 self.counters.damaged += 1
                 if attempt == ATTEMPTS - 1:

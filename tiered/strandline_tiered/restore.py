@@ -29,7 +29,7 @@ from strandline_tiered.listing import Listing, PartitionListing, TopicListing
 from strandline_tiered.manifest import Entry, Manifest, PageRef
 from strandline_tiered.manifest_format import encode_manifest
 from strandline_tiered.newest_objects import load_newest_offsets, load_newest_topic_manifest
-from strandline_tiered.object_store import NoSuchObject, ObjectInfo, ObjectStore, Refused
+from strandline_tiered.object_store import NoSuchObject, ObjectInfo, ObjectStore, Rejected
 from strandline_tiered.offsets_snapshot import encode_offsets
 from strandline_tiered.restore_plan import (
     FoundPartition,
@@ -64,7 +64,7 @@ async def read_cluster(
     partitions: dict[TopicKeys, list[FoundPartition]] = {}
     topics: dict[TopicKeys, FoundTopic] = {}
 
-    async def look(listing: Listing) -> None:
+    async def visit(listing: Listing) -> None:
         if isinstance(listing, PartitionListing):
             found = await _find_partition(store, listing)
             partitions.setdefault(TopicKeys(*listing.keys[:3]), []).append(found)
@@ -72,7 +72,7 @@ async def read_cluster(
             topics[listing.keys] = await _find_topic(store, listing)
 
     async with contextlib.aclosing(scan(store, cluster_id=cluster_id)) as listings:
-        await for_each(listings, look, at_once=at_once)
+        await for_each(listings, visit, at_once=at_once)
     return [
         FoundTopic(
             keys,
@@ -176,7 +176,7 @@ class BucketRestore:
                 await self._store.put(key, (encode_topic_manifest(topic.manifest),))
 
     async def offsets(self, plan: OffsetsPlan) -> None:
-        """Write the snapshots of group offsets. Raises Refused, Unavailable."""
+        """Write the snapshots of group offsets. Raises Rejected, Unavailable."""
         if plan.keys is None:
             return
         topic: TopicKeys = plan.keys
@@ -232,8 +232,8 @@ class SegmentCopier:
         if self._server_copies:
             try:
                 await self._store.copy(ObjectInfo(source, entry.object_bytes), target)
-            except Refused as refused:
-                if refused.reason not in _CANNOT_COPY:
+            except Rejected as rejected:
+                if rejected.reason not in _CANNOT_COPY:
                     raise
                 self._server_copies = False
         if not self._server_copies:

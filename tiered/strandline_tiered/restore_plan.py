@@ -294,7 +294,7 @@ def _plan_partition(topic: FoundTopic, keys: PartitionKeys, found: FoundPartitio
     name = ManifestName(max(epochs, default=0) + 1, 1)
     if found is None or found.manifest is None:
         return PartitionPlan(keys, replace(empty_manifest(keys.topic_id, keys.partition, 0), name=name))
-    old = without_what_is_gone(found.manifest)
+    old = without_expired_parts(found.manifest)
     parts: list[Part] = []
     pages: dict[str, bytes] = {}
     copies: dict[str, ObjectCopy] = {}
@@ -315,7 +315,7 @@ def _plan_partition(topic: FoundTopic, keys: PartitionKeys, found: FoundPartitio
     return PartitionPlan(keys, manifest, tuple(copies.values()), pages, found.manifest.high_watermark)
 
 
-def without_what_is_gone(manifest: Manifest) -> Manifest:
+def without_expired_parts(manifest: Manifest) -> Manifest:
     """Return the manifest without the entries and pages that end at or below its log start.
 
     If no part remains, the end offset is raised to the log start, so that offsets are never reused.

@@ -17,9 +17,9 @@ from dataclasses import dataclass
 from typing import TypeVar
 
 from strandline_tiered.object_store import (
-    AlreadyThere,
     Content,
     NoSuchObject,
+    ObjectExists,
     ObjectInfo,
     ObjectStore,
     Source,
@@ -80,15 +80,15 @@ class RetryingStore:
             nonlocal unknown
             try:
                 await self._store.put(key, source, if_absent=if_absent)
-            except AlreadyThere:
-                if not (unknown and await self._holds(key, source)):
+            except ObjectExists:
+                if not (unknown and await self._has_content(key, source)):
                     raise
             except Unavailable:
                 # Some servers close the connection during the upload instead of reporting that the key exists.
-                if if_absent and unknown and await self._is_there(key):
-                    if await self._holds(key, source):
+                if if_absent and unknown and await self._exists(key):
+                    if await self._has_content(key, source):
                         return
-                    raise AlreadyThere(f"{key} is there") from None
+                    raise ObjectExists(f"{key} is there") from None
                 unknown = True
                 raise
             except BaseException:
@@ -140,14 +140,14 @@ class RetryingStore:
         """See `ObjectStore.close`."""
         await self._store.close()
 
-    async def _is_there(self, key: str) -> bool:
+    async def _exists(self, key: str) -> bool:
         try:
             await self._store.head(key)
         except NoSuchObject:
             return False
         return True
 
-    async def _holds(self, key: str, source: Source) -> bool:
+    async def _has_content(self, key: str, source: Source) -> bool:
         """Whether the object's content equals the source."""
         try:
             if (await self._store.head(key)).size != source.size:

@@ -32,12 +32,12 @@ from typing import Any, NamedTuple, TypeAlias
 from urllib.parse import urlsplit
 
 from strandline_tiered.object_store import (
-    AlreadyThere,
-    DamagedAnswer,
+    CorruptResponse,
     InvalidKey,
     NoSuchObject,
+    ObjectExists,
     ObjectStoreError,
-    Refused,
+    Rejected,
     Unavailable,
     check_key,
 )
@@ -46,11 +46,11 @@ logger = logging.getLogger(__name__)
 MIN_PART_BYTES = 5 << 20
 """S3's minimum size for every part of a multipart upload except the last."""
 MAX_PARTS = 10_000
-MAX_SERVER_WORDS = 200
+MAX_SERVER_MESSAGE_CHARS = 200
 """Maximum number of characters quoted from a server's error message."""
 # S3 error codes, grouped by the exception that they map to.
 _MISSING = {"NoSuchKey", "404", "NotFound"}
-_TAKEN = {"PreconditionFailed", "412"}
+_EXISTS = {"PreconditionFailed", "412"}
 _KEYS = {"KeyTooLongError", "InvalidURI", "InvalidObjectName", "XMinioInvalidObjectName"}
 _DAMAGED = {"BadDigest", "IncompleteBody", "XAmzContentSHA256Mismatch", "XAmzContentChecksumMismatch"}
 CREDENTIALS = {
@@ -65,7 +65,7 @@ CREDENTIALS = {
     "TokenRefreshRequired",
 }
 """Reasons of `Rejected` that cause the credentials to be reloaded."""
-_REFUSED = CREDENTIALS | {
+_REJECTED = CREDENTIALS | {
     "AccessDenied",
     "AccountProblem",
     "AllAccessDisabled",
@@ -83,7 +83,7 @@ _REFUSED = CREDENTIALS | {
     "XMinioStorageFull",
 }
 # Errors with a 4xx status that a retry may fix. NoSuchUpload means that the upload was aborted or already completed.
-_PASSING = {
+_TRANSIENT = {
     "SlowDown",
     "Throttling",
     "ThrottlingException",
@@ -91,7 +91,7 @@ _PASSING = {
     "RequestTimeout",
     "NoSuchUpload",
 }
-_PASSING_STATUS = {408, 409, 425, 429}
+_TRANSIENT_STATUS = {408, 409, 425, 429}
 UNKNOWN_HEADER = {"InvalidArgument", "InvalidRequest", "NotImplemented", "400"}
 """Reasons of `Rejected` that may mean that the server does not support a header."""
 _STATUS_REASONS = {
@@ -191,14 +191,14 @@ def foreign_errors(operation: str, key: str) -> Iterator[None]:
     except ClientError as error:
         raise of_response(operation, key, error.response) from None
     except (FlexibleChecksumError, IncompleteReadError) as error:
-        raise DamagedAnswer(f"{operation} {key}: {type(error).__name__}") from None
+        raise CorruptResponse(f"{operation} {key}: {type(error).__name__}") from None
     except BotoCoreError as error:
         reason = _LOCAL_REASONS.get(type(error).__name__)
         if reason is not None:
-            raise Refused(reason, f"{operation} {key}: {reason} ({_words(str(error))})") from None
+            raise Rejected(reason, f"{operation} {key}: {reason} ({_shorten(str(error))})") from None
         if "CERTIFICATE_VERIFY_FAILED" in str(error):
-            said = "the server's certificate comes from nobody who is trusted here: name its CA in tiering_ca_file"
-            raise Refused("UntrustedCertificate", f"{operation} {key}: {said}") from None
+            message = "the server's certificate comes from nobody who is trusted here: name its CA in tiering_ca_file"
+            raise Rejected("UntrustedCertificate", f"{operation} {key}: {message}") from None
         raise Unavailable(f"{operation} {key}: {type(error).__name__}{_host_of(error)}") from None
     except (HttpError, TimeoutError, OSError) as error:
         raise Unavailable(f"{operation} {key}: {type(error).__name__}") from None
@@ -216,22 +216,24 @@ def of_response(operation: str, key: str, response: dict[str, Any]) -> ObjectSto
     metadata = response.get("ResponseMetadata", {})
     status = metadata.get("HTTPStatusCode", 0)
     code = str(error.get("Code") or status)
-    said = f"{operation} {key}: {code} (HTTP {status}) {_words(str(error.get('Message') or ''))}".rstrip()
+    message = (
+        f"{operation} {key}: {code} (HTTP {status}) {_shorten(str(error.get('Message') or ''))}".rstrip()
+    )
     if code in _MISSING:
         return NoSuchObject(key)
-    if code in _TAKEN:
-        return AlreadyThere(key)
+    if code in _EXISTS:
+        return ObjectExists(key)
     if code in _KEYS:
-        return InvalidKey(said)
+        return InvalidKey(message)
     if code in _DAMAGED:
-        return DamagedAnswer(said)
-    if code in _REFUSED:
-        return Refused(code, said)
+        return CorruptResponse(message)
+    if code in _REJECTED:
+        return Rejected(code, message)
     if code == str(status) and status in _STATUS_REASONS:
-        return Refused(_STATUS_REASONS[status], said)
-    if 400 <= status < 500 and status not in _PASSING_STATUS and code not in _PASSING:
-        return Refused(code, said)
-    return Unavailable(said, retry_after_s=_retry_after(metadata.get("HTTPHeaders", {})))
+        return Rejected(_STATUS_REASONS[status], message)
+    if 400 <= status < 500 and status not in _TRANSIENT_STATUS and code not in _TRANSIENT:
+        return Rejected(code, message)
+    return Unavailable(message, retry_after_s=_retry_after(metadata.get("HTTPHeaders", {})))
 
 
 def _retry_after(headers: dict[str, str]) -> float | None:
@@ -240,8 +242,8 @@ def _retry_after(headers: dict[str, str]) -> float | None:
     return float(value) if value.isascii() and value.isdecimal() else None
 
 
-def _words(message: str) -> str:
-    return " ".join(message.split())[:MAX_SERVER_WORDS]
+def _shorten(message: str) -> str:
+    return " ".join(message.split())[:MAX_SERVER_MESSAGE_CHARS]
 
 
 class _Open:
@@ -264,10 +266,10 @@ class ClientHolder:
             (config.ca_file,) if config.ca_file is not None else ()
         )
         self._open: _Open | None = None
-        self._making = asyncio.Lock()
+        self._creation_lock = asyncio.Lock()
         self._seen = signature(())
-        self._look_at = 0.0
-        self._refused = False
+        self._next_check_at = 0.0
+        self._needs_reload = False
         self._closing: set[asyncio.Task[None]] = set()
 
     @contextlib.asynccontextmanager
@@ -281,10 +283,10 @@ class ClientHolder:
             current.users -= 1
             self._close_unused(current)
 
-    def credentials_refused(self) -> None:
+    def credentials_rejected(self) -> None:
         """Reload the credentials before the next request, unless they were loaded recently."""
         if self._open is not None and self._now() - self._open.made_at >= RENEWAL_INTERVAL_S:
-            self._refused = True
+            self._needs_reload = True
 
     async def close(self) -> None:
         """Close all connections. A later request creates a new client."""
@@ -295,22 +297,22 @@ class ClientHolder:
 
     async def _current(self) -> _Open:
         if self._open is None or self._is_outdated():
-            async with self._making:
+            async with self._creation_lock:
                 if self._open is None or self._is_outdated():
                     await self._replace()
         assert self._open is not None, "just made, or the former one"
         return self._open
 
     def _is_outdated(self) -> bool:
-        if self._now() >= self._look_at:
-            self._look_at = self._now() + LOOK_INTERVAL_S
-            self._refused |= signature(self._files) != self._seen
-        return self._refused
+        if self._now() >= self._next_check_at:
+            self._next_check_at = self._now() + LOOK_INTERVAL_S
+            self._needs_reload |= signature(self._files) != self._seen
+        return self._needs_reload
 
     async def _replace(self) -> None:
         """Create a new client. On failure keep the old one, because the files may be only partly written."""
         former = self._open
-        self._seen, self._refused = signature(self._files), False
+        self._seen, self._needs_reload = signature(self._files), False
         try:
             with foreign_errors("connect to", self._config.bucket):
                 self._open = await self._make()
@@ -368,7 +370,7 @@ class ClientHolder:
         )
         # Not every server supports `Expect: 100-continue`, and it costs a round trip on those that do.
         client.meta.events.unregister("before-call.s3", add_expect_header)
-        client.meta.events.register("before-call.s3.DeleteObjects", _vouch_by_md5)
+        client.meta.events.register("before-call.s3.DeleteObjects", _add_content_md5)
         return _Open(client, connections, self._now())
 
 
@@ -416,7 +418,7 @@ def _check_certificates(path: str) -> None:
         ssl.create_default_context(cafile=path)
     except (OSError, ValueError) as error:  # an SSLError is an OSError
         reason = error.strerror if isinstance(error, OSError) and error.strerror else type(error).__name__
-        raise Refused(
+        raise Rejected(
             "InvalidCaFile", f"{path} holds no certificates in PEM form that can be read: {reason}"
         ) from error
 
@@ -429,7 +431,7 @@ def _descriptions() -> Any:
     return create_loader()
 
 
-def _vouch_by_md5(params: dict[str, Any], **_: object) -> None:
+def _add_content_md5(params: dict[str, Any], **_: object) -> None:
     """Add the checksum that DeleteObjects requires. MD5 is the only one that every server supports."""
     digest = hashlib.md5(params["body"], usedforsecurity=False).digest()
     params["headers"]["Content-MD5"] = base64.b64encode(digest).decode()
@@ -485,7 +487,7 @@ def files_of(directory: str | None) -> tuple[str, ...]:
 def read_directory(directory: str) -> Credentials:
     """Read the keys from a directory, retrying if Kubernetes replaces the Secret during the read.
 
-    Raises Refused (NoCredentials).
+    Raises Rejected (NoCredentials).
     """
     paths = files_of(directory)
     for _ in range(ATTEMPTS):
@@ -495,7 +497,7 @@ def read_directory(directory: str) -> Credentials:
             break
     missing = [name for name, value in zip(KEY_FILES[:2], found, strict=False) if not value]
     if missing:
-        raise Refused("NoCredentials", f"{directory} has no {' and no '.join(missing)}: look at the Secret")
+        raise Rejected("NoCredentials", f"{directory} has no {' and no '.join(missing)}: look at the Secret")
     return found
 
 
@@ -512,7 +514,7 @@ def _shared(text: str) -> Sequence[str]:
         parser.read_string(text)
     except configparser.Error as error:
         # The parser's message would quote the line, which may contain a secret.
-        raise Refused("NoCredentials", f"{SHARED_FILE} cannot be read: {type(error).__name__}") from None
+        raise Rejected("NoCredentials", f"{SHARED_FILE} cannot be read: {type(error).__name__}") from None
     profile = next((name for name in ("default", *parser.sections()) if parser.has_section(name)), "default")
     return [parser.get(profile, name.lower(), fallback="").strip() for name in KEY_FILES]
 
@@ -524,4 +526,4 @@ def _text(path: Path) -> str:
     except FileNotFoundError:
         return ""
     except (OSError, ValueError) as error:
-        raise Refused("NoCredentials", f"{path} cannot be read: {type(error).__name__}") from None
+        raise Rejected("NoCredentials", f"{path} cannot be read: {type(error).__name__}") from None

@@ -31,11 +31,11 @@ from crc32c import crc32c
 from strandline_tiered.object_store import (
     PIECE_BYTES,
     Content,
-    DamagedAnswer,
+    CorruptResponse,
     NoSuchObject,
     ObjectInfo,
     ObjectStoreError,
-    Refused,
+    Rejected,
     Source,
     SourceFailed,
     as_source,
@@ -81,8 +81,8 @@ class S3Store:
         source = as_source(content)
         try:
             await self._put(key, source, if_absent=if_absent and self._conditional_writes)
-        except Refused as refused:
-            if not if_absent or not self._conditional_writes or refused.reason != "NotImplemented":
+        except Rejected as rejected:
+            if not if_absent or not self._conditional_writes or rejected.reason != "NotImplemented":
                 raise
             self._conditional_writes = False
             await self._put(key, source, if_absent=False)
@@ -103,8 +103,8 @@ class S3Store:
         if self._uploader.crc_verified is not False:
             try:
                 return await self._get(key, 0, None, {"ChecksumMode": "ENABLED"})
-            except Refused as refused:
-                if refused.reason not in UNKNOWN_HEADER:
+            except Rejected as rejected:
+                if rejected.reason not in UNKNOWN_HEADER:
                     raise
         return await self._get(key, 0, None, {})
 
@@ -112,30 +112,30 @@ class S3Store:
         whole = start == 0 and end is None
         async with self._request("get", key) as client:
             try:
-                answer = await client.get_object(Bucket=self._config.bucket, Key=self._full(key), **headers)
+                response = await client.get_object(Bucket=self._config.bucket, Key=self._full(key), **headers)
             except client.exceptions.ClientError as error:
                 if error.response["ResponseMetadata"]["HTTPStatusCode"] == 416:
                     return b""  # the object ends before the range begins
                 raise
-            async with answer["Body"] as body:
-                expected = _expected_length(key, answer, start, end, ranged=not whole)
+            async with response["Body"] as body:
+                expected = _expected_length(key, response, start, end, ranged=not whole)
                 data: bytes = await body.read()
-        _verify(key, answer, data, expected, whole=whole)
+        _verify(key, response, data, expected, whole=whole)
         return data
 
     async def head(self, key: str) -> ObjectInfo:
         """See `ObjectStore.head`. A HEAD response does not distinguish a missing bucket from a missing object."""
         async with self._request("head", key) as client:
-            answer = await client.head_object(Bucket=self._config.bucket, Key=self._full(key))
-            return ObjectInfo(key, answer["ContentLength"])
+            response = await client.head_object(Bucket=self._config.bucket, Key=self._full(key))
+            return ObjectInfo(key, response["ContentLength"])
 
     async def list(self, prefix: str, *, after: str = "") -> AsyncIterator[ObjectInfo]:
         """See `ObjectStore.list`."""
-        place: dict[str, Any] = {"StartAfter": self._prefix + after} if after else {}
+        params: dict[str, Any] = {"StartAfter": self._prefix + after} if after else {}
         while True:
             async with self._request("list", prefix) as client:
                 page = await client.list_objects_v2(
-                    Bucket=self._config.bucket, Prefix=self._prefix + prefix, MaxKeys=MAX_BATCH, **place
+                    Bucket=self._config.bucket, Prefix=self._prefix + prefix, MaxKeys=MAX_BATCH, **params
                 )
             for entry in page.get("Contents", ()):
                 key = entry["Key"][len(self._prefix) :]
@@ -145,9 +145,9 @@ class S3Store:
             if not page.get("IsTruncated"):
                 return
             token = page.get("NextContinuationToken")
-            if not token or token == place.get("ContinuationToken"):
-                raise DamagedAnswer(f"list {prefix}: a page that has no next one and is not the last")
-            place = {"ContinuationToken": token}
+            if not token or token == params.get("ContinuationToken"):
+                raise CorruptResponse(f"list {prefix}: a page that has no next one and is not the last")
+            params = {"ContinuationToken": token}
 
     async def copy(self, source: ObjectInfo, key: str) -> None:
         """See `ObjectStore.copy`. A large object is copied in parts to avoid the read timeout."""
@@ -163,8 +163,8 @@ class S3Store:
                 try:
                     await self._delete_batch(batch)
                     continue
-                except Refused as refused:
-                    if refused.reason not in ("NotImplemented", "MethodNotAllowed"):
+                except Rejected as rejected:
+                    if rejected.reason not in ("NotImplemented", "MethodNotAllowed"):
                         raise
                     self._batched_deletes = False
             await self._delete_singly(batch)
@@ -176,11 +176,11 @@ class S3Store:
     async def _delete_batch(self, keys: Sequence[str]) -> None:
         what = keys[0] if len(keys) == 1 else f"{keys[0]} and {len(keys) - 1} more"
         async with self._request("delete", what) as client:
-            answer = await client.delete_objects(
+            response = await client.delete_objects(
                 Bucket=self._config.bucket,
                 Delete={"Objects": [{"Key": self._full(key)} for key in keys], "Quiet": True},
             )
-            for error in answer.get("Errors", ()):
+            for error in response.get("Errors", ()):
                 key = error.get("Key", "")[len(self._prefix) :]
                 failure = of_response(
                     "delete", key, {"Error": error, "ResponseMetadata": {"HTTPStatusCode": 0}}
@@ -209,39 +209,39 @@ class S3Store:
             async with self._client.use() as client:
                 with foreign_errors(operation, key):
                     yield client
-        except Refused as refused:
-            if refused.reason in CREDENTIALS:
-                self._client.credentials_refused()
+        except Rejected as rejected:
+            if rejected.reason in CREDENTIALS:
+                self._client.credentials_rejected()
             raise
 
 
-def _expected_length(key: str, answer: Any, start: int, end: int | None, *, ranged: bool) -> int:
+def _expected_length(key: str, response: Any, start: int, end: int | None, *, ranged: bool) -> int:
     """Return the expected body length. Raises Rejected if the server ignores ranges, or CorruptResponse."""
-    length: int = answer["ContentLength"]
+    length: int = response["ContentLength"]
     if not ranged:
         return length
-    place = str(answer.get("ContentRange", ""))
-    if not place:
-        raise Refused("NoRangeReads", f"get {key}: the server sends whole objects instead of ranges")
-    total = place.rpartition("/")[2]
-    if not place.startswith(f"bytes {start}-") or not total.isdecimal():
-        raise DamagedAnswer(f"get {key}: an answer for {place!r} instead of bytes {start}-")
+    params = str(response.get("ContentRange", ""))
+    if not params:
+        raise Rejected("NoRangeReads", f"get {key}: the server sends whole objects instead of ranges")
+    total = params.rpartition("/")[2]
+    if not params.startswith(f"bytes {start}-") or not total.isdecimal():
+        raise CorruptResponse(f"get {key}: an answer for {params!r} instead of bytes {start}-")
     expected = (int(total) if end is None else min(end, int(total))) - start
     if length != expected:
-        raise DamagedAnswer(f"get {key}: {length} bytes from {start} on instead of {expected}")
+        raise CorruptResponse(f"get {key}: {length} bytes from {start} on instead of {expected}")
     return expected
 
 
-def _verify(key: str, answer: Any, data: bytes, expected: int, *, whole: bool) -> None:
+def _verify(key: str, response: Any, data: bytes, expected: int, *, whole: bool) -> None:
     """Raise CorruptResponse unless the body has the expected length and matches its checksum, if there is one."""
     if len(data) != expected:
-        raise DamagedAnswer(f"get {key}: {len(data)} bytes instead of {expected}")
-    checksum = str(answer.get("ChecksumCRC32C", ""))
+        raise CorruptResponse(f"get {key}: {len(data)} bytes instead of {expected}")
+    checksum = str(response.get("ChecksumCRC32C", ""))
     # A multipart checksum ends in "-<parts>" and is not the checksum of the whole object.
     if whole and checksum and "-" not in checksum:
         ours = base64.b64encode(crc32c(data).to_bytes(4, "big")).decode()
         if ours != checksum:
-            raise DamagedAnswer(f"get {key}: a checksum of {ours} instead of {checksum}")
+            raise CorruptResponse(f"get {key}: a checksum of {ours} instead of {checksum}")
 
 
 class Uploader:
@@ -256,8 +256,8 @@ class Uploader:
         """Store `source` under the full key. Raises the same errors as `ObjectStore.put`."""
         try:
             await self._put(client, key, source, if_absent=if_absent)
-        except Refused as refused:
-            if self.crc_verified is not None or refused.reason not in UNKNOWN_HEADER:
+        except Rejected as rejected:
+            if self.crc_verified is not None or rejected.reason not in UNKNOWN_HEADER:
                 raise
             self.crc_verified = False
             try:
@@ -272,31 +272,33 @@ class Uploader:
         if source.size > part_bytes:
             await self._put_in_parts(client, key, source, part_bytes, condition)
             return
-        async with _Sending(self, "put", key, source, 0, source.size) as sending:
-            answer = await client.put_object(
-                Bucket=self._config.bucket, Key=key, Body=sending.body, **sending.checksums, **condition
+        async with _BodyUpload(self, "put", key, source, 0, source.size) as upload:
+            response = await client.put_object(
+                Bucket=self._config.bucket, Key=key, Body=upload.body, **upload.checksums, **condition
             )
-            sending.answered(answer)
+            upload.verify_response(response)
 
     async def _put_in_parts(
         self, client: S3Client, key: str, source: Source, part_bytes: int, condition: dict[str, Any]
     ) -> None:
-        place: dict[str, Any] = {"Bucket": self._config.bucket, "Key": key}
+        params: dict[str, Any] = {"Bucket": self._config.bucket, "Key": key}
         with foreign_errors("start the upload of", key):
             started = await client.create_multipart_upload(
-                **place, **({} if self.crc_verified is False else {"ChecksumAlgorithm": "CRC32C"})
+                **params, **({} if self.crc_verified is False else {"ChecksumAlgorithm": "CRC32C"})
             )
-        place["UploadId"] = started["UploadId"]
+        params["UploadId"] = started["UploadId"]
         try:
-            parts = await self._put_parts(client, key, place, source, part_bytes)
+            parts = await self._put_parts(client, key, params, source, part_bytes)
             with foreign_errors("finish the upload of", key):
-                await client.complete_multipart_upload(**place, MultipartUpload={"Parts": parts}, **condition)
+                await client.complete_multipart_upload(
+                    **params, MultipartUpload={"Parts": parts}, **condition
+                )
         except BaseException:
-            await abort_upload(client, key, place)
+            await abort_upload(client, key, params)
             raise
 
     async def _put_parts(
-        self, client: S3Client, key: str, place: dict[str, Any], source: Source, part_bytes: int
+        self, client: S3Client, key: str, params: dict[str, Any], source: Source, part_bytes: int
     ) -> list[Any]:
         """Upload the parts with limited concurrency. The first failure cancels the rest."""
         starts = range(0, source.size, part_bytes)
@@ -306,26 +308,26 @@ class Uploader:
         async def worker() -> None:
             for index, start in waiting:
                 length = min(part_bytes, source.size - start)
-                parts[index] = await self._put_part(client, key, place, index + 1, (source, start, length))
+                parts[index] = await self._put_part(client, key, params, index + 1, (source, start, length))
 
         await run_workers(min(self._config.concurrent_parts, len(starts)), worker)
         return parts
 
     async def _put_part(
-        self, client: S3Client, key: str, place: dict[str, Any], number: int, part: tuple[Source, int, int]
+        self, client: S3Client, key: str, params: dict[str, Any], number: int, part: tuple[Source, int, int]
     ) -> dict[str, Any]:
-        async with _Sending(self, f"put part {number} of", key, *part) as sending:
-            answer = await client.upload_part(
-                **place, PartNumber=number, Body=sending.body, **sending.checksums
+        async with _BodyUpload(self, f"put part {number} of", key, *part) as upload:
+            response = await client.upload_part(
+                **params, PartNumber=number, Body=upload.body, **upload.checksums
             )
-            sending.answered(answer)
-            named = {"PartNumber": number, "ETag": answer["ETag"]}
-            if "ChecksumCRC32C" in answer:
-                named["ChecksumCRC32C"] = answer["ChecksumCRC32C"]
+            upload.verify_response(response)
+            named = {"PartNumber": number, "ETag": response["ETag"]}
+            if "ChecksumCRC32C" in response:
+                named["ChecksumCRC32C"] = response["ChecksumCRC32C"]
         return named
 
 
-class _Sending:
+class _BodyUpload:
     """The upload of one body. Computes its checksums, translates errors and verifies the server's checksum."""
 
     def __init__(
@@ -338,7 +340,7 @@ class _Sending:
         self.body = UploadBody(source, start, length)
         self.checksums: dict[str, Any] = {}
 
-    async def __aenter__(self) -> _Sending:
+    async def __aenter__(self) -> _BodyUpload:
         verified = self._uploader.crc_verified
         crc, md5 = await asyncio.to_thread(checksums, *self._range, md5=not verified)
         self.checksums = {"ContentLength": len(self.body)}
@@ -358,17 +360,17 @@ class _Sending:
         with foreign_errors(*self._what):
             raise error
 
-    def answered(self, answer: Any) -> None:
-        """Compare the server's checksum with ours. Raises DamagedAnswer."""
-        theirs = answer.get("ChecksumCRC32C")
+    def verify_response(self, response: Any) -> None:
+        """Compare the server's checksum with ours. Raises CorruptResponse."""
+        theirs = response.get("ChecksumCRC32C")
         ours = self.checksums.get("ChecksumCRC32C")
         self._uploader.crc_verified = theirs is not None
         if theirs is not None and ours is not None and theirs != ours:
-            raise DamagedAnswer(
+            raise CorruptResponse(
                 f"{' '.join(self._what)}: the server has a checksum of {theirs} instead of {ours}"
             )
-        if not answer.get("ETag"):
-            raise DamagedAnswer(f"{' '.join(self._what)}: an answer without ETag")
+        if not response.get("ETag"):
+            raise CorruptResponse(f"{' '.join(self._what)}: an answer without ETag")
 
 
 class UploadBody:
@@ -415,13 +417,13 @@ class UploadBody:
         return self._position
 
 
-async def abort_upload(client: S3Client, key: str, place: dict[str, Any]) -> None:
+async def abort_upload(client: S3Client, key: str, params: dict[str, Any]) -> None:
     """Abort a multipart upload, even if the caller is cancelled. A failure is only logged."""
 
     async def abort() -> None:
         with foreign_errors("abort the upload of", key):
             async with asyncio.timeout(ABORT_TIMEOUT_S):
-                await client.abort_multipart_upload(**place)
+                await client.abort_multipart_upload(**params)
 
     aborting = asyncio.ensure_future(abort())
     try:
@@ -438,26 +440,26 @@ async def abort_upload(client: S3Client, key: str, place: dict[str, Any]) -> Non
 async def copy_object(client: S3Client, config: S3Config, source: str, size: int, target: str) -> None:
     """Copy between two full keys. Raises the errors of `ObjectStore.copy` and untranslated client errors."""
     origin = {"Bucket": config.bucket, "Key": source}
-    place: dict[str, Any] = {"Bucket": config.bucket, "Key": target}
+    params: dict[str, Any] = {"Bucket": config.bucket, "Key": target}
     part_bytes = config.part_bytes_for(size)
     if size <= part_bytes:
-        answer = await client.copy_object(**place, CopySource=origin)
-        _etag(answer.get("CopyObjectResult"), target)
+        response = await client.copy_object(**params, CopySource=origin)
+        _etag(response.get("CopyObjectResult"), target)
         return
-    started = await client.create_multipart_upload(**place)
-    place["UploadId"] = started["UploadId"]
+    started = await client.create_multipart_upload(**params)
+    params["UploadId"] = started["UploadId"]
     try:
-        parts = await _copy_parts(client, config, place, origin, size, part_bytes)
-        await client.complete_multipart_upload(**place, MultipartUpload={"Parts": parts})
+        parts = await _copy_parts(client, config, params, origin, size, part_bytes)
+        await client.complete_multipart_upload(**params, MultipartUpload={"Parts": parts})
     except BaseException:
-        await abort_upload(client, target, place)
+        await abort_upload(client, target, params)
         raise
 
 
 async def _copy_parts(
     client: S3Client,
     config: S3Config,
-    place: dict[str, Any],
+    params: dict[str, Any],
     origin: dict[str, str],
     size: int,
     part_bytes: int,
@@ -470,10 +472,10 @@ async def _copy_parts(
     async def worker() -> None:
         for index, start in waiting:
             last = min(start + part_bytes, size) - 1
-            answer = await client.upload_part_copy(
-                **place, PartNumber=index + 1, CopySource=origin, CopySourceRange=f"bytes={start}-{last}"
+            response = await client.upload_part_copy(
+                **params, PartNumber=index + 1, CopySource=origin, CopySourceRange=f"bytes={start}-{last}"
             )
-            etag = _etag(answer.get("CopyPartResult"), place["Key"])
+            etag = _etag(response.get("CopyPartResult"), params["Key"])
             parts[index] = {"PartNumber": index + 1, "ETag": etag}
 
     await run_workers(min(config.concurrent_parts, len(starts)), worker)
@@ -483,5 +485,5 @@ async def _copy_parts(
 def _etag(result: dict[str, Any] | None, target: str) -> str:
     etag: str = (result or {}).get("ETag", "")
     if not etag:
-        raise DamagedAnswer(f"copy to {target}: an answer without ETag")
+        raise CorruptResponse(f"copy to {target}: an answer without ETag")
     return etag

@@ -96,7 +96,7 @@ def decode_topic_manifest(data: bytes) -> TopicManifest:
     return manifest
 
 
-def says_the_same(one: TopicManifest, other: TopicManifest) -> bool:
+def same_definition(one: TopicManifest, other: TopicManifest) -> bool:
     """Whether two manifests are equal apart from their name, topic epoch and write time."""
     return one == replace(other, name=one.name, topic_epoch=one.topic_epoch, written_at_ms=one.written_at_ms)
 

@@ -70,7 +70,7 @@ class Totals:
 
 
 @dataclass(slots=True)
-class _Looked:
+class _CheckResult:
     """The result of checking one manifest."""
 
     findings: list[Finding] = field(default_factory=list)
@@ -112,7 +112,7 @@ class Verifier:
         else:
             await self._check_partition(listing)
 
-    def _say(self, finding: Finding) -> None:
+    def _record(self, finding: Finding) -> None:
         self.totals.damaged += finding.is_damage
         self._report(finding)
 
@@ -123,95 +123,95 @@ class Verifier:
         name = listing.manifest
         if name is None:
             meaning = "no topic manifest yet: a restore would not know the topic's configuration"
-            self._say(Finding(listing.keys.prefix, meaning, is_damage=False))
+            self._record(Finding(listing.keys.prefix, meaning, is_damage=False))
             return
         key = listing.keys.key(name)
         try:
             manifest = await read_topic_manifest(self._store, listing.keys, name)
         except FormatError as error:
-            self._say(Finding(key, f"damaged topic manifest, the topic's configuration is lost: {error}"))
+            self._record(Finding(key, f"damaged topic manifest, the topic's configuration is lost: {error}"))
             return
         except NoSuchObject:
             return  # a newer one has replaced it since it was listed
         if manifest.deleted_at_ms is not None:
-            self._say(Finding(key, "the topic is deleted; its objects are to be swept", is_damage=False))
+            self._record(Finding(key, "the topic is deleted; its objects are to be swept", is_damage=False))
         elif listing.partitions and max(listing.partitions) >= manifest.partitions:
             meaning = (
                 f"says {manifest.partitions} partitions, and partition {max(listing.partitions)} has objects"
             )
-            self._say(Finding(key, meaning, is_damage=False))
+            self._record(Finding(key, meaning, is_damage=False))
 
     # -- partitions ----------------------------------------------------------------------------------------------------
 
     async def _check_partition(self, listing: PartitionListing) -> None:
         self.totals.partitions += 1
         name = listing.manifest
-        looked = _Looked()
+        result = _CheckResult()
         for _ in range(_ATTEMPTS):
             if name is None:
                 break
-            looked = await self._look(listing.keys, name)
-            newer = await newest_manifest(self._store, listing.keys) if looked.findings else None
+            result = await self._check_manifest(listing.keys, name)
+            newer = await newest_manifest(self._store, listing.keys) if result.findings else None
             if newer is None or newer <= name:
                 break
             name = newer
         self.totals.manifests += name is not None
-        self.totals.pages += looked.pages
-        self.totals.segments += looked.segments
-        for finding in looked.findings:
-            self._say(finding)
+        self.totals.pages += result.pages
+        self.totals.segments += result.segments
+        for finding in result.findings:
+            self._record(finding)
         await self._check_offsets(listing)
-        if not any(finding.is_damage for finding in looked.findings):
-            self._report_unreferenced(listing, looked.referenced)
+        if not any(finding.is_damage for finding in result.findings):
+            self._report_unreferenced(listing, result.referenced)
 
-    async def _look(self, keys: PartitionKeys, name: ManifestName) -> _Looked:
-        looked = _Looked()
+    async def _check_manifest(self, keys: PartitionKeys, name: ManifestName) -> _CheckResult:
+        result = _CheckResult()
         key = keys.key(name)
         try:
             manifest = await read_manifest(self._store, keys, name)
         except FormatError as error:
-            looked.damage(
+            result.damage(
                 key, f"damaged manifest, nothing says what the partition has in the bucket: {error}"
             )
         except NoSuchObject:
-            looked.damage(key, "the manifest was listed and is gone")
+            result.damage(key, "the manifest was listed and is gone")
         else:
-            await self._follow(keys, manifest, looked)
-        return looked
+            await self._follow(keys, manifest, result)
+        return result
 
-    async def _follow(self, keys: PartitionKeys, manifest: Manifest, looked: _Looked) -> None:
+    async def _follow(self, keys: PartitionKeys, manifest: Manifest, result: _CheckResult) -> None:
         async def check(entry: Entry) -> None:
             async with self._objects:
-                await self._check_entry(keys, entry, looked)
+                await self._check_entry(keys, entry, result)
 
-        await for_each(self._entries(keys, manifest, looked), check, at_once=self._at_once)
-        looked.findings.sort()
+        await for_each(self._entries(keys, manifest, result), check, at_once=self._at_once)
+        result.findings.sort()
 
     async def _entries(
-        self, keys: PartitionKeys, manifest: Manifest, looked: _Looked
+        self, keys: PartitionKeys, manifest: Manifest, result: _CheckResult
     ) -> AsyncIterator[Entry]:
         for part in manifest.parts:
-            looked.referenced.add(part.name)
+            result.referenced.add(part.name)
             if isinstance(part, Entry):
                 yield part
                 continue
-            for entry in await self._page(keys, part, looked):
-                looked.referenced.add(entry.name)
+            for entry in await self._page(keys, part, result):
+                result.referenced.add(entry.name)
                 yield entry
 
-    async def _page(self, keys: PartitionKeys, page: PageRef, looked: _Looked) -> tuple[Entry, ...]:
-        looked.pages += 1
+    async def _page(self, keys: PartitionKeys, page: PageRef, result: _CheckResult) -> tuple[Entry, ...]:
+        result.pages += 1
         lost = f"which segments hold offsets {page.start_offset} to {page.end_offset - 1} is lost"
         try:
             return await read_page(self._store, keys, page)
         except FormatError as error:
-            looked.damage(page.key(keys), f"damaged page, {lost}: {error}")
+            result.damage(page.key(keys), f"damaged page, {lost}: {error}")
         except NoSuchObject:
-            looked.damage(page.key(keys), f"missing page, {lost}")
+            result.damage(page.key(keys), f"missing page, {lost}")
         return ()
 
-    async def _check_entry(self, keys: PartitionKeys, entry: Entry, looked: _Looked) -> None:
-        looked.segments += 1
+    async def _check_entry(self, keys: PartitionKeys, entry: Entry, result: _CheckResult) -> None:
+        result.segments += 1
         lost = f"offsets {entry.start_offset} to {entry.end_offset - 1} cannot be read"
         try:
             if self._log_check is None:
@@ -219,9 +219,9 @@ class Verifier:
             else:
                 self.totals.bytes_read += await check_deeply(self._store, keys, entry, self._log_check)
         except FormatError as error:
-            looked.damage(entry.key(keys), f"damaged segment, {lost}, or not all of them: {error}")
+            result.damage(entry.key(keys), f"damaged segment, {lost}, or not all of them: {error}")
         except NoSuchObject:
-            looked.damage(entry.key(keys), f"missing segment, {lost}")
+            result.damage(entry.key(keys), f"missing segment, {lost}")
 
     async def _check_offsets(self, listing: PartitionListing) -> None:
         for name in listing.sizes:
@@ -232,7 +232,7 @@ class Verifier:
                 await read_offsets(self._store, listing.keys, name)
             except FormatError as error:
                 meaning = f"damaged snapshot of group offsets{'' if is_newest else ', superseded'}: {error}"
-                self._say(Finding(listing.keys.key(name), meaning, is_damage=is_newest))
+                self._record(Finding(listing.keys.key(name), meaning, is_damage=is_newest))
             except NoSuchObject:
                 continue  # newer ones replace older ones
             else:
@@ -243,7 +243,7 @@ class Verifier:
             if isinstance(name, SegmentName | PageName) and name not in referenced:
                 self.totals.unreferenced += 1
                 meaning = f"unreferenced, of leader epoch {name.leader_epoch}: not published yet, or to be collected"
-                self._say(Finding(listing.keys.key(name), meaning, is_damage=False))
+                self._record(Finding(listing.keys.key(name), meaning, is_damage=False))
 
 
 READ_BYTES = 4 << 20
@@ -291,7 +291,7 @@ def contradictions(entry: Entry, keys: PartitionKeys, footer: Footer) -> Iterato
 async def check_segment(store: ObjectStore, keys: PartitionKeys, entry: Entry, *, key: str = "") -> None:
     """Compare an object's size and footer with its entry. `key` overrides the entry's key.
 
-    Raises FormatError, NoSuchObject, Refused, Unavailable.
+    Raises FormatError, NoSuchObject, Rejected, Unavailable.
     """
     key = key or entry.key(keys)
     start = max(entry.object_bytes - FOOTER_BYTES, 0)
@@ -306,7 +306,7 @@ async def check_deeply(
 ) -> int:
     """Read a whole object, verify it against its entry and its checksums, and return the number of bytes read.
 
-    Raises FormatError, NoSuchObject, Refused, Unavailable.
+    Raises FormatError, NoSuchObject, Rejected, Unavailable.
     """
     key = key or entry.key(keys)
     data = await store.get(key, entry.log_bytes, entry.object_bytes + 1)

@@ -2,7 +2,7 @@
 
 Traffic is encrypted by `peer_tls`. A broker needs both the token and a certificate that is announced in its Lease.
 
-A changed token file takes effect within seconds. The previous token stays valid for `FORMER_TOKEN_S`, so replication
+A changed token file takes effect within seconds. The old token is valid for `PREVIOUS_TOKEN_VALIDITY_S`, so replication
 continues while the new token reaches every broker. Sessions expire after `SESSION_MS` and reauthenticate on the same
 connection, which eventually locks out a peer that has only the old token.
 
@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from weakref import WeakSet
 
-from strandline_broker.authentication.peer_tls import PeerTls, load_or_make_key
+from strandline_broker.authentication.peer_tls import PeerTls, load_or_create_key
 from strandline_broker.cluster.model import LEASE
 from strandline_broker.net.metrics import CloseReason
 from strandline_broker.net.peers import SocketPeers
@@ -46,13 +46,13 @@ MIN_TOKEN_CHARACTERS: Final = 32
 """128 bits for a hexadecimal token, and long enough to rule out a typed password."""
 MAX_TOKEN_CHARACTERS: Final = 1024
 TOKEN_CHECK_INTERVAL_S = 2.0
-FORMER_TOKEN_S: Final = 600.0
+PREVIOUS_TOKEN_VALIDITY_S: Final = 600.0
 SESSION_MS: Final = 600_000
 _CONNECT_TIMEOUT_S = 10.0
 # Added to the leader's maximum wait for records. Corresponds to Kafka's replica.socket.timeout.ms.
-_ANSWER_TIMEOUT_S = 30.0
+_RESPONSE_TIMEOUT_S = 30.0
 # A response for the maximum number of partitions takes 8 MB even without records.
-_ANSWER_OVERHEAD_BYTES = 16 * 1024 * 1024
+_RESPONSE_OVERHEAD_BYTES = 16 * 1024 * 1024
 _SALT_BYTES = 16
 _SECRET_BYTES = 32
 _MAX_FILE_BYTES = 2 * MAX_TOKEN_CHARACTERS
@@ -144,10 +144,10 @@ class InterBroker:
             rng=self._rng,
             executor=self._executor,
             connect_timeout_s=_CONNECT_TIMEOUT_S,
-            request_timeout_s=_ANSWER_TIMEOUT_S + config.replica_fetch_wait_max_ms / 1000,
+            request_timeout_s=_RESPONSE_TIMEOUT_S + config.replica_fetch_wait_max_ms / 1000,
             max_response_bytes=config.replica_fetch_response_max_bytes
             + largest_batch_bytes
-            + _ANSWER_OVERHEAD_BYTES,
+            + _RESPONSE_OVERHEAD_BYTES,
             tls=self.tls,
         )
 
@@ -155,14 +155,14 @@ class InterBroker:
         """Reload the token file if it changed."""
         former = self._token_file.current
         if await asyncio.get_running_loop().run_in_executor(self._executor, self._token_file.check):
-            self._former = (former, self._clock.monotonic() + FORMER_TOKEN_S)
+            self._former = (former, self._clock.monotonic() + PREVIOUS_TOKEN_VALIDITY_S)
 
-    async def end_plain(self) -> None:
+    async def close_plaintext_connections(self) -> None:
         """Close plaintext connections once all brokers use TLS. The peers then reconnect with TLS."""
         if self._plain and self.tls is not None and not self.tls.accepts_plain:
             logger.info("all brokers encrypt now: %d connections begin anew", len(self._plain))
             for connection in list(self._plain):
-                connection.drain(_ANSWER_TIMEOUT_S, CloseReason.PLAIN_ON_TLS, "all brokers encrypt now")
+                connection.drain(_RESPONSE_TIMEOUT_S, CloseReason.PLAIN_ON_TLS, "all brokers encrypt now")
             self._plain.clear()
 
     def _tokens(self) -> tuple[str, ...]:
@@ -214,20 +214,20 @@ async def open_inter_broker(
     tls = None
     if config.inter_broker_encryption:
         pem = await asyncio.get_running_loop().run_in_executor(
-            executor, load_or_make_key, config.data_dir, config.broker_id
+            executor, load_or_create_key, config.data_dir, config.broker_id
         )
         tls = PeerTls(pem, config.broker_id, view, tasks)
-    made = await InterBroker.open(config, clock=clock, rng=rng, executor=executor, tls=tls)
-    tasks.every(TOKEN_CHECK_INTERVAL_S, made.check_token)
+    inter_broker = await InterBroker.open(config, clock=clock, rng=rng, executor=executor, tls=tls)
+    tasks.every(TOKEN_CHECK_INTERVAL_S, inter_broker.check_token)
     if tls is not None:
-        tasks.every(TOKEN_CHECK_INTERVAL_S, made.end_plain)
-    return made
+        tasks.every(TOKEN_CHECK_INTERVAL_S, inter_broker.close_plaintext_connections)
+    return inter_broker
 
 
 def warn_once_others_appear(view: ClusterView) -> None:
     """Warn, once another broker joins, that this broker cannot replicate without an inter-broker listener."""
 
-    def look(change: Change) -> None:
+    def on_change(change: Change) -> None:
         if change.kind == LEASE and len(view.leases) > 1:
             stop()
             logger.warning(
@@ -235,7 +235,7 @@ def warn_once_others_appear(view: ClusterView) -> None:
                 "inter_broker_listener_name and inter_broker_token_file to replicate"
             )
 
-    stop = view.on_change(look)
+    stop = view.on_change(on_change)
 
 
 class TokenError(ValueError):
@@ -265,7 +265,7 @@ class TokenFile:
         """Read the file. Raises OSError with a user-facing message."""
         self._path = Path(path)
         try:
-            self._signature: _Signature | None = self._look()
+            self._signature: _Signature | None = self._stat()
             self.current = self._read()
         except (OSError, TokenError) as error:
             raise OSError(f"inter_broker_token_file: {path}: {_text(error)}") from None
@@ -277,7 +277,7 @@ class TokenFile:
         """
         signature: _Signature | None = None
         try:
-            signature = self._look()
+            signature = self._stat()
             if signature == self._signature:
                 return False
             token = self._read()
@@ -297,7 +297,7 @@ class TokenFile:
         logger.info("%s has a new token between brokers; new connections use it", self._path)
         return True
 
-    def _look(self) -> _Signature:
+    def _stat(self) -> _Signature:
         status = os.stat(self._path)  # noqa: PTH116 - follows Kubernetes' symlinks
         return status.st_mtime_ns, status.st_ino, status.st_size
 

@@ -63,7 +63,7 @@ class PeerTls:
     """A broker's TLS contexts for its peers. It is the `TlsSource` of the inter-broker listener."""
 
     def __init__(self, pem: bytes, own_id: int, view: ClusterView, tasks: Tasks) -> None:
-        """`pem` is the result of `load_or_make_key`. Raises ssl.SSLError, ValueError."""
+        """`pem` is the result of `load_or_create_key`. Raises ssl.SSLError, ValueError."""
         self._pem = pem
         self._own_id = own_id
         self._view = view
@@ -153,7 +153,7 @@ def _file_in_memory() -> int:
     return descriptor
 
 
-def load_or_make_key(data_dir: str, broker_id: int) -> bytes:
+def load_or_create_key(data_dir: str, broker_id: int) -> bytes:
     """Return this volume's key and certificate in PEM, and generate them if the file is missing or invalid.
 
     Blocks. Raises OSError with a user-facing message if the file cannot be read or written.

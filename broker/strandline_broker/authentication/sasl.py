@@ -54,7 +54,7 @@ LOOK_INTERVAL_S: Final = 30.0
 """Interval at which the cluster's users are reloaded even without a change notification."""
 _RETRY_S: Final = 2.0
 # How long startup waits for the cluster store before it falls back to the copy mounted in the pod.
-_FIRST_LOOK_S: Final = 2.0
+_STARTUP_TIMEOUT_S: Final = 2.0
 
 
 class SaslService:
@@ -200,10 +200,10 @@ class KnownUsers:
     async def begin(self) -> None:
         """Load the cluster's users from the store, or else from the backup."""
         with contextlib.suppress(Unavailable, TimeoutError):
-            async with asyncio.timeout(_FIRST_LOOK_S):
+            async with asyncio.timeout(_STARTUP_TIMEOUT_S):
                 await self._read_cluster()
         if self._data is None and self._backup is not None:
-            await self._take_up(await asyncio.to_thread(_read_folder, self._backup))
+            await self._load(await asyncio.to_thread(_read_directory, self._backup))
             logger.warning(
                 "the cluster's users are those of %s until the cluster store answers", self._backup
             )
@@ -215,17 +215,17 @@ class KnownUsers:
 
     async def follow_cluster(self) -> None:
         """Reload the cluster's users on each change notification, and periodically."""
-        away = False
+        unavailable = False
         while True:
             version = self._version()
             wait_s = LOOK_INTERVAL_S
             try:
                 await self._read_cluster()
-                away = False
+                unavailable = False
             except Unavailable as error:
-                if not away:
+                if not unavailable:
                     logger.warning("the cluster's users stay as they were, they cannot be read: %s", error)
-                away, wait_s = True, _RETRY_S
+                unavailable, wait_s = True, _RETRY_S
             await self._wait_for_change(version, wait_s)
 
     async def _wait_for_change(self, version: str, wait_s: float) -> None:
@@ -239,9 +239,9 @@ class KnownUsers:
     async def _read_cluster(self) -> None:
         data = await read_credentials(self._store, self._view.cluster_name)
         if data != self._data:
-            await self._take_up(data)
+            await self._load(data)
 
-    async def _take_up(self, data: Mapping[str, str]) -> None:
+    async def _load(self, data: Mapping[str, str]) -> None:
         self._of_cluster, problems = await asyncio.to_thread(_users_in, data, self._spare_secret)
         for problem in problems:
             logger.error("one of the cluster's users cannot log in: %s", problem)
@@ -265,10 +265,10 @@ def _users_in(data: Mapping[str, str], spare_secret: bytes) -> tuple[Users, list
     return stored_users(((entry.name, entry.credentials) for _, entry in entries), secret)
 
 
-def _read_folder(folder: Path) -> dict[str, str]:
+def _read_directory(directory: Path) -> dict[str, str]:
     """Return the `data` of a mounted Secret, or an empty dict if it cannot be read."""
     try:
-        files = [file for file in folder.iterdir() if not file.name.startswith(".") and file.is_file()]
+        files = [file for file in directory.iterdir() if not file.name.startswith(".") and file.is_file()]
         return {file.name: base64.b64encode(file.read_bytes()).decode() for file in files}
     except OSError as error:
         logger.error("the cluster's users cannot be read: %s", error)
@@ -282,7 +282,7 @@ class UsersFile:
         """Read the file. Raises OSError, or UsersError with a user-facing message."""
         self._path = Path(path)
         self._spare_secret = rng.randbytes(SECRET_BYTES)
-        self._signature: _Signature | None = self._look()
+        self._signature: _Signature | None = self._stat()
         document = self._read()
         if "users" not in document:
             logger.warning("%s holds no users: nobody can log in until it does", path)
@@ -295,7 +295,7 @@ class UsersFile:
         """
         signature: _Signature | None = None
         try:
-            signature = self._look()
+            signature = self._stat()
             if signature == self._signature:
                 return False
             document = self._read()
@@ -313,7 +313,7 @@ class UsersFile:
         logger.info("%s has changed: %d users", self._path, len(self.current))
         return True
 
-    def _look(self) -> _Signature:
+    def _stat(self) -> _Signature:
         status = os.stat(self._path)  # noqa: PTH116 - follows Kubernetes' symlinks
         return status.st_mtime_ns, status.st_ino, status.st_size
 

@@ -34,7 +34,7 @@ DISCOVERY: Final = "/.well-known/openid-configuration"
 KUBERNETES_KEYS: Final = "/openid/v1/jwks"
 _REFRESH_S: Final = 600.0
 _TIMEOUT_S: Final = 5.0
-_MAX_ANSWER_BYTES: Final = 1 << 20
+_MAX_RESPONSE_BYTES: Final = 1 << 20
 # The API server rejects `application/json` for its key set.
 _ACCEPT: Final = {"Accept": "application/jwk-set+json, application/json;q=0.9, */*;q=0.1"}
 
@@ -75,7 +75,7 @@ class TokenIssuer:
         self._file = KEYS_FILE
         self._disk = LocalDisk(directory)
         self._monotonic = monotonic
-        self._asked_at = float("-inf")
+        self._fetched_at = float("-inf")
         self._key_is_missing = False
         self._known: dict[str, Any] = {}
         self.verifier: Verifier | None = None
@@ -96,11 +96,11 @@ class TokenIssuer:
     async def refresh(self) -> None:
         """Fetch the keys if a refresh is due. A failure is logged, and the current keys are kept."""
         now = self._monotonic()
-        if now - self._asked_at < _REFRESH_S and self.verifier is not None and not self._key_is_missing:
+        if now - self._fetched_at < _REFRESH_S and self.verifier is not None and not self._key_is_missing:
             return
-        self._asked_at, self._key_is_missing = now, False
+        self._fetched_at, self._key_is_missing = now, False
         try:
-            found = await self._ask()
+            found = await self._fetch()
             self._use(found)
         except (TokenIssuerError, ValueError) as error:
             until = (
@@ -130,15 +130,15 @@ class TokenIssuer:
                 self._settings.audience,
                 keys,
                 name_claim=self._settings.name_claim,
-                key_is_missing=self._ask_soon,
+                key_is_missing=self._request_refresh,
                 objection=self._objection,
             )
         self.verifier.keys = keys
 
-    def _ask_soon(self) -> None:
+    def _request_refresh(self) -> None:
         self._key_is_missing = True
 
-    async def _ask(self) -> dict[str, Any]:
+    async def _fetch(self) -> dict[str, Any]:
         """Return the issuer's name and keys. Raises TokenIssuerError."""
         settings = self._settings
         access = None
@@ -198,14 +198,14 @@ async def _get(
             headers["Authorization"] = f"Bearer {access.token.current()}"
     try:
         # Redirects are not followed, because they could leak the bearer token.
-        async with session.get(url, headers=headers, ssl=tls or True, allow_redirects=False) as answer:
-            if answer.status != 200:
-                raise TokenIssuerError(f"{url} answers {answer.status}")
+        async with session.get(url, headers=headers, ssl=tls or True, allow_redirects=False) as response:
+            if response.status != 200:
+                raise TokenIssuerError(f"{url} answers {response.status}")
             data = bytearray()
-            async for piece in answer.content.iter_chunked(_MAX_ANSWER_BYTES):
+            async for piece in response.content.iter_chunked(_MAX_RESPONSE_BYTES):
                 data += piece
-                if len(data) > _MAX_ANSWER_BYTES:
-                    raise TokenIssuerError(f"{url} answers more than {_MAX_ANSWER_BYTES} bytes")
+                if len(data) > _MAX_RESPONSE_BYTES:
+                    raise TokenIssuerError(f"{url} answers more than {_MAX_RESPONSE_BYTES} bytes")
             return _object(url, data)
     except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:
         raise TokenIssuerError(f"{url}: {error or type(error).__name__}") from None
@@ -214,7 +214,7 @@ async def _get(
 def _read(url: str) -> bytes:
     try:
         with Path(url2pathname(urlsplit(url).path)).open("rb") as file:
-            return file.read(_MAX_ANSWER_BYTES)
+            return file.read(_MAX_RESPONSE_BYTES)
     except (OSError, ValueError) as error:
         raise TokenIssuerError(f"{url}: {error}") from None
 

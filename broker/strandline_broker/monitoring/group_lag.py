@@ -43,7 +43,7 @@ MAX_LAGS: Final = 10_000
 ANSWER_S: Final = 2.0
 """Timeout for querying a leader. After a timeout, its previous response is used."""
 _SLICE = 1_000  # committed offsets processed before yielding to the event loop, about a millisecond
-_ASKED_AT_ONCE = 1_000
+_PARTITIONS_PER_REQUEST = 1_000
 _VERSION = 7
 MAX_COUNTS: Final = 2_000
 """Committed offsets whose records are counted in one round. New and small lags come first, then the oldest counts."""
@@ -92,23 +92,23 @@ class GroupLags:
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
         # The last high watermarks that leaders reported for partitions without a local replica.
-        self._told: dict[_Partition, int] = {}
+        self._remote_ends: dict[_Partition, int] = {}
         self._counted: dict[_Position, _Counted] = {}
         self._round = 0
 
-    async def look(self) -> Lags:
+    async def compute(self) -> Lags:
         """Compute the current lags. A pair is omitted if the end offset of any of its partitions is unknown."""
-        await self._ask_leaders()
+        await self._fetch_remote_ends()
         await self._count()
         found: list[GroupLag] = []
-        looked_at = 0
+        processed = 0
         for group, topic, offsets in self._committed():
             lag = self._lag(topic, offsets)
             if lag is not None:
                 found.append(GroupLag(group, topic, lag))
-            looked_at += len(offsets)
-            if looked_at >= _SLICE:
-                looked_at = 0
+            processed += len(offsets)
+            if processed >= _SLICE:
+                processed = 0
                 await asyncio.sleep(0)
         # Use a thread, because there may be a hundred thousand pairs.
         shown = await asyncio.to_thread(heapq.nsmallest, MAX_LAGS, found, _most_behind)
@@ -142,14 +142,14 @@ class GroupLags:
     async def _count(self) -> None:
         """Have the leaders count the records after the committed offsets that are due."""
         ends: dict[_Position, int] = {}
-        looked_at = 0
+        processed = 0
         for _, topic, offsets in self._committed():
             ends.update(self._distances(topic, offsets))
             if len(ends) >= MAX_TRACKED:
                 break
-            looked_at += len(offsets)
-            if looked_at >= _SLICE:
-                looked_at = 0
+            processed += len(offsets)
+            if processed >= _SLICE:
+                processed = 0
                 await asyncio.sleep(0)
         self._round += 1
         by_leader: dict[int, list[_Position]] = defaultdict(list)
@@ -200,33 +200,33 @@ class GroupLags:
             end = partition.high_watermark if partition.is_leader else partition.leader_high_watermark
             if end >= 0:
                 return end
-        return self._told.get((topic, index), -1)
+        return self._remote_ends.get((topic, index), -1)
 
-    async def _ask_leaders(self) -> None:
+    async def _fetch_remote_ends(self) -> None:
         """Fetch the high watermarks of partitions without a local replica."""
         broker = self._broker
         if len(broker.view.leases) <= 1:
             return
         wanted: dict[int, set[_Partition]] = defaultdict(set)
-        looked_at = 0
+        processed = 0
         for _, topic, offsets in self._committed():
             for index in offsets:
                 state = broker.view.partition(topic, index)
                 if state is not None and broker.replicas.find(topic, index) is None and state.leader >= 0:
                     wanted[state.leader].add((topic, index))
-            looked_at += len(offsets)
-            if looked_at >= _SLICE:
-                looked_at = 0
+            processed += len(offsets)
+            if processed >= _SLICE:
+                processed = 0
                 await asyncio.sleep(0)
         asked = set().union(*wanted.values())
-        self._told = {key: end for key, end in self._told.items() if key in asked}
-        await asyncio.gather(*(self._ask(leader, sorted(some)) for leader, some in wanted.items()))
+        self._remote_ends = {key: end for key, end in self._remote_ends.items() if key in asked}
+        await asyncio.gather(*(self._fetch_ends(leader, sorted(some)) for leader, some in wanted.items()))
 
-    async def _ask(self, leader: int, wanted: list[_Partition]) -> None:
-        rows = await self._list_offsets(leader, [(*one, LATEST) for one in wanted], _ASKED_AT_ONCE)
+    async def _fetch_ends(self, leader: int, wanted: list[_Partition]) -> None:
+        rows = await self._list_offsets(leader, [(*one, LATEST) for one in wanted], _PARTITIONS_PER_REQUEST)
         for partition, row in zip(wanted, rows, strict=False):
             if row.error_code is ErrorCode.NONE:
-                self._told[partition] = row.offset
+                self._remote_ends[partition] = row.offset
 
     async def _list_offsets(self, leader: int, wanted: list[tuple[str, int, int]], at_once: int) -> list[Any]:
         """Return the response rows for (topic, partition, timestamp), in order, as far as the leader responds in time."""

@@ -53,11 +53,11 @@ _SAMPLE_INTERVAL_S = 5.0
 _SLICE = 100
 _SHUTDOWN_S = 1.0
 _MAX_REASONS = 20
-_ANSWER_HEADERS: Final = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
+_RESPONSE_HEADERS: Final = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
 _PROMETHEUS_TEXT = "text/plain; version=0.0.4; charset=utf-8"
 
 
-class _Kept(Generic[_T]):
+class _Cached(Generic[_T]):
     """Caches one response. Concurrent callers share a single computation."""
 
     def __init__(
@@ -73,16 +73,16 @@ class _Kept(Generic[_T]):
         self._kept_s = kept_s
         self._rest_s = rest_s
         self._until = float("-inf")
-        self._answer: _T | None = None
-        self._making = asyncio.Lock()
+        self._value: _T | None = None
+        self._lock = asyncio.Lock()
 
     async def get(self) -> _T:
         """Return the cached response, and recompute it if it has expired."""
-        async with self._making:
-            if self._answer is None or self._now() >= self._until:
-                self._answer = await self._make()
+        async with self._lock:
+            if self._value is None or self._now() >= self._until:
+                self._value = await self._make()
                 self._until = self._now() + max(self._kept_s, self._rest_s())
-            return self._answer
+            return self._value
 
 
 class HttpServer:
@@ -98,18 +98,18 @@ class HttpServer:
         # Connections that have not sent a request yet, with the time at which they were opened.
         self._silent: dict[web.RequestHandler, float] = {}
         now = broker.clock.monotonic
-        self._reasons = _Kept(self._find_reasons, now, kept_s)
-        self._lags = _Kept(group_lag.GroupLags(broker).look, now, group_lag.KEPT_S if kept_s else 0.0)
-        self._rendered = _Kept(self._render, now, kept_s)
-        self._rows = _Kept(self._report, now, kept_s)
+        self._reasons = _Cached(self._find_reasons, now, kept_s)
+        self._lags = _Cached(group_lag.GroupLags(broker).compute, now, group_lag.KEPT_S if kept_s else 0.0)
+        self._rendered = _Cached(self._render, now, kept_s)
+        self._rows = _Cached(self._report, now, kept_s)
         self._overview = Overview(broker, self._sampler, self._lags.get, _slices)
-        self._shares = _Kept(self._overview.share, now, kept_s)
-        self._overviews = _Kept(self._overview.whole, now, kept_s, lambda: self._overview.rest_s)
-        self._topics = _Kept(self._report_topics, now, kept_s)
+        self._shares = _Cached(self._overview.share, now, kept_s)
+        self._overviews = _Cached(self._overview.build, now, kept_s, lambda: self._overview.rest_s)
+        self._topics = _Cached(self._report_topics, now, kept_s)
 
     async def start(self, host: str, port: int) -> tuple[str, int]:
         """Listen (port 0: any free one) and return the address. Raises OSError."""
-        app = web.Application(client_max_size=64 * 1024, middlewares=[self._heard])
+        app = web.Application(client_max_size=64 * 1024, middlewares=[self._mark_active])
         app.router.add_get("/", self._page)
         app.router.add_get("/v1/overview", self._show_overview)
         app.router.add_get("/v1/topics/{name}", self._show_topic)
@@ -154,7 +154,7 @@ class HttpServer:
         return handler
 
     @web.middleware
-    async def _heard(self, request: web.Request, handler: _Handle) -> web.StreamResponse:
+    async def _mark_active(self, request: web.Request, handler: _Handle) -> web.StreamResponse:
         self._silent.pop(request.protocol, None)
         return await handler(request)
 
@@ -202,7 +202,7 @@ class HttpServer:
 
     async def _show_overview(self, request: web.Request) -> web.Response:
         found = await self._overviews.get()
-        headers = {**_ANSWER_HEADERS, "Vary": "Accept-Encoding", "ETag": f'"{found.tag}"'}
+        headers = {**_RESPONSE_HEADERS, "Vary": "Accept-Encoding", "ETag": f'"{found.tag}"'}
         if any(one.value == found.tag for one in request.if_none_match or ()):
             return web.Response(status=304, headers=headers)
         if "gzip" not in request.headers.get("Accept-Encoding", ""):
@@ -213,8 +213,8 @@ class HttpServer:
     async def _show_topic(self, request: web.Request) -> web.Response:
         body = self._overview.topic(request.match_info["name"])
         if body is None:
-            return web.Response(status=404, text="no such topic\n", headers=_ANSWER_HEADERS)
-        return web.Response(body=body, content_type="application/json", headers=_ANSWER_HEADERS)
+            return web.Response(status=404, text="no such topic\n", headers=_RESPONSE_HEADERS)
+        return web.Response(body=body, content_type="application/json", headers=_RESPONSE_HEADERS)
 
     async def _show_share(self, _: web.Request) -> web.Response:
         share = await self._shares.get()
@@ -251,7 +251,7 @@ class HttpServer:
         if self._broker.replicas.has_retired:
             return
         own = self._broker.own_ref
-        looked_at = 0
+        processed = 0
         for topic in tuple(self._broker.view.topics.values()):
             for index, state in topic.partitions():
                 wanted = own.broker_id in state.replicas and own.broker_id not in (
@@ -261,8 +261,8 @@ class HttpServer:
                 # An ISR entry with an earlier log generation does not count.
                 if wanted and own not in state.isr:
                     yield f"{topic.topic_name}-{index}: not in the in-sync replicas"
-                looked_at += 1
-                if not looked_at % _SLICE:
+                processed += 1
+                if not processed % _SLICE:
                     await asyncio.sleep(0)
 
     async def _show_metrics(self, _: web.Request) -> web.Response:

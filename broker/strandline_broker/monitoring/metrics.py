@@ -1011,9 +1011,9 @@ def _read(rows: Iterable[_Row[_Source]], source: _Source) -> list[_Reading]:
 def _tiers(tiering: Tiering) -> dict[str, TopicTier]:
     topics: dict[str, TopicTier] = {}
     for archiver in tiering:
-        figures = tiering.figures(archiver.partition)
-        if figures is not None:
-            topics.setdefault(archiver.partition.topic, TopicTier()).add(figures)
+        stats = tiering.stats(archiver.partition)
+        if stats is not None:
+            topics.setdefault(archiver.partition.topic, TopicTier()).add(stats)
     return topics
 
 

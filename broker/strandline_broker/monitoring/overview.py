@@ -232,10 +232,10 @@ class Overview:
                 row[0] += partition.log.size_bytes
                 row[3] += rates.bytes_in
                 row[4] += rates.bytes_out
-                figures = broker.tiering.figures(partition) if broker.tiering is not None else None
-                if figures is not None and figures.remote_end >= 0:
-                    row[1] += figures.remote_bytes
-                    row[2] += figures.unprotected_bytes
+                stats = broker.tiering.stats(partition) if broker.tiering is not None else None
+                if stats is not None and stats.remote_end >= 0:
+                    row[1] += stats.remote_bytes
+                    row[2] += stats.unprotected_bytes
         pressure = broker.disk_watch.pressure
         return Share(
             (pressure.total_bytes, pressure.free_bytes),
@@ -244,7 +244,7 @@ class Overview:
             lags.left_out + max(0, len(lags.shown) - MAX_LAGS),
         )
 
-    async def whole(self) -> Encoded:
+    async def build(self) -> Encoded:
         """Return a new overview."""
         broker = self._broker
         leases = [lease for lease in broker.view.leases.values() if lease.held]
@@ -253,11 +253,11 @@ class Overview:
         began = broker.clock.monotonic()
         own_share = await self.share()
         asked = broker.clock.monotonic()
-        answers = await asyncio.gather(*map(self._ask, others))
+        responses = await asyncio.gather(*map(self._fetch_share, others))
         answered = broker.clock.monotonic()
-        told = {lease.broker_id: share for lease, share in zip(others, answers, strict=True) if share}
+        told = {lease.broker_id: share for lease, share in zip(others, responses, strict=True) if share}
         shares: dict[int, Share] = {own: own_share, **told}
-        await self._look_at_objects()
+        await self._refresh_objects()
         if self._layout.version != broker.view.version:
             self._layout = await self._lay_out()
         # Use a thread, because encoding thousands of topics would block the event loop.
@@ -265,7 +265,7 @@ class Overview:
         self.rest_s = REST * (broker.clock.monotonic() - answered + asked - began)
         return encoded
 
-    async def _ask(self, lease: BrokerLease) -> Share | None:
+    async def _fetch_share(self, lease: BrokerLease) -> Share | None:
         """Fetch another broker's share, or return None on failure.
 
         The address comes from its Lease, which brokers already trust for replication.
@@ -280,11 +280,11 @@ class Overview:
         url = f"http://{host}:{endpoint.port}/v1/share"
         try:
             timeout = aiohttp.ClientTimeout(total=SILENT_S if lease.broker_id in self._silent else ANSWER_S)
-            async with self._session.get(url, allow_redirects=False, timeout=timeout) as answer:
-                if answer.status != 200:
-                    raise ValueError(f"status {answer.status}")
+            async with self._session.get(url, allow_redirects=False, timeout=timeout) as response:
+                if response.status != 200:
+                    raise ValueError(f"status {response.status}")
                 body = bytearray()
-                async for piece in answer.content.iter_chunked(_PIECE_BYTES):
+                async for piece in response.content.iter_chunked(_PIECE_BYTES):
                     body += piece
                     if len(body) > MAX_SHARE_BYTES:
                         raise ValueError("the answer is too long")
@@ -316,7 +316,7 @@ class Overview:
             {"name": name, "config": found.config, "partitions": rows, "partitionsLeftOut": left_out}
         )
 
-    async def _look_at_objects(self) -> None:
+    async def _refresh_objects(self) -> None:
         """Refresh the Topics' conditions and the active Rebalances, if that is due."""
         clock = self._broker.clock
         began = clock.monotonic()
@@ -331,7 +331,7 @@ class Overview:
                 found += problems(f"Topic {name}", obj.get("status") or {})
             self._conditions = found
         if rebalances is not None:
-            self._rebalances = list(_at_work(rebalances))
+            self._rebalances = list(_active_rebalances(rebalances))
         ended = clock.monotonic()
         self._conditions_until = ended + max(CONDITIONS_S, _CONDITIONS_REST * (ended - began))
 
@@ -350,7 +350,7 @@ class Overview:
     async def _lay_out(self) -> _Layout:
         view = self._broker.view
         made = _Layout(view.version)
-        looked_at = 0
+        processed = 0
         for name, topic in sorted(view.topics.items()):
             leaders, short = [], []
             for index, state in topic.partitions():
@@ -376,9 +376,9 @@ class Overview:
                             }
                         )
             made.topics.append({"name": name, "leaders": leaders, "short": short})
-            looked_at += len(leaders)
-            if looked_at >= _SLICE:
-                looked_at = 0
+            processed += len(leaders)
+            if processed >= _SLICE:
+                processed = 0
                 await asyncio.sleep(0)
         return made
 
@@ -461,7 +461,7 @@ class Overview:
         }
 
 
-def _at_work(objects: Iterable[Object]) -> Iterator[Rebalance]:
+def _active_rebalances(objects: Iterable[Object]) -> Iterator[Rebalance]:
     """Yield the Rebalances that move partitions, or are about to, the newest first."""
     for obj in sorted(objects, key=lambda obj: str(obj["metadata"].get("creationTimestamp")), reverse=True):
         try:

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from strandline_broker.replica.transaction_watch import HangingTransaction
     from strandline_broker.server.disk_health import DiskHealth
     from strandline_broker.server.disk_space import DiskSpace
-    from strandline_broker.tiering.bucket import TierFigures, Tiering, TierTrouble
+    from strandline_broker.tiering.bucket import Tiering, TierProblem, TierStats
 
 _UNKNOWN = -1
 MAX_TOPIC_TROUBLES = 5
@@ -173,7 +173,7 @@ def _tier(partition: Partition, tiering: Tiering | None) -> dict[str, Any]:
         "localLogStartOffset": partition.local_log_start_offset,
         "tieredThrough": partition.tier.tiered_through,
     }
-    figures = tiering.figures(partition) if tiering is not None else None
+    figures = tiering.stats(partition) if tiering is not None else None
     if figures is not None:
         shown["tier"] = {
             "state": figures.phase,
@@ -211,9 +211,9 @@ class TopicTier:
     not_loaded: int = 0
     stuck: int = 0
     lost: int = 0
-    troubles: list[TierTrouble] = field(default_factory=list)
+    troubles: list[TierProblem] = field(default_factory=list)
 
-    def add(self, figures: TierFigures) -> None:
+    def add(self, figures: TierStats) -> None:
         """Count a partition."""
         self.stuck += figures.phase == ArchiverPhase.STUCK.value
         self.lost += bool(figures.troubles) and figures.phase != ArchiverPhase.STUCK.value
@@ -280,7 +280,7 @@ class TierReport:
             if partition.tier is None or self._tiering is None:
                 count, size = self._untiered.get(key, (0, 0))
                 self._untiered[key] = count + 1, size + partition.log.size_bytes
-            elif (figures := self._tiering.figures(partition)) is not None:
+            elif (figures := self._tiering.stats(partition)) is not None:
                 self._tiered.setdefault(key, TopicTier()).add(figures)
 
     def body(self) -> dict[str, Any]:

@@ -83,9 +83,9 @@ LONGEST_RETRY_S = 30.0
 MAX_LOGGED_LOSSES = 3
 LOSSES_INTERVAL_S = 30.0
 """Minimum interval between listings that search for lost objects."""
-LOSSES_AGAIN_S = 300.0
+LOSSES_RECHECK_S = 300.0
 """Additional delay before checking whether lost objects have been restored."""
-NEWCOMERS_WAIT_S = 15.0
+NEW_REPLICA_WAIT_S = 15.0
 """Maximum time that a new replica waits for the upload of the active segment."""
 START_VALID_S = 30.0
 """How long a computed start offset for new replicas is reused."""
@@ -93,8 +93,8 @@ SEAL_FROM_BYTES = 1 << 20
 """A smaller active segment is replicated to a new replica instead of being rolled, to avoid tiny objects."""
 MAX_START_BYTES = 1 << 20
 """Maximum size of the producer state sent to a new replica. The replica reads a larger state from the bucket."""
-_LOOK_INTERVAL_S = 0.05
-_SAID_AGAIN = (LogChanged, RaiseLogStart, PageNeeded, ScrubDue)
+_POLL_INTERVAL_S = 0.05
+_DROPPABLE_EVENTS = (LogChanged, RaiseLogStart, PageNeeded, ScrubDue)
 """Events that may be dropped during a log reset, because they are generated again later."""
 
 
@@ -137,7 +137,7 @@ class Archiver:
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._backoffs: dict[type[Effect], Backoff] = {}
         # Events queued while the local log is being reset, because the protocol must not see the old log. Otherwise None.
-        self._held_back: list[Event] | None = None
+        self._queued_events: list[Event] | None = None
         self._seen: tuple[int, int, bool] = (-1, -1, False)
         self._closed = False
         self._is_preparing = False
@@ -150,7 +150,7 @@ class Archiver:
         """Number of failed effects, for metrics."""
         self.losses: tuple[Loss, ...] = ()
         """Records whose objects the manifest references but the bucket no longer has."""
-        self._look_for_losses_at = 0.0
+        self._next_loss_check_at = 0.0
         self.has_died = False
         """Whether an unexpected error lost an event that the protocol is waiting for.
 
@@ -196,7 +196,7 @@ class Archiver:
 
     # -- events --------------------------------------------------------------------------------------------------------
 
-    def look_at_log(self) -> None:
+    def poll_log(self) -> None:
         """Notify the protocol if the local log has changed. This is cheap enough to call frequently."""
         log = self.partition.log
         base = log.active.base_offset
@@ -204,24 +204,24 @@ class Archiver:
         seen = (base, min(self.partition.last_stable_offset, base), self.copies)
         if seen != self._seen and not log.failed:
             self._seen = seen
-            self.hear(LogChanged())
-        if self.losses and self._clock.monotonic() >= self._look_for_losses_at + LOSSES_AGAIN_S:
-            self._look_for_losses()
+            self.handle(LogChanged())
+        if self.losses and self._clock.monotonic() >= self._next_loss_check_at + LOSSES_RECHECK_S:
+            self._check_losses()
 
     def scrub(self) -> None:
         """Start a search for unreferenced objects."""
-        self.hear(ScrubDue())
+        self.handle(ScrubDue())
 
     def _raise_log_start(self) -> None:
-        self.hear(RaiseLogStart(self._tier.wanted_log_start))
+        self.handle(RaiseLogStart(self._tier.wanted_log_start))
 
-    def hear(self, event: Event) -> None:
+    def handle(self, event: Event) -> None:
         """Deliver an event to the protocol and execute the resulting effects."""
         if self._is_over:
             return
-        if self._held_back is not None:
-            if not isinstance(event, _SAID_AGAIN):
-                self._held_back.append(event)
+        if self._queued_events is not None:
+            if not isinstance(event, _DROPPABLE_EVENTS):
+                self._queued_events.append(event)
             return
         former = self.state.phase
         was_ready = former is ArchiverPhase.READY
@@ -229,9 +229,9 @@ class Archiver:
         self.state, effects = step(self.state, event, self._context())
         if self.state.phase is ArchiverPhase.READY and (not was_ready or self.state.published is not before):
             assert self.state.published is not None
-            self._read_by(self.state.published)
+            self._publish_to_readers(self.state.published)
         self._carry_out(effects)
-        self._ask_for_epoch(event)
+        self._request_epoch(event)
         if self._replaces_log:
             return
         # Repeat a log start request that the protocol ignored while it was still loading.
@@ -283,7 +283,7 @@ class Archiver:
         )
         partition.recovered()
 
-    def _ask_for_epoch(self, event: Event) -> None:
+    def _request_epoch(self, event: Event) -> None:
         """Request a higher leader epoch if this one can no longer write to the bucket.
 
         If another leader was elected, the cluster store rejects the request. If the bucket shows a higher epoch although
@@ -302,21 +302,21 @@ class Archiver:
 
     @property
     def _replaces_log(self) -> bool:
-        return self._held_back is not None
+        return self._queued_events is not None
 
     @property
     def _is_over(self) -> bool:
         """Whether the leadership has ended or the archiver was closed."""
         return self._closed or not self.is_of(self.partition)
 
-    def _read_by(self, manifest: Manifest) -> None:
+    def _publish_to_readers(self, manifest: Manifest) -> None:
         if self._remote is None:
             self._tier.remote = self._remote = self._reader.log_of(self.keys, manifest)
-            self._remote.on_gone = self._look_for_losses
+            self._remote.on_gone = self._check_losses
         else:
             self._remote.manifest = manifest
         if self.losses:
-            self._lost(above(self.losses, manifest.log_start))
+            self._set_losses(above(self.losses, manifest.log_start))
 
     def _context(self) -> Context:
         partition, log = self.partition, self.partition.log
@@ -349,12 +349,12 @@ class Archiver:
                 case Report(problem):
                     logger.error("%r: tiering: %s", self.partition, problem)
                 case ResetLocalLog():
-                    self._held_back = []
+                    self._queued_events = []
                     self._spawn(self._reset(effect))
                 case Upload():
                     self._spawn(self._upload(effect))
                 case _:
-                    self._spawn(self._ask_bucket(effect))
+                    self._spawn(self._run_bucket_effect(effect))
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
         task = self._loop.create_task(work)
@@ -380,7 +380,7 @@ class Archiver:
             logger.error("%r: its log start stays: %s", self.partition, error)
         self._tier.authorise(release.tiered_through, segment_key)
 
-    async def _ask_bucket(self, effect: Any) -> None:
+    async def _run_bucket_effect(self, effect: Any) -> None:
         manifest = self.state.published
         event = await self._bucket.carry_out(effect)
         if isinstance(event, Listed) and isinstance(effect, ListAll) and manifest is not None:
@@ -388,7 +388,7 @@ class Archiver:
         if isinstance(event, Deleted):
             for name in event.names:
                 self._reader.segments.forget(self.keys.key(name))
-        await self._answer(effect, event, self._bucket.last_failure)
+        await self._report_result(effect, event, self._bucket.last_failure)
 
     async def _upload(self, effect: Upload) -> None:
         event: Event
@@ -397,9 +397,9 @@ class Archiver:
             event = SegmentUploaded(await self._uploader.upload(self.partition, self.keys, effect))
         except (RemoteError, KafkaError) as error:
             event, failure = Failed(effect), error
-        await self._answer(effect, event, failure)
+        await self._report_result(effect, event, failure)
 
-    async def _answer(self, effect: Effect, event: Event, failure: Exception | None) -> None:
+    async def _report_result(self, effect: Effect, event: Event, failure: Exception | None) -> None:
         backoff = self._backoffs.get(type(effect))
         if isinstance(event, Failed):
             self.failures += 1
@@ -411,7 +411,7 @@ class Archiver:
             await asyncio.sleep(backoff.next_s())
         elif backoff is not None:
             del self._backoffs[type(effect)]
-        self.hear(event)
+        self.handle(event)
 
     # -- new replicas --------------------------------------------------------------------------------------------------
 
@@ -435,10 +435,10 @@ class Archiver:
         """
         try:
             sealed_end = self._seal()
-            until = self._clock.monotonic() + NEWCOMERS_WAIT_S
+            until = self._clock.monotonic() + NEW_REPLICA_WAIT_S
             while self._is_awaited(sealed_end) and self._clock.monotonic() < until:
-                await asyncio.sleep(_LOOK_INTERVAL_S)
-                self.look_at_log()
+                await asyncio.sleep(_POLL_INTERVAL_S)
+                self.poll_log()
             self._tier.start = await self._start_here()
         except (OSError, CorruptBatch, KafkaError) as error:
             logger.warning("%r: new replicas ask the bucket where to begin: %s", self.partition, error)
@@ -453,7 +453,7 @@ class Archiver:
         if self.copies and not self._backoffs and log.active.size >= SEAL_FROM_BYTES:
             log.roll(self._clock.now_ms())
             log.sync_soon()
-            self.look_at_log()
+            self.poll_log()
         return log.active.base_offset
 
     def _is_awaited(self, sealed_end: int) -> bool:
@@ -482,12 +482,12 @@ class Archiver:
 
     # -- lost objects --------------------------------------------------------------------------------------------------
 
-    def _look_for_losses(self) -> None:
+    def _check_losses(self) -> None:
         """Start a rate-limited search for lost objects, after a failed read or to see whether they were restored."""
         now = self._clock.monotonic()
-        if self._is_over or now < self._look_for_losses_at:
+        if self._is_over or now < self._next_loss_check_at:
             return
-        self._look_for_losses_at = now + LOSSES_INTERVAL_S
+        self._next_loss_check_at = now + LOSSES_INTERVAL_S
         self._spawn(self._list_losses())
 
     async def _list_losses(self) -> None:
@@ -500,10 +500,10 @@ class Archiver:
         """Find the objects that a manifest references but a later listing lacks, unless there is a successor."""
         if RULES.shows_successor(names, self.leader_epoch):
             return
-        there = frozenset(names)
+        present = frozenset(names)
         parts: list[Part] = []
         for part in manifest.parts:
-            if isinstance(part, PageRef) and part.name in there:
+            if isinstance(part, PageRef) and part.name in present:
                 try:
                     parts += await self._reader.page(part.key(self.keys), part)
                 except (ObjectStoreError, FormatError) as error:
@@ -516,9 +516,9 @@ class Archiver:
         # Ignore the parts that retention removed or unspilled in the meantime, because their deletion is legitimate.
         missing = {part.name for part in manifest.parts} - {part.name for part in published.parts}
         parts = [part for part in parts if part.name not in missing]
-        self._lost(above(losses_of(parts, there, self.keys), published.log_start))
+        self._set_losses(above(losses_of(parts, present, self.keys), published.log_start))
 
-    def _lost(self, losses: tuple[Loss, ...]) -> None:
+    def _set_losses(self, losses: tuple[Loss, ...]) -> None:
         """Publish the current losses to readers, and log any change."""
         assert self._remote is not None, "a manifest names it"
         former, self.losses = self.losses, losses
@@ -553,10 +553,10 @@ class Archiver:
                 logger.warning("%r: %s", self.partition, self.problem)
             await asyncio.sleep(backoff.next_s())
         self.problem = ""
-        held_back, self._held_back = self._held_back or [], None
-        for event in held_back:
-            self.hear(event)
-        self.hear(LogChanged())
+        queued, self._queued_events = self._queued_events or [], None
+        for event in queued:
+            self.handle(event)
+        self.handle(LogChanged())
         if self._tier.wanted_log_start:
             self._raise_log_start()
 
@@ -577,7 +577,7 @@ class SegmentUploader:
         self._store = store
         self.executor = executor
         self._new_id = new_id
-        self._turn = asyncio.Semaphore(max_uploads)
+        self._slots = asyncio.Semaphore(max_uploads)
         self._pace = Pace(bytes_per_second, clock)
         # For metrics.
         self.uploads = 0
@@ -589,7 +589,7 @@ class SegmentUploader:
 
         Raises RemoteUnavailable, KafkaError(KAFKA_STORAGE_ERROR) where the segment cannot be read.
         """
-        async with self._turn:
+        async with self._slots:
             self.under_way += 1
             try:
                 return await self._upload(partition, keys, effect)

@@ -64,20 +64,20 @@ KEEPER_INTERVAL_S = 1.0
 LAST_SNAPSHOTS_S = 3.0
 """How long shutdown waits for the final offset snapshots."""
 
-LOOK_INTERVAL_S = 0.5
+POLL_INTERVAL_S = 0.5
 PROBE_INTERVAL_S = 30.0
 RESTART_AFTER_S = 30.0
 """Minimum interval between restarts of a partition's archiver after unexpected errors."""
 RETENTION_EVERY = 10
 """Retention is applied once in this many polls."""
 UPLOADS_PER_PARTITION = 2
-MAX_TROUBLES = 5
+MAX_PROBLEMS = 5
 """Maximum number of problems reported per partition."""
 CACHE_DIRECTORY = "tier-cache"
 """Subdirectory of the data directory. It is emptied at startup."""
 
 
-class TierTrouble(NamedTuple):
+class TierProblem(NamedTuple):
     """Unreadable records [start_offset, end_offset) of a partition, which need an administrator's attention.
 
     `kind` is `Lost` if objects are missing from the bucket, or `Stuck` if the archiver has stopped and the bucket is not
@@ -101,7 +101,7 @@ class TierTrouble(NamedTuple):
         }
 
 
-class TierFigures(NamedTuple):
+class TierStats(NamedTuple):
     """The tiering status of one partition on its leader. Unknown values are -1."""
 
     phase: str
@@ -112,7 +112,7 @@ class TierFigures(NamedTuple):
     unprotected_bytes: int
     unprotected_age_ms: int
     problem: str
-    troubles: tuple[TierTrouble, ...] = ()
+    troubles: tuple[TierProblem, ...] = ()
 
 
 def unprotected_bytes(log: Log, end_offset: int) -> int:
@@ -202,7 +202,7 @@ class Tiering:
         self._scrub_at: dict[TopicIdPartition, float] = {}
         self._restart_at: dict[TopicIdPartition, float] = {}
         self._closing: dict[asyncio.Task[None], None] = {}
-        self._looks = 0
+        self._polls = 0
         self._cache_executor = threads.pool("tier-cache")
         self.reader = BucketReader(
             store, config.tiering_cache_memory_bytes, self._disk_cache(cache_directory)
@@ -355,12 +355,12 @@ class Tiering:
     async def run(self) -> None:
         """Poll the archivers until cancelled."""
         while True:
-            await asyncio.sleep(LOOK_INTERVAL_S)
-            self._looks += 1
+            await asyncio.sleep(POLL_INTERVAL_S)
+            self._polls += 1
             for key, archiver in list(self._archivers.items()):
                 try:
                     if not archiver.has_died:
-                        self._look(key, archiver)
+                        self._poll(key, archiver)
                     elif self._clock.monotonic() >= self._restart_at.get(key, 0.0):
                         self._restart(key, archiver)
                 except KafkaError as error:
@@ -378,15 +378,15 @@ class Tiering:
         if archiver.partition.leadership is not None:
             self._begin(key, archiver.partition)
 
-    def _look(self, key: TopicIdPartition, archiver: Archiver) -> None:
+    def _poll(self, key: TopicIdPartition, archiver: Archiver) -> None:
         partition = archiver.partition
         log = partition.log
         if log.failed or not partition.is_leader:
             return
         if archiver.copies and self._is_seal_due(archiver) and log.roll(self._clock.now_ms()):
             log.sync_soon()
-        archiver.look_at_log()
-        if self._looks % RETENTION_EVERY == 0:
+        archiver.poll_log()
+        if self._polls % RETENTION_EVERY == 0:
             self._apply_retention(archiver)
         now = self._clock.monotonic()
         if now >= self._scrub_at[key]:
@@ -426,7 +426,7 @@ class Tiering:
         if plan.log_start > manifest.log_start:
             tier.ask_log_start(plan.log_start)
         if plan.needs_page is not None:
-            archiver.hear(PageNeeded())
+            archiver.handle(PageNeeded())
 
     # -- group offsets -------------------------------------------------------------------------------------------------
 
@@ -448,7 +448,7 @@ class Tiering:
         """The number of seconds that `counts` covers."""
         return self._clock.monotonic() - self._started_at
 
-    def figures(self, partition: Partition) -> TierFigures | None:
+    def stats(self, partition: Partition) -> TierStats | None:
         """Return a partition's tiering status, or None if it is not tiered or this broker does not lead it."""
         archiver = self._archivers.get((UUID(bytes=partition.topic_id), partition.index))
         if archiver is None:
@@ -458,13 +458,13 @@ class Tiering:
         problem = state.problem or archiver.problem
         if state.phase is ArchiverPhase.STUCK:
             start = max(log.start_offset, partition.log_start_offset)
-            stuck = TierTrouble(partition.index, "Stuck", partition.log_start_offset, start, problem)
-            return TierFigures(state.phase.value, -1, -1, -1, -1, -1, -1, problem, (stuck,))
+            stuck = TierProblem(partition.index, "Stuck", partition.log_start_offset, start, problem)
+            return TierStats(state.phase.value, -1, -1, -1, -1, -1, -1, problem, (stuck,))
         age_ms = self._age_ms(log, _first_unprotected(archiver))
         if manifest is None:
-            return TierFigures(state.phase.value, -1, -1, -1, -1, -1, age_ms, problem)
+            return TierStats(state.phase.value, -1, -1, -1, -1, -1, age_ms, problem)
         waiting = unprotected_bytes(log, manifest.end_offset)
-        return TierFigures(
+        return TierStats(
             state.phase.value,
             manifest.size,
             manifest.object_bytes,
@@ -474,14 +474,14 @@ class Tiering:
             age_ms,
             problem,
             tuple(
-                TierTrouble(
+                TierProblem(
                     partition.index,
                     "Lost",
                     loss.start_offset,
                     loss.end_offset,
                     f"{loss.key}{f' and {loss.objects - 1} more' if loss.objects > 1 else ''} is gone",
                 )
-                for loss in archiver.losses[:MAX_TROUBLES]
+                for loss in archiver.losses[:MAX_PROBLEMS]
             ),
         )
 
@@ -530,8 +530,8 @@ class BucketKeeper:
     def start(self, tasks: Tasks) -> None:
         """Start the background work, which runs until `tasks` are cancelled."""
         tasks.keep(self.topics.run)
-        tasks.every(KEEPER_INTERVAL_S, self.snapshots.look)
-        tasks.every(KEEPER_INTERVAL_S, self.sweeper.look)
+        tasks.every(KEEPER_INTERVAL_S, self.snapshots.poll)
+        tasks.every(KEEPER_INTERVAL_S, self.sweeper.poll)
 
     async def before_stop(self) -> None:
         """Save the offsets of the groups that this broker coordinates. Call it before and after the hand-over."""

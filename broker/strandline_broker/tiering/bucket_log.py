@@ -178,7 +178,7 @@ class BucketLog:
             with self._errors(offset):
                 return await self._read(await self._entry(offset), offset, max_bytes)
 
-        return await self._by_the_newest(read)
+        return await self._retry_on_new_manifest(read)
 
     def _check_lost(self, offset: int) -> None:
         for loss in self.losses:
@@ -193,12 +193,12 @@ class BucketLog:
     def _readable_from(self) -> int:
         return readable_from(self.losses, self.manifest.log_start)
 
-    async def _by_the_newest(self, look: Callable[[], Awaitable[T]]) -> T:
+    async def _retry_on_new_manifest(self, lookup: Callable[[], Awaitable[T]]) -> T:
         """Run a lookup, and retry it if it fails because the manifest was replaced while it ran."""
         while True:
             manifest = self.manifest
             try:
-                return await look()
+                return await lookup()
             except (NotRemote, RemoteGone):
                 if self.manifest is manifest:
                     raise
@@ -221,7 +221,7 @@ class BucketLog:
 
     async def aborted_transactions(self, offset: int) -> list[AbortedTransaction]:
         """See `RemoteLog.aborted_transactions`."""
-        return await self._by_the_newest(lambda: self._aborted_transactions(offset))
+        return await self._retry_on_new_manifest(lambda: self._aborted_transactions(offset))
 
     async def _aborted_transactions(self, offset: int) -> list[AbortedTransaction]:
         with self._errors(offset):
@@ -269,7 +269,7 @@ class BucketLog:
 
     async def offset_for_timestamp(self, timestamp: int, end: int) -> OffsetAt | None:
         """See `RemoteLog.offset_for_timestamp`."""
-        return await self._by_the_newest(lambda: self._offset_for_timestamp(timestamp, end))
+        return await self._retry_on_new_manifest(lambda: self._offset_for_timestamp(timestamp, end))
 
     async def _offset_for_timestamp(self, timestamp: int, end: int) -> OffsetAt | None:
         floor = self._readable_from
@@ -286,7 +286,7 @@ class BucketLog:
 
     async def max_timestamp(self, end: int) -> OffsetAt | None:
         """See `RemoteLog.max_timestamp`."""
-        return await self._by_the_newest(lambda: self._max_timestamp(end))
+        return await self._retry_on_new_manifest(lambda: self._max_timestamp(end))
 
     async def _max_timestamp(self, end: int) -> OffsetAt | None:
         floor = self._readable_from
@@ -318,7 +318,7 @@ class BucketLog:
             position = max(tail.position_of_time(timestamp), tail.position_of(floor))
             async for header, batch in self._batches(entry, position):
                 if header.max_timestamp >= timestamp and header.last_offset >= floor:
-                    with _naming(entry, header):
+                    with _decode_errors(entry, header):
                         found = await first_record(header, partial(_itself, batch), timestamp, floor)
                     if found is not None:
                         return OffsetAt(*found, header.leader_epoch)
@@ -335,7 +335,7 @@ class BucketLog:
                     break
                 if header.max_timestamp <= (best.timestamp if best is not None else -1):
                     continue
-                with _naming(entry, header):
+                with _decode_errors(entry, header):
                     found = await latest_record(header, partial(_itself, batch), floor, end)
                 if found is not None and found[0] > (best.timestamp if best is not None else -1):
                     best = OffsetAt(*found, header.leader_epoch)
@@ -407,7 +407,7 @@ def _itself(batch: memoryview) -> memoryview:
 
 
 @contextlib.contextmanager
-def _naming(entry: Entry, header: BatchHeader) -> Iterator[None]:
+def _decode_errors(entry: Entry, header: BatchHeader) -> Iterator[None]:
     """Translate DecodeError into a RemoteCorrupt that identifies the batch."""
     try:
         yield
@@ -420,7 +420,7 @@ class BucketCache(Generic[V]):
 
     def __init__(self, max_bytes: int) -> None:
         self._max_bytes = max_bytes
-        self._kept: OrderedDict[str, tuple[V, int]] = OrderedDict()
+        self._entries: OrderedDict[str, tuple[V, int]] = OrderedDict()
         self._loading: dict[str, asyncio.Future[V]] = {}
         self.kept_bytes = 0
         self.hits = 0
@@ -428,11 +428,11 @@ class BucketCache(Generic[V]):
     async def get(self, key: str, load: Callable[[], Awaitable[tuple[V, int]]]) -> V:
         """Return the cached value, or call `load` for the value and its size. Errors from `load` propagate."""
         while True:
-            kept = self._kept.get(key)
-            if kept is not None:
-                self._kept.move_to_end(key)
+            entry = self._entries.get(key)
+            if entry is not None:
+                self._entries.move_to_end(key)
                 self.hits += 1
-                return kept[0]
+                return entry[0]
             loading = self._loading.get(key)
             if loading is None:
                 return await self._load(key, load)
@@ -463,7 +463,7 @@ class BucketCache(Generic[V]):
             del self._loading[key]
 
     def _keep(self, key: str, value: V, size: int) -> None:
-        self._kept[key] = value, size
+        self._entries[key] = value, size
         self.kept_bytes += size
-        while self.kept_bytes > self._max_bytes and len(self._kept) > 1:
-            self.kept_bytes -= self._kept.popitem(last=False)[1][1]
+        while self.kept_bytes > self._max_bytes and len(self._entries) > 1:
+            self.kept_bytes -= self._entries.popitem(last=False)[1][1]

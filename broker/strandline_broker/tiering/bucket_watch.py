@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from strandline_broker.cluster.lease_keeper import LeaseLost, micro_time
 from strandline_broker.cluster.model import BUCKET_READY, MAX_MESSAGE, StorageReport
-from strandline_tiered.object_store import NoSuchObject, ObjectStoreError, Refused
+from strandline_tiered.object_store import NoSuchObject, ObjectStoreError, Rejected
 from strandline_tiered.probe import PROBE_PREFIX
 from strandline_tiered.protocol import ArchiverPhase
 
@@ -28,17 +28,17 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-LOOK_INTERVAL_S: Final = 5.0
+POLL_INTERVAL_S: Final = 5.0
 QUIET_S: Final = 30.0
 """Time without a response before the bucket is pinged. An idle broker or a burst of 503 errors is not an outage."""
-ASK_TIMEOUT_S: Final = 10.0
+PING_TIMEOUT_S: Final = 10.0
 LATE_FACTOR: Final = 2
-LATE_LEAST_MS: Final = 60_000
+MIN_LATE_MARGIN_MS: Final = 60_000
 """An upload is late at twice the age at which segments are rolled, or a minute after that age if that is later."""
-IN_TIME_AGAIN: Final = 0.75
+RECOVERY_FRACTION: Final = 0.75
 """Fraction of the late threshold below which uploads count as up to date again."""
 _ANNOUNCE_TIMEOUT_S: Final = 10.0
-_NOBODYS_KEY: Final = f"{PROBE_PREFIX}/nothing"
+_MISSING_KEY: Final = f"{PROBE_PREFIX}/nothing"
 _UNAVAILABLE: Final = "Unavailable"
 
 
@@ -46,65 +46,67 @@ class BucketFindings:
     """The observed health of the bucket, without I/O. `now` is monotonic seconds, and `now_ms` is wall-clock time."""
 
     __slots__ = (
-        "_answered_at",
-        "_answered_at_ms",
-        "_answers",
-        "_away_since",
+        "_failure",
         "_late_after_ms",
-        "_trouble",
+        "_responded_at",
+        "_responded_at_ms",
+        "_responses",
+        "_unavailable_since",
         "_unprotected_since",
         "stuck",
     )
 
     def __init__(self, max_unuploaded_age_ms: int, now: float, now_ms: int) -> None:
-        self._late_after_ms = max(LATE_FACTOR * max_unuploaded_age_ms, max_unuploaded_age_ms + LATE_LEAST_MS)
-        self._answers = 0
+        self._late_after_ms = max(
+            LATE_FACTOR * max_unuploaded_age_ms, max_unuploaded_age_ms + MIN_LATE_MARGIN_MS
+        )
+        self._responses = 0
         # Until the first response, measure from startup.
-        self._answered_at, self._answered_at_ms = now, now_ms
-        self._away_since = ""
-        self._trouble = ("", "")
+        self._responded_at, self._responded_at_ms = now, now_ms
+        self._unavailable_since = ""
+        self._failure = ("", "")
         self._unprotected_since = ""
         self.stuck = 0
 
-    def answers(self, count: int, now: float, now_ms: int) -> None:
+    def record_responses(self, count: int, now: float, now_ms: int) -> None:
         """Record the total number of responses. An increase ends an outage."""
-        if count > self._answers:
-            self._answers, self._answered_at, self._answered_at_ms = count, now, now_ms
-            self._away_since, self._trouble = "", ("", "")
+        if count > self._responses:
+            self._responses, self._responded_at, self._responded_at_ms = count, now, now_ms
+            self._unavailable_since, self._failure = "", ("", "")
 
-    def must_ask(self, now: float) -> bool:
+    def needs_ping(self, now: float) -> bool:
         """Whether to ping the bucket, because it is unavailable or has not responded recently."""
-        return bool(self._away_since) or now - self._answered_at >= QUIET_S
+        return bool(self._unavailable_since) or now - self._responded_at >= QUIET_S
 
-    def no_answer(self, reason: str, message: str) -> None:
+    def record_failure(self, reason: str, message: str) -> None:
         """Record a failed ping with its one-word reason and its message."""
-        if not self._away_since:
-            self._away_since = _time(self._answered_at_ms)
+        if not self._unavailable_since:
+            self._unavailable_since = _time(self._responded_at_ms)
             # Keep the first message. Messages vary between attempts, and each change would update the Lease.
-            self._trouble = reason, message[:MAX_MESSAGE]
+            self._failure = reason, message[:MAX_MESSAGE]
 
     def oldest_unprotected(self, age_ms: int, now_ms: int) -> None:
         """Record the age of the oldest record that this broker has yet to upload, or 0 if there is none."""
         if not self._unprotected_since and age_ms > self._late_after_ms:
             self._unprotected_since = _time(now_ms - age_ms)
-        elif age_ms <= IN_TIME_AGAIN * self._late_after_ms:
+        elif age_ms <= RECOVERY_FRACTION * self._late_after_ms:
             self._unprotected_since = ""
 
     def report(self, capabilities: Capabilities | None, producers: str) -> StorageReport:
         """Return the report for the Lease. `capabilities` is None before the first probe."""
-        if self._away_since:
-            reason, message = self._trouble
+        if self._unavailable_since:
+            reason, message = self._failure
         elif capabilities is None:
             reason = message = ""
         elif capabilities.usable:
             reason, message = BUCKET_READY, ""
         else:
-            reason, message = capabilities.reason, capabilities.trouble[:MAX_MESSAGE]
+            reason, message = capabilities.reason, capabilities.problem[:MAX_MESSAGE]
         return StorageReport(
             bucket=reason,
             message=message,
             conditional_writes=capabilities is not None and capabilities.conditional_writes,
-            away_since=self._away_since,
+            away_since=self._unavailable_since,
             unprotected_since=self._unprotected_since,
             stuck=self.stuck,
             producers=producers,
@@ -133,52 +135,52 @@ class BucketWatch:
         """Watch until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._tiering.probe())
-            group.create_task(self._look_again_and_again())
+            group.create_task(self._poll_forever())
 
-    async def _look_again_and_again(self) -> None:
+    async def _poll_forever(self) -> None:
         while True:
-            await asyncio.sleep(LOOK_INTERVAL_S)
-            await self.look()
+            await asyncio.sleep(POLL_INTERVAL_S)
+            await self.poll()
 
-    async def look(self) -> None:
+    async def poll(self) -> None:
         """Update the findings, pinging the bucket if necessary, and publish the report if it changed."""
         tiering, clock = self._tiering, self._clock
-        self.findings.answers(tiering.counts.answers, clock.monotonic(), clock.now_ms())
-        if self.findings.must_ask(clock.monotonic()):
-            await self._ask()
-        self._look_at_partitions()
+        self.findings.record_responses(tiering.counts.responses, clock.monotonic(), clock.now_ms())
+        if self.findings.needs_ping(clock.monotonic()):
+            await self._ping()
+        self._check_partitions()
         report = self.findings.report(tiering.capabilities, self._pressure.level.value)
         former = self._lease_keeper.lease.storage
         if report != former:
             self._log(former, report)
             await self._announce(report)
 
-    async def _ask(self) -> None:
+    async def _ping(self) -> None:
         clock, tiering = self._clock, self._tiering
         try:
-            async with asyncio.timeout(ASK_TIMEOUT_S):
-                await tiering.store.get(_NOBODYS_KEY, 0, 1)
+            async with asyncio.timeout(PING_TIMEOUT_S):
+                await tiering.store.get(_MISSING_KEY, 0, 1)
         except NoSuchObject:
             pass  # the expected response
-        except Refused as refused:
-            self.findings.no_answer(refused.reason, str(refused))
+        except Rejected as rejected:
+            self.findings.record_failure(rejected.reason, str(rejected))
         except ObjectStoreError as error:
-            self.findings.no_answer(_UNAVAILABLE, str(error))
+            self.findings.record_failure(_UNAVAILABLE, str(error))
         except TimeoutError:
             # The store is still retrying, so report its most recent error.
-            why = tiering.counts.last_failure or f"no answer within {ASK_TIMEOUT_S:.0f} s"
-            self.findings.no_answer(_UNAVAILABLE, why)
-        self.findings.answers(tiering.counts.answers, clock.monotonic(), clock.now_ms())
+            why = tiering.counts.last_failure or f"no answer within {PING_TIMEOUT_S:.0f} s"
+            self.findings.record_failure(_UNAVAILABLE, why)
+        self.findings.record_responses(tiering.counts.responses, clock.monotonic(), clock.now_ms())
 
-    def _look_at_partitions(self) -> None:
+    def _check_partitions(self) -> None:
         oldest_ms = stuck = 0
         for archiver in self._tiering:
-            figures = self._tiering.figures(archiver.partition)
-            if figures is None:
+            stats = self._tiering.stats(archiver.partition)
+            if stats is None:
                 continue
-            stuck += figures.phase == ArchiverPhase.STUCK.value
+            stuck += stats.phase == ArchiverPhase.STUCK.value
             if archiver.should_copy:
-                oldest_ms = max(oldest_ms, figures.unprotected_age_ms)
+                oldest_ms = max(oldest_ms, stats.unprotected_age_ms)
         self.findings.stuck = stuck
         self.findings.oldest_unprotected(oldest_ms, self._clock.now_ms())
 

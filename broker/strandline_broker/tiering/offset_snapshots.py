@@ -61,7 +61,7 @@ class _Progress:
     stale_since: float | None = None
     written: int = 0
     collect: bool = True
-    said: bool = field(default=False)
+    warned: bool = field(default=False)
 
 
 class OffsetSnapshots:
@@ -101,7 +101,7 @@ class OffsetSnapshots:
         since = [one.stale_since for one in self._progress.values() if one.stale_since is not None]
         return self._clock.monotonic() - min(since) if since else 0.0
 
-    async def look(self) -> None:
+    async def poll(self) -> None:
         """Write the due snapshots one at a time. A failed one is deferred and does not block the others."""
         self._follow()
         for slot, progress in list(self._progress.items()):
@@ -110,7 +110,7 @@ class OffsetSnapshots:
             try:
                 await self._write(slot, progress)
             except ObjectStoreError as error:
-                delay_s = self._put_off(progress)
+                delay_s = self._defer(progress)
                 logger.warning(
                     "%r: no snapshot of its offsets, tried again in %.0f s: %s",
                     slot.partition,
@@ -118,10 +118,10 @@ class OffsetSnapshots:
                     error,
                 )
             except Exception:
-                self._put_off(progress)
+                self._defer(progress)
                 logger.exception("%r: no snapshot of its offsets", slot.partition)
 
-    def _put_off(self, progress: _Progress) -> float:
+    def _defer(self, progress: _Progress) -> float:
         self.failures += 1
         delay_s = progress.backoff.next_s()
         progress.due_at = self._clock.monotonic() + delay_s
@@ -209,7 +209,7 @@ class OffsetSnapshots:
         """Capture and encode a snapshot in parts. Return None if the slot's epoch ends in the meantime."""
         # Capture the offsets and their log position without yielding in between.
         cut, end_offset = slot.machine.cut_offsets(), slot.settled_through
-        turn = _Turn()
+        time_slice = _TimeSlice()
         groups: dict[str, list[bytes]] = {}
         left_out = 0
         while (taken := cut.take()) is not None:
@@ -225,18 +225,18 @@ class OffsetSnapshots:
                 left_out += len(offsets) - len(stored)
                 if stored:
                     encoded.append(encode_topic(topic, stored))
-                await turn.end_if_long()
+                await time_slice.yield_if_expired()
             if encoded:
                 groups[group] = encoded
             if not self._may_write(slot):
                 return None
-        if left_out and not progress.said:
-            progress.said = True
+        if left_out and not progress.warned:
+            progress.warned = True
             logger.warning(
                 "%r: %d committed offsets are no positions, and not saved", slot.partition, left_out
             )
         encoder = OffsetsEncoder(slot.partition.index, name, end_offset, written_at_ms=self._clock.now_ms())
-        async for group in _in_order(groups, turn):
+        async for group in _in_order(groups, time_slice):
             encoder.add_group(group, groups.pop(group))
         return encoder.finish() if self._may_write(slot) else None
 
@@ -264,18 +264,18 @@ def _as_committed(partition: int, value: OffsetValue) -> CommittedOffset | None:
     )
 
 
-async def _in_order(ids: Iterable[str], turn: _Turn) -> AsyncIterator[str]:
+async def _in_order(ids: Iterable[str], time_slice: _TimeSlice) -> AsyncIterator[str]:
     """Yield `ids` in order without blocking the loop on one long sort. The caller may remove the yielded ids."""
     left, runs = list(ids), []
     for first in range(0, len(left), _RUN):
         runs.append(sorted(left[first : first + _RUN]))
-        await turn.end_if_long()
+        await time_slice.yield_if_expired()
     for one in heapq.merge(*runs):
         yield one
-        await turn.end_if_long()
+        await time_slice.yield_if_expired()
 
 
-class _Turn:
+class _TimeSlice:
     """Yields to the event loop whenever a time slice is used up."""
 
     __slots__ = ("_end", "_loop")
@@ -284,7 +284,7 @@ class _Turn:
         self._loop = asyncio.get_running_loop()
         self._end = self._loop.time() + SLICE_S
 
-    async def end_if_long(self) -> None:
+    async def yield_if_expired(self) -> None:
         if self._loop.time() >= self._end:
             await asyncio.sleep(0)
             self._end = self._loop.time() + SLICE_S

@@ -31,7 +31,7 @@ from strandline_broker.cluster.transitions import target_of
 from strandline_tiered.keys import TopicKeys, TopicManifestName
 from strandline_tiered.newest_objects import collect_topic_manifests, sweep_purged, write_topic_manifest
 from strandline_tiered.object_store import ObjectStoreError
-from strandline_tiered.topic_manifest import TopicManifest, says_the_same
+from strandline_tiered.topic_manifest import TopicManifest, same_definition
 
 if TYPE_CHECKING:
     import random
@@ -45,13 +45,13 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-SECOND_LOOK_S = 60.0
+SECOND_SWEEP_DELAY_S = 60.0
 """Delay between the first sweep after a purge and the second. It doubles after each sweep."""
 FIRST_SWEEP_RETRY_S = 5.0
 LONGEST_SWEEP_RETRY_S = 600.0
 
 WRITES_AT_ONCE = 4
-_REST_S = 0.05
+_BATCH_PAUSE_S = 0.05
 """Pause between batches of writes. Hundreds are due after a broker failure, when clients also need this broker."""
 SETTLE_S = 0.2
 """Delay before writing, because the slices of a topic change one after another."""
@@ -119,7 +119,7 @@ class TopicRecorder:
         due = self._due()
         for first in range(0, len(due), WRITES_AT_ONCE):
             if first:
-                await asyncio.sleep(_REST_S)
+                await asyncio.sleep(_BATCH_PAUSE_S)
             await asyncio.gather(*map(self._write, due[first : first + WRITES_AT_ONCE]))
         self.pending = len(self._due())
 
@@ -198,7 +198,7 @@ def is_recorded(wanted: TopicManifest, stored: TopicManifest | None) -> bool:
     return (
         stored is not None
         and stored.name.leader_epoch == wanted.name.leader_epoch
-        and says_the_same(stored, wanted)
+        and same_definition(stored, wanted)
     )
 
 
@@ -247,21 +247,21 @@ class TopicSweeper:
         self._backoff = Backoff(rng, first_s=FIRST_SWEEP_RETRY_S, cap_s=LONGEST_SWEEP_RETRY_S)
         self._purged: tuple[UUID, ...] = ()
         self._due_at = 0.0
-        self._delay_s = SECOND_LOOK_S
+        self._delay_s = SECOND_SWEEP_DELAY_S
         self.sweeps = 0
         self.deleted = 0
         self.failures = 0
 
-    async def look(self) -> None:
+    async def poll(self) -> None:
         """Sweep if this broker is the sweeper and a sweep is due."""
         state = self._view.state
         purged = state.purged_topic_ids if state is not None else ()
-        if not purged or whose_turn(self._view.leases, self._view.stale_brokers()) != self._broker_id:
+        if not purged or sweeper_id(self._view.leases, self._view.stale_brokers()) != self._broker_id:
             # Reset, so that this broker sweeps immediately if it becomes the sweeper later.
             self._purged = ()
             return
         if purged is not self._purged and not self._purged_before(purged):
-            self._due_at, self._delay_s = self._clock.monotonic(), SECOND_LOOK_S
+            self._due_at, self._delay_s = self._clock.monotonic(), SECOND_SWEEP_DELAY_S
             self._backoff.reset()
         self._purged = purged
         if self._clock.monotonic() >= self._due_at:
@@ -288,7 +288,7 @@ class TopicSweeper:
         self._due_at = self._clock.monotonic() + delay_s
 
 
-def whose_turn(leases: Mapping[int, BrokerLease], silent: Collection[int]) -> int | None:
+def sweeper_id(leases: Mapping[int, BrokerLease], silent: Collection[int]) -> int | None:
     """Return the id of the sweeper, which is the running broker with the lowest id."""
     running = (
         broker_id

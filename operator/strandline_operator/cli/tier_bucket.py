@@ -128,7 +128,7 @@ def bucket_options(command: Command) -> Command:
 @contextlib.asynccontextmanager
 async def opened(choice: BucketChoice) -> AsyncIterator[ObjectStore]:
     """Yield the bucket's object store. Raises ClickException if the bucket is missing or unreachable, or denies access."""
-    from strandline_tiered.object_store import Refused, Unavailable
+    from strandline_tiered.object_store import Rejected, Unavailable
     from strandline_tiered.open_store import open_bucket
 
     location = choice.location
@@ -147,7 +147,7 @@ async def opened(choice: BucketChoice) -> AsyncIterator[ObjectStore]:
         raise click.UsageError(str(error)) from error
     try:
         yield bucket.store
-    except Refused as error:
+    except Rejected as error:
         raise click.ClickException(f"the bucket {bucket.name} refuses: {error}") from error
     except Unavailable as error:
         raise click.ClickException(f"the bucket {bucket.name} does not answer: {error}") from error

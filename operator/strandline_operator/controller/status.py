@@ -35,7 +35,7 @@ from strandline_operator.controller.tier_figures import (
     HANGING,
     LOST,
     BucketTotal,
-    TierTrouble,
+    TierProblem,
     TopicBytes,
     topic_columns,
 )
@@ -437,7 +437,7 @@ def bucket_troubles(world: World) -> list[Trouble]:
     ]
 
 
-def topic_troubles(troubles: Iterable[TierTrouble]) -> list[Trouble]:
+def topic_troubles(troubles: Iterable[TierProblem]) -> list[Trouble]:
     """Return what a Topic should say of records that are out of reach until a person does something."""
     found = []
     for one in troubles:

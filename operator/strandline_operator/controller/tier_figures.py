@@ -38,7 +38,7 @@ class TopicBytes(NamedTuple):
     """Its objects in the bucket."""
 
 
-class TierTrouble(NamedTuple):
+class TierProblem(NamedTuple):
     """Records [start_offset, end_offset) of a partition that are out of reach until a person does something.
 
     `kind`: `Lost`, objects are gone from the bucket; `Stuck`, log and bucket contradict each other; `Hanging`, a
@@ -57,7 +57,7 @@ class Share(NamedTuple):
 
     partitions: int
     bytes: TopicBytes
-    troubles: tuple[TierTrouble, ...] = ()
+    troubles: tuple[TierProblem, ...] = ()
 
 
 Shares = Mapping[UUID, Share]
@@ -67,7 +67,7 @@ Figures = Mapping[UUID, TopicBytes]
 """By topic id. A topic that is missing: nothing is known of it."""
 
 
-Troubles = Mapping[UUID, tuple[TierTrouble, ...]]
+Troubles = Mapping[UUID, tuple[TierProblem, ...]]
 """By topic id, in the order of partitions; only topics that have any."""
 
 
@@ -92,11 +92,11 @@ def _share(entry: Mapping[str, Any]) -> Share:
     return Share(partitions, counts, troubles)
 
 
-def _trouble(row: Mapping[str, Any]) -> TierTrouble:
+def _trouble(row: Mapping[str, Any]) -> TierProblem:
     partition, start, end = (row[key] for key in ("partition", "startOffset", "endOffset"))
     if any(type(number) is not int or number < 0 for number in (partition, start, end)):
         raise ValueError("not numbers of a partition and its offsets")
-    return TierTrouble(partition, str(row["kind"]), start, end, str(row["message"])[:MAX_MESSAGE])
+    return TierProblem(partition, str(row["kind"]), start, end, str(row["message"])[:MAX_MESSAGE])
 
 
 def total(parts: Iterable[TopicBytes]) -> TopicBytes:

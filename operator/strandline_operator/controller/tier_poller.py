@@ -20,7 +20,7 @@ from strandline_operator.controller.tier_figures import (
     MAX_TROUBLES,
     Figures,
     Shares,
-    TierTrouble,
+    TierProblem,
     TopicBytes,
     Troubles,
     parse_shares,
@@ -162,7 +162,7 @@ def combine(former: Figures, answers: Mapping[int, Shares], topics: Iterable[Top
 
 def troubles_of(former: Troubles, answers: Mapping[int, Shares], topics: Iterable[TopicSets]) -> Troubles:
     """Return what is wrong after a round; of a topic with a leader that did not answer, also what was wrong before."""
-    found: dict[UUID, tuple[TierTrouble, ...]] = {}
+    found: dict[UUID, tuple[TierProblem, ...]] = {}
     for sets in topics:
         shares = [answer[sets.topic_id] for answer in answers.values() if sets.topic_id in answer]
         told = {trouble for share in shares for trouble in share.troubles}

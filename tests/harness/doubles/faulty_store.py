@@ -19,10 +19,10 @@ from typing import Any, Protocol, TypeVar
 
 from strandline_tiered.object_store import (
     Content,
-    DamagedAnswer,
+    CorruptResponse,
     ObjectInfo,
     ObjectStore,
-    Refused,
+    Rejected,
     Unavailable,
     as_source,
     check_key,
@@ -190,7 +190,7 @@ class FaultyStore:
             return await work()
         said = f"{operation} {key}: {fault.kind.value}"
         if fault.kind is Kind.REFUSED:
-            raise Refused("AccessDenied", said)
+            raise Rejected("AccessDenied", said)
         if fault.kind is Kind.SLOW_DOWN:
             raise Unavailable(said, retry_after_s=fault.delay_s)
         if fault.kind is Kind.SLOW:
@@ -209,7 +209,7 @@ class FaultyStore:
             if writes:
                 self._land(fault.delay_s, work)
             return done
-        raise DamagedAnswer(said) if fault.kind is Kind.DAMAGED else Unavailable(said)
+        raise CorruptResponse(said) if fault.kind is Kind.DAMAGED else Unavailable(said)
 
     def _land(self, delay_s: float, work: Callable[[], Awaitable[Any]]) -> None:
         async def land() -> None:

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Sequence
 
 from strandline_tiered.object_store import (
-    AlreadyThere,
     Content,
     NoSuchObject,
+    ObjectExists,
     ObjectInfo,
     as_source,
     check_key,
@@ -25,7 +25,7 @@ class MemoryStore:
         """See `ObjectStore.put`."""
         check_key(key)
         if if_absent and key in self.objects:
-            raise AlreadyThere(key)
+            raise ObjectExists(key)
         self.objects[key] = b"".join(pieces(as_source(content)))
 
     async def get(self, key: str, start: int = 0, end: int | None = None) -> bytes:

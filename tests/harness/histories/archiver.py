@@ -24,6 +24,7 @@ from strandline_tiered.manifest_format import (
 )
 from strandline_tiered.protocol import ArchiverPhase, ArchiverState, Context, LocalLog, begin, step
 from strandline_tiered.protocol_messages import (
+    CheckSuccessor,
     Delete,
     Deleted,
     Effect,
@@ -33,7 +34,6 @@ from strandline_tiered.protocol_messages import (
     Listed,
     ListManifests,
     LogChanged,
-    Look,
     ManifestRead,
     NotFound,
     PageNeeded,
@@ -170,7 +170,7 @@ class Chaos:
                 return [(gone, None) for gone in names], Deleted(names)
             case ListManifests():
                 return [], Listed(effect, self.listed(-1))
-            case Look():
+            case CheckSuccessor():
                 return [], Listed(effect, self.listed(epoch))
             case ListAll():
                 return [], Listed(effect, tuple(self.bucket))

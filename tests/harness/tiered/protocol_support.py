@@ -14,6 +14,7 @@ from strandline_tiered.manifest import Entry, Manifest
 from strandline_tiered.manifest_format import load_page, make_page
 from strandline_tiered.protocol import ArchiverState, Context, LocalLog, begin, step
 from strandline_tiered.protocol_messages import (
+    CheckSuccessor,
     Delete,
     Deleted,
     Effect,
@@ -22,7 +23,6 @@ from strandline_tiered.protocol_messages import (
     Listed,
     ListManifests,
     LogChanged,
-    Look,
     ManifestRead,
     NotFound,
     PageRead,
@@ -123,7 +123,7 @@ class Leader:
             case ListManifests():
                 names = [name for name in self.bucket if isinstance(name, ManifestName | ClaimName)]
                 return Listed(effect, tuple(names))
-            case Look():
+            case CheckSuccessor():
                 names = [name for name in self.bucket if isinstance(name, ManifestName | ClaimName)]
                 return Listed(effect, tuple(name for name in names if name.leader_epoch > self.epoch))
             case ListAll():

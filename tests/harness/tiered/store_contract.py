@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from strandline_tiered.object_store import AlreadyThere, InvalidKey, NoSuchObject, ObjectStore, SourceFailed
+from strandline_tiered.object_store import InvalidKey, NoSuchObject, ObjectExists, ObjectStore, SourceFailed
 
 
 def run(work: Coroutine[Any, Any, None]) -> None:
@@ -218,7 +218,7 @@ class StoreContract:
         async def scenario() -> None:
             store = self.open_store(tmp_path)
             await store.put("a", [b"first"], if_absent=True)
-            with pytest.raises(AlreadyThere):
+            with pytest.raises(ObjectExists):
                 await store.put("a", FileLike(pattern(6 * MIB)), if_absent=True)
             assert await store.get("a") == b"first"
             await store.close()
@@ -235,7 +235,7 @@ class StoreContract:
             async def attempt(number: int) -> bool:
                 try:
                     await store.put("claim", [b"%d" % number], if_absent=True)
-                except AlreadyThere:
+                except ObjectExists:
                     return False
                 return True
 

@@ -22,7 +22,7 @@ from strandline_broker.authentication.inter_broker import InterBroker, TokenFile
 from strandline_broker.authentication.peer_tls import (
     KEY_FILE,
     PeerTls,
-    load_or_make_key,
+    load_or_create_key,
     make_key,
     plain_brokers,
 )
@@ -78,19 +78,19 @@ def test_an_older_version_that_takes_a_lease_over_is_not_taken_for_one_that_encr
 
 
 def test_a_volume_keeps_its_key(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    made = load_or_make_key(str(tmp_path), 1)
+    made = load_or_create_key(str(tmp_path), 1)
     path = tmp_path / KEY_FILE
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
-    assert load_or_make_key(str(tmp_path), 1) == made
+    assert load_or_create_key(str(tmp_path), 1) == made
     assert caplog.text == ""
     path.write_bytes(made[:100])
-    renewed = load_or_make_key(str(tmp_path), 1)
+    renewed = load_or_create_key(str(tmp_path), 1)
     assert renewed != made
     assert "this broker gets a new key" in caplog.text
-    assert load_or_make_key(str(tmp_path), 1) == renewed
+    assert load_or_create_key(str(tmp_path), 1) == renewed
     assert [entry.name for entry in tmp_path.iterdir()] == [KEY_FILE]
     with pytest.raises(OSError, match=r"none/inter-broker\.pem cannot be written: No such file"):
-        load_or_make_key(str(tmp_path / "none"), 1)
+        load_or_create_key(str(tmp_path / "none"), 1)
 
 
 def test_no_clock_decides_whether_a_certificate_counts() -> None:
@@ -230,10 +230,10 @@ def test_who_does_not_encrypt_is_refused_as_soon_as_all_others_do(
             assert not await old.ask(one)
             # A connection from before the update of the last one, which encrypts from now on.
             connection = await old.peers.connect("127.0.0.1", one.port)
-            await one.inter.end_plain()
+            await one.inter.close_plaintext_connections()
             assert bytes(await connection.request(ApiKey.FETCH, 17, b"x")) == b"x"
             one.leases.say(2, two.inter.certificate)
-            await one.inter.end_plain()
+            await one.inter.close_plaintext_connections()
             with pytest.raises(PeerError):
                 await connection.request(ApiKey.FETCH, 17, b"x")
             with pytest.raises(PeerError, match=r"reset|closed"):

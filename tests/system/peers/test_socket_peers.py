@@ -15,7 +15,7 @@ import pytest
 from tests.harness.net import idle_clock
 from tests.harness.peers.support import OTHER_TOKEN, TOKEN, answer, between_brokers, peers_with
 
-from strandline_broker.authentication.inter_broker import FORMER_TOKEN_S, SESSION_MS
+from strandline_broker.authentication.inter_broker import PREVIOUS_TOKEN_VALIDITY_S, SESSION_MS
 from strandline_broker.net.connection import Pending
 from strandline_broker.net.metrics import CloseReason
 from strandline_broker.net.peers import PeerError
@@ -90,7 +90,7 @@ def test_a_rotated_token_counts_at_once_and_the_one_before_for_a_while(
             for connection in (old, new, behind):
                 assert bytes(await connection.request(FETCH, VERSION, b"x")) == b"x"
                 connection.close()
-            here.clock.advance(FORMER_TOKEN_S)
+            here.clock.advance(PREVIOUS_TOKEN_VALIDITY_S)
             with pytest.raises(PeerError, match="does not accept our token"):
                 await here.peers(TOKEN).connect("127.0.0.1", here.port)
             (await both.connect("127.0.0.1", here.port)).close()

@@ -15,7 +15,7 @@ from aiohttp import web
 from tests.harness.tiered.store_contract import FileLike, pattern, run
 
 from strandline_tiered import s3_client
-from strandline_tiered.object_store import Refused
+from strandline_tiered.object_store import Rejected
 from strandline_tiered.s3_client import MIN_PART_BYTES, S3Config
 from strandline_tiered.s3_store import S3Store
 
@@ -130,7 +130,7 @@ async def missing(store: S3Store) -> str:
     """Ask for what is not there; return the reason of a refusal."""
     try:
         assert await store.get("a", 0, 1) == b""
-    except Refused as refused:
+    except Rejected as refused:
         return refused.reason
     except Exception as error:  # noqa: BLE001 - its name is what is looked at
         return type(error).__name__
@@ -275,7 +275,7 @@ def test_a_file_without_certificates_is_named(tmp_path: Path, monkeypatch: pytes
 
     async def scenario() -> None:
         store = S3Store(S3Config("b", endpoint_url="https://127.0.0.1:1", ca_file=str(file)))
-        with pytest.raises(Refused, match=re.escape(str(file))) as refusal:
+        with pytest.raises(Rejected, match=re.escape(str(file))) as refusal:
             await store.get("a")
         assert refusal.value.reason == "InvalidCaFile"
         await store.close()

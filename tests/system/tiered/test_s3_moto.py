@@ -19,11 +19,11 @@ from tests.harness.tiered.store_contract import MIB, FileLike, StoreContract, ke
 
 from strandline_tiered import s3_store
 from strandline_tiered.object_store import (
-    AlreadyThere,
-    DamagedAnswer,
+    CorruptResponse,
     NoSuchObject,
+    ObjectExists,
     ObjectStore,
-    Refused,
+    Rejected,
     SourceFailed,
     Unavailable,
 )
@@ -176,7 +176,7 @@ def test_a_flipped_bit_in_a_whole_object_is_noticed(endpoint: str, bucket: str) 
         async with proxy.serving() as address:
             store = store_of(address, bucket)
             await store.put("a", [pattern(100_000)])
-            with pytest.raises(DamagedAnswer, match="checksum"):
+            with pytest.raises(CorruptResponse, match="checksum"):
                 await store.get("a")
             assert await store.get("a") == pattern(100_000)
             await store.close()
@@ -225,7 +225,7 @@ def test_a_conditional_upload_whose_answer_is_lost_is_known_again(
             await store.put("a", FileLike(data), if_absent=True)
             assert proxy.harmed == [Harm.LOST_ANSWER]
             assert await store.get("a") == data
-            with pytest.raises(AlreadyThere):
+            with pytest.raises(ObjectExists):
                 await store.put("a", [b"other"], if_absent=True)
             await store.close()
 
@@ -253,7 +253,7 @@ def test_a_bucket_that_is_not_there_is_said_to_be(endpoint: str) -> None:
     async def scenario() -> None:
         store = quick(store_of(endpoint, "nowhere"))
         for work in (store.get("a"), store.put("a", [b"x"]), keys(store, ""), store.delete(["a"])):
-            with pytest.raises(Refused, match="NoSuchBucket") as refusal:
+            with pytest.raises(Rejected, match="NoSuchBucket") as refusal:
                 await work
             assert refusal.value.reason == "NoSuchBucket"
         await store.close()
@@ -284,7 +284,7 @@ def test_without_credentials_it_is_said_what_is_missing(
 
     async def scenario() -> None:
         store = store_of(endpoint, "b")
-        with pytest.raises(Refused) as refusal:
+        with pytest.raises(Rejected) as refusal:
             await store.get("a")
         assert refusal.value.reason == "NoCredentials"
         await store.close()
@@ -304,7 +304,7 @@ def test_no_message_shows_a_secret(monkeypatch: pytest.MonkeyPatch, endpoint: st
             store, missing = store_of(address, bucket), store_of(address, "nowhere")
             await store.put("a", [b"xyz"])
             for reading in (store,) * 4 + (missing,):
-                with pytest.raises((Unavailable, Refused)) as failure:
+                with pytest.raises((Unavailable, Rejected)) as failure:
                     await reading.get("a")
                 said = "".join(traceback.format_exception(failure.value))
                 assert not any(secret in said for secret in secrets)

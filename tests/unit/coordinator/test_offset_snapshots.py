@@ -86,7 +86,7 @@ class World(Bench):
 
     async def look(self, after_s: float = 0.0) -> None:
         self.clock.advance(after_s)
-        await self.snapshots.look()
+        await self.snapshots.poll()
 
     def names(self) -> list[OffsetsName]:
         names = [KEYS.parse(key) for key in self.bucket.objects]
@@ -367,7 +367,7 @@ def test_commits_go_on_while_a_large_one_is_encoded(tmp_path: Path, monkeypatch:
         await world.look()
         end = world.log.end_offset
         world.clock.advance(INTERVAL_S)
-        writing = asyncio.create_task(world.snapshots.look())
+        writing = asyncio.create_task(world.snapshots.poll())
         await asyncio.sleep(0)
         for group in groups:
             world.ask(group, {("t", 0): 77})
@@ -399,7 +399,7 @@ def test_one_that_is_encoded_when_its_epoch_ends_is_not_written(
             await world.commit(f"g{number}", "t", 1)
         await world.look()
         world.clock.advance(INTERVAL_S)
-        writing = asyncio.create_task(world.snapshots.look())
+        writing = asyncio.create_task(world.snapshots.poll())
         for _ in range(turns):
             await asyncio.sleep(0)
         assert not writing.done()

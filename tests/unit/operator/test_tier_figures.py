@@ -27,7 +27,7 @@ from strandline_operator.controller.tier_figures import (
     HANGING,
     BucketTotal,
     Share,
-    TierTrouble,
+    TierProblem,
     TopicBytes,
     next_power,
     parse_shares,
@@ -180,8 +180,8 @@ def test_what_is_no_answer_is_refused(document: Any) -> None:
         parse_shares(document)
 
 
-LOST = TierTrouble(0, "Lost", 0, 500, "a/topics/t/0/0-1.seg and 3 more is gone")
-STUCK = TierTrouble(1, "Stuck", 0, 700, "the local log begins at 700")
+LOST = TierProblem(0, "Lost", 0, 500, "a/topics/t/0/0-1.seg and 3 more is gone")
+STUCK = TierProblem(1, "Stuck", 0, 700, "the local log begins at 700")
 
 
 def test_what_is_lost_is_in_the_status_of_its_topic_until_its_leader_says_otherwise() -> None:
@@ -215,7 +215,7 @@ def test_a_topic_names_partition_offsets_object_and_the_way_out() -> None:
 
 def test_a_topic_says_how_to_abort_a_transaction_that_hangs() -> None:
     advice = HangingTransaction("orders", A, 3, 7, 55, 90, 1000.0).advice
-    (told,) = topic_troubles([TierTrouble(3, HANGING, 55, 90, advice)])
+    (told,) = topic_troubles([TierProblem(3, HANGING, 55, 90, advice)])
     assert told.reason == Reason.TRANSACTION_HANGS
     assert "producer 7" in told.message
     assert "abort --topic orders --partition 3 --start-offset 55" in told.message

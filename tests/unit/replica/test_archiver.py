@@ -25,9 +25,9 @@ from strandline_broker.replica.partition import Partition, Recovery
 from strandline_broker.replica.remote import RemoteError, RemoteGone, RemoteLost
 from strandline_broker.replica.tier import PartitionTier, Renewal
 from strandline_broker.tiering.archiver import (
-    LOSSES_AGAIN_S,
     LOSSES_INTERVAL_S,
-    NEWCOMERS_WAIT_S,
+    LOSSES_RECHECK_S,
+    NEW_REPLICA_WAIT_S,
     START_VALID_S,
 )
 from strandline_broker.wire.fetch import TierStart
@@ -70,11 +70,11 @@ def test_sealed_segments_go_to_the_bucket_and_may_go_here() -> None:
         assert len(world.names(ManifestName)) == 1, "those before it are gone"
         assert tier.segment_key == KEYS.key(world.names(SegmentName)[-1])
         append(partition, 40, 10)
-        archiver.look_at_log()
+        archiver.poll_log()
         await settled(archiver)
         assert tier.tiered_through == partition.log.active.base_offset > end
         before = dict(world.bucket.objects)
-        archiver.look_at_log()
+        archiver.poll_log()
         await settled(archiver)
         assert world.bucket.objects == before, "without news nothing is written"
 
@@ -152,7 +152,7 @@ def test_new_replicas_do_not_need_a_bucket_that_is_away() -> None:
         world.store.plan = Always("put", "get", "list", "head")
         start, waited_s = await beginning(tier)
         assert start.offset == known
-        assert waited_s < NEWCOMERS_WAIT_S
+        assert waited_s < NEW_REPLICA_WAIT_S
         assert decode_producers(start.producers) == from_bucket.producers
         assert list(start.epochs) == [tuple(one) for one in from_bucket.epochs]
         await archiver.close()
@@ -171,7 +171,7 @@ def test_a_leader_without_its_manifest_lets_new_replicas_begin_at_its_local_star
         partition.log.advance_start(base)
         start, waited_s = await beginning(tier)
         assert start.offset == partition.log.start_offset == base
-        assert waited_s <= NEWCOMERS_WAIT_S + 1
+        assert waited_s <= NEW_REPLICA_WAIT_S + 1
         await archiver.close()
 
     run(test)
@@ -222,8 +222,8 @@ def test_lost_records_are_named_and_not_waited_for(caplog: pytest.LogCaptureFixt
         world.bucket.objects.update(
             {key: data for key, data in objects.items() if f"{bases[4]:020d}-" in key}
         )
-        await asyncio.sleep(LOSSES_INTERVAL_S + LOSSES_AGAIN_S)
-        archiver.look_at_log()
+        await asyncio.sleep(LOSSES_INTERVAL_S + LOSSES_RECHECK_S)
+        archiver.poll_log()
         await settled(archiver)
         assert await tier.loaded().read(bases[4], 1000)
         assert await partition.delete_records(bases[2]) == bases[2]
@@ -294,7 +294,7 @@ def test_a_bucket_that_lost_everything_is_given_up_by_deleting_records() -> None
         assert archiver.state.phase is ArchiverPhase.READY
         assert (partition.earliest_offset, tier.log_start) == (start, start)
         append(partition, 40, 40)
-        archiver.look_at_log()
+        archiver.poll_log()
         await settled(archiver)
         assert tier.tiered_through == partition.log.active.base_offset > start
 
@@ -324,7 +324,7 @@ def test_who_was_replaced_authorises_nothing_more() -> None:
         assert new.state.phase is ArchiverPhase.READY
         assert new_tier.tiered_through == through, "it goes on where the other one was"
         append(partition, 40, 20)
-        old.look_at_log()
+        old.poll_log()
         await settled(old)
         assert old.state.phase is ArchiverPhase.SUPERSEDED
         assert old_tier.renewal == Renewal(2, recovering=True), "the store knows whether another one leads"
@@ -351,7 +351,7 @@ def test_a_bucket_that_is_away_is_asked_again_and_again(operation: str) -> None:
         assert archiver.failures - asked < 80, "but not in a loop"
         world.store.plan = None
         append(partition, 40, 20)
-        archiver.look_at_log()
+        archiver.poll_log()
         await settled(archiver)
         assert archiver.state.phase is ArchiverPhase.READY
         assert tier.tiered_through == partition.log.active.base_offset
@@ -370,7 +370,7 @@ def test_who_resumed_an_epoch_reads_and_writes_nothing_but_the_claim() -> None:
         again = led(60)
         archiver, tier = world.archive(again, may_write=False)
         await settled(archiver)
-        archiver.look_at_log()
+        archiver.poll_log()
         archiver.scrub()
         tier.ask_log_start(30)
         await settled(archiver)
@@ -408,7 +408,7 @@ def test_nothing_is_copied_where_the_topic_says_so() -> None:
         await settled(archiver)
         assert world.names(SegmentName) == []
         partition.log.config = LogConfig(segment_bytes=1000)
-        archiver.look_at_log()
+        archiver.poll_log()
         await settled(archiver)
         assert tier.tiered_through == partition.log.active.base_offset
 
@@ -423,7 +423,7 @@ def test_a_closed_archiver_hears_nothing() -> None:
         await asyncio.sleep(1)
         await archiver.close()
         world.store.plan = None
-        archiver.look_at_log()
+        archiver.poll_log()
         assert not archiver._tasks
         assert world.bucket.objects == {}
 
@@ -439,7 +439,7 @@ def test_another_epoch_of_the_partition_is_another_archivers() -> None:
         lead_alone(partition, 2)
         assert not archiver.is_of(partition)
         assert tier.remote is None
-        archiver.look_at_log()
+        archiver.poll_log()
         assert not archiver._tasks
 
     run(test)
@@ -485,7 +485,7 @@ def test_a_log_that_lacks_what_is_in_the_bucket_begins_where_the_bucket_ends() -
         # The producer goes on with its sequence, and what it appends is uploaded behind the rest.
         append(partition, end // 3, 30)
         assert log.end_offset == end + 90
-        archiver.look_at_log()
+        archiver.poll_log()
         await settled(archiver)
         assert tier.tiered_through == log.active.base_offset > end
 
@@ -556,7 +556,7 @@ def test_it_takes_nothing_while_the_bucket_is_away(operation: str) -> None:
         )
         for _ in range(100):
             archiver.scrub()
-        assert len(archiver._held_back or []) < 5
+        assert len(archiver._queued_events or []) < 5
         world.store.plan = None
         await settled(archiver)
         assert (partition.recovery, partition.log.start_offset) == (Recovery.NONE, end)

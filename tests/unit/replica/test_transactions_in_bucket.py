@@ -69,7 +69,7 @@ def test_nothing_of_an_open_transaction_is_uploaded() -> None:
         await settled(archiver)
         assert tier.tiered_through <= partition.last_stable_offset == 30
         end(partition, COMMITTED, 0, commit=True)
-        archiver.look_at_log()
+        archiver.poll_log()
         await settled(archiver)
         assert tier.tiered_through == 61
 

@@ -30,7 +30,7 @@ from strandline_broker.cluster.model import (
 )
 from strandline_broker.cluster.view import ClusterCache
 from strandline_broker.seams.clock import ManualClock
-from strandline_broker.tiering.topic_records import SECOND_LOOK_S, TopicRecorder, TopicSweeper
+from strandline_broker.tiering.topic_records import SECOND_SWEEP_DELAY_S, TopicRecorder, TopicSweeper
 from strandline_tiered.keys import ClaimName, ManifestName, SegmentName, TopicKeys
 from strandline_tiered.newest_objects import load_newest_topic_manifest
 from strandline_tiered.topic_manifest import FINAL, TopicManifest
@@ -141,7 +141,7 @@ class World:
             for broker_id in self.brokers
         }
         await asyncio.gather(*(recorder.record() for recorder, _ in self.brokers.values()))
-        await asyncio.gather(*(sweeper.look() for _, sweeper in self.brokers.values()))
+        await asyncio.gather(*(sweeper.poll() for _, sweeper in self.brokers.values()))
 
     async def newest(self) -> TopicManifest | None:
         return await load_newest_topic_manifest(self.bucket, KEYS)
@@ -214,7 +214,7 @@ def test_any_request_fails_or_lands_late(at: int, kind: Kind) -> None:
             world.see(step)
             await world.act()
             assert step >= FIRST_PURGED or world.segments == 2
-        world.clock.advance(SECOND_LOOK_S)
+        world.clock.advance(SECOND_SWEEP_DELAY_S)
         await world.act()
         await world.store.landed()
         await finished(world)

@@ -15,6 +15,7 @@ from strandline_tiered.keys import ClaimName, ManifestName, Name, PartitionKeys,
 from strandline_tiered.manifest import Entry, Stamped, Uploaded, apply, empty_manifest
 from strandline_tiered.manifest_format import encode_manifest
 from strandline_tiered.protocol_messages import (
+    CheckSuccessor,
     Damaged,
     Delete,
     Deleted,
@@ -22,7 +23,6 @@ from strandline_tiered.protocol_messages import (
     ListAll,
     Listed,
     ListManifests,
-    Look,
     ManifestRead,
     NotFound,
     PageRead,
@@ -83,7 +83,7 @@ def test_lists_show_what_the_protocol_asked_for() -> None:
         store.objects[KEYS._replace(partition=30).key(older)] = b""
         manifests = (older, ClaimName(4), own, ClaimName(EPOCH), newer, ClaimName(6))
         assert await bucket.carry_out(ListManifests()) == Listed(ListManifests(), manifests)
-        look = Look(own)
+        look = CheckSuccessor(own)
         assert await bucket.carry_out(look) == Listed(look, (newer, ClaimName(6)))
         answer = await bucket.carry_out(ListAll())
         assert isinstance(answer, Listed)

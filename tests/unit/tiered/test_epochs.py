@@ -7,7 +7,7 @@ from tests.harness.search import examples
 
 from strandline_tiered.epochs import (
     History,
-    agree_until,
+    divergence_offset,
     epoch_at,
     extended,
     history_of,
@@ -60,8 +60,8 @@ def test_logs_agree_where_their_epochs_do(common: list[int], data: st.DataObject
     last = common[-1] if common else 0
     one = common + sorted(data.draw(st.lists(st.sampled_from([last + 1, last + 3]), max_size=4)))
     other = common + sorted(data.draw(st.lists(st.sampled_from([last + 2, last + 4]), max_size=4)))
-    agreed = agree_until(of_records(one), len(one), of_records(other), len(other))
+    agreed = divergence_offset(of_records(one), len(one), of_records(other), len(other))
     assert agreed == len(common)
-    assert agreed == agree_until(of_records(other), len(other), of_records(one), len(one))
+    assert agreed == divergence_offset(of_records(other), len(other), of_records(one), len(one))
     longer = common + [last] * 2 if common else []
-    assert agree_until(of_records(common), len(common), of_records(longer), len(longer)) == len(common)
+    assert divergence_offset(of_records(common), len(common), of_records(longer), len(longer)) == len(common)

@@ -19,7 +19,7 @@ from strandline_tiered.envelope import FormatError, UnsupportedVersion, seal
 from strandline_tiered.keys import ManifestName, OffsetsName, PartitionKeys, SegmentName, TopicKeys
 from strandline_tiered.keys import TopicManifestName as Name
 from strandline_tiered.newest_objects import (
-    FEW_KEYS,
+    KEYS_LISTED_PER_TOPIC,
     collect_offsets,
     collect_topic_manifests,
     list_topics,
@@ -222,8 +222,8 @@ def test_every_topic_of_a_cluster_is_listed_once_and_large_ones_are_skipped_thro
         assert [listing.topic for listing in found] == topics
         assert [listing.is_whole for listing in found] == [topic is not large for topic in topics]
         assert [len(listing.keys) for listing in found] == [
-            FEW_KEYS if topic is large else 1 for topic in topics
+            KEYS_LISTED_PER_TOPIC if topic is large else 1 for topic in topics
         ]
-        assert store.listed < FEW_KEYS + 10
+        assert store.listed < KEYS_LISTED_PER_TOPIC + 10
 
     run(test())

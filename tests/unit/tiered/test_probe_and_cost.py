@@ -23,7 +23,7 @@ from strandline_tiered.object_store import (
     NoSuchObject,
     ObjectInfo,
     ObjectStore,
-    Refused,
+    Rejected,
     Unavailable,
 )
 from strandline_tiered.probe import Capabilities, probe
@@ -37,7 +37,7 @@ class IgnoresConditions(MemoryStore):
 class IgnoresRanges(MemoryStore):
     async def get(self, key: str, start: int = 0, end: int | None = None) -> bytes:
         if (start, end) != (0, None):
-            raise Refused("NoRangeReads", "whole objects only")
+            raise Rejected("NoRangeReads", "whole objects only")
         return await super().get(key)
 
 
@@ -56,7 +56,7 @@ class KeepsAll(MemoryStore):
 class SmallOnly(MemoryStore):
     async def put(self, key: str, content: Content, *, if_absent: bool = False) -> None:
         if key.endswith("-large"):
-            raise Refused("EntityTooLarge", "no parts here")
+            raise Rejected("EntityTooLarge", "no parts here")
         await super().put(key, content, if_absent=if_absent)
 
 
@@ -131,11 +131,11 @@ def test_requests_are_counted_as_a_bill_counts_them() -> None:
             puts=1 + 5, gets=3, lists=3 + 1, deletes=3, bytes_put=350, bytes_got=50, failures=1
         )
         assert store.counts == expected
-        assert store.counts.answers == 8, "it answered all of them"
+        assert store.counts.responses == 8, "it answered all of them"
         earlier = store.counts.copy()
         await store.get("b")
         since = store.counts.since(earlier)
-        assert (since, since.answers) == (RequestCounts(gets=1, bytes_got=250), 1)
+        assert (since, since.responses) == (RequestCounts(gets=1, bytes_got=250), 1)
 
     run(scenario())
 
@@ -146,11 +146,11 @@ def test_what_is_no_answer_is_not_counted_as_one() -> None:
         store = CountingStore(faulty)
         with pytest.raises(Unavailable) as raised:
             await store.get("a")
-        assert (store.counts.answers, store.counts.failures) == (0, 1)
+        assert (store.counts.responses, store.counts.failures) == (0, 1)
         assert store.counts.last_failure == str(raised.value)
         with pytest.raises(NoSuchObject):
             await store.get("a")
-        assert (store.counts.answers, store.counts.failures) == (1, 2)
+        assert (store.counts.responses, store.counts.failures) == (1, 2)
         assert store.counts.last_failure == str(raised.value)
 
     run(scenario())

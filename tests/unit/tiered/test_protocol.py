@@ -11,6 +11,7 @@ from strandline_tiered.keys import ClaimName, ManifestName, SegmentName
 from strandline_tiered.manifest import PAGE_ENTRIES, TAIL_ENTRIES, PageRef
 from strandline_tiered.protocol import ArchiverPhase, may_append
 from strandline_tiered.protocol_messages import (
+    CheckSuccessor,
     Damaged,
     Delete,
     Effect,
@@ -19,7 +20,6 @@ from strandline_tiered.protocol_messages import (
     Listed,
     ListManifests,
     LogChanged,
-    Look,
     NotFound,
     PageNeeded,
     PutClaim,
@@ -270,9 +270,9 @@ def test_nothing_is_released_before_the_look() -> None:
     leader.answer(Upload)
     assert kinds(leader.asked) == [PutManifest]
     leader.answer(PutManifest)
-    assert leader.asked == [Look(ManifestName(5, 1))]
+    assert leader.asked == [CheckSuccessor(ManifestName(5, 1))]
     assert leader.state.tiered_through is None
-    leader.answer(Look)
+    leader.answer(CheckSuccessor)
     assert leader.asked == [Release(10, 0)]
     assert leader.state.tiered_through == 10
 
@@ -296,8 +296,8 @@ def test_a_failed_look_is_repeated_behind_the_newest_manifest() -> None:
     leader.grow(20)
     leader.answer(Upload)
     leader.answer(PutManifest)
-    leader.hear(Failed(leader.take(Look)))
-    assert leader.asked == [Look(ManifestName(5, 2))]
+    leader.hear(Failed(leader.take(CheckSuccessor)))
+    assert leader.asked == [CheckSuccessor(ManifestName(5, 2))]
     leader.run()
     assert leader.state.tiered_through == 20
 
@@ -347,7 +347,7 @@ def test_objects_are_deleted_behind_a_confirmed_manifest_without_them() -> None:
     assert leader.state.confirmed.log_start == 0
     leader.answer(PutManifest)
     assert not leader.waits_for(Delete)
-    leader.answer(Look)
+    leader.answer(CheckSuccessor)
     assert leader.asked == [Release(30, 15), Delete((first, ManifestName(5, 2)))]
     leader.run()
     assert leader.spans() == [(10, 20), (20, 30)]
@@ -398,7 +398,7 @@ def test_failed_deletions_are_repeated() -> None:
     leader = tiered(30)
     leader.hear(RaiseLogStart(15))
     leader.answer(PutManifest)
-    leader.answer(Look)
+    leader.answer(CheckSuccessor)
     delete = leader.take(Delete)
     leader.hear(Failed(delete))
     assert leader.asked[-1] == delete
@@ -555,7 +555,7 @@ def test_an_unclean_leader_starts_again_at_the_manifest_end_and_waits_with_appen
     leader.local = log_of(30, start=30)
     leader.answer(PutManifest)
     assert not may_append(leader.state)
-    leader.answer(Look)
+    leader.answer(CheckSuccessor)
     assert may_append(leader.state)
 
 
@@ -634,7 +634,7 @@ def test_answers_to_old_questions_change_nothing() -> None:
     for event in (
         Stored(PutClaim(ClaimName(5))),
         Listed(ListManifests(), (ManifestName(9, 9),)),
-        Listed(Look(ManifestName(5, 1)), (ClaimName(9),)),
+        Listed(CheckSuccessor(ManifestName(5, 1)), (ClaimName(9),)),
         NotFound(ReadManifest(ManifestName(4, 1))),
         SegmentUploaded(entry(70, 80)),
         Failed(ListAll()),

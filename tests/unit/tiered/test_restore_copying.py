@@ -25,7 +25,7 @@ from strandline_tiered.object_store import (
     NoSuchObject,
     ObjectInfo,
     ObjectStore,
-    Refused,
+    Rejected,
     Unavailable,
 )
 from strandline_tiered.restore import BucketRestore, Progress, read_cluster
@@ -149,7 +149,7 @@ class CannotCopy(Watched):
 
     async def copy(self, source: ObjectInfo, key: str) -> None:
         self.attempts += 1
-        raise Refused("NotImplemented", "copy: NotImplemented (HTTP 501)")
+        raise Rejected("NotImplemented", "copy: NotImplemented (HTTP 501)")
 
 
 def test_where_the_server_cannot_copy_objects_go_through_here() -> None:
@@ -165,11 +165,11 @@ def test_where_the_server_cannot_copy_objects_go_through_here() -> None:
 def test_a_refusal_for_another_reason_is_told() -> None:
     class Forbids(Watched):
         async def copy(self, source: ObjectInfo, key: str) -> None:
-            raise Refused("AccessDenied", "copy: AccessDenied")
+            raise Rejected("AccessDenied", "copy: AccessDenied")
 
     store = Forbids()
     store.objects = lost_cluster().objects
-    with pytest.raises(Refused, match="AccessDenied"):
+    with pytest.raises(Rejected, match="AccessDenied"):
         restore(store)
 
 

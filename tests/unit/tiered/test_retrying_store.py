@@ -13,10 +13,10 @@ from tests.harness.tiered.store_contract import FileLike, keys, pattern
 from tests.harness.tiered.virtual_time import virtually
 
 from strandline_tiered.object_store import (
-    AlreadyThere,
     Content,
     NoSuchObject,
-    Refused,
+    ObjectExists,
+    Rejected,
     SourceFailed,
     Unavailable,
 )
@@ -97,7 +97,7 @@ def test_waits_grow_and_are_bounded() -> None:
     assert bounds == [0.1, 0.2, 0.4, 10, 10]
 
 
-@pytest.mark.parametrize(("kind", "error"), [(Kind.REFUSED, Refused)])
+@pytest.mark.parametrize(("kind", "error"), [(Kind.REFUSED, Rejected)])
 def test_a_refusal_is_not_tried_again(kind: Kind, error: type[Exception]) -> None:
     async def scenario() -> None:
         _, store = stores([Fault(kind)])
@@ -129,7 +129,7 @@ def test_a_conditional_put_that_lost_says_so_also_after_a_lost_answer(theirs: by
         for faults in ([], [Fault(Kind.UNAVAILABLE)], [Fault(Kind.LOST_ANSWER)]):
             memory, store = stores(faults, ["put"])
             memory.objects["a"] = theirs
-            with pytest.raises(AlreadyThere):
+            with pytest.raises(ObjectExists):
                 await store.put("a", [ours], if_absent=True)
             assert memory.objects["a"] == theirs
 
@@ -142,7 +142,7 @@ def test_a_server_may_cut_the_connection_instead_of_saying_that_the_key_is_taken
         async def put(self, key: str, content: Content, *, if_absent: bool = False) -> None:
             try:
                 await super().put(key, content, if_absent=if_absent)
-            except AlreadyThere:
+            except ObjectExists:
                 raise Unavailable("connection reset") from None
 
     async def scenario() -> None:
@@ -152,7 +152,7 @@ def test_a_server_may_cut_the_connection_instead_of_saying_that_the_key_is_taken
         if theirs == b"tide":
             await store.put("a", [b"tide"], if_absent=True)
         else:
-            with pytest.raises(AlreadyThere):
+            with pytest.raises(ObjectExists):
                 await store.put("a", [b"tide"], if_absent=True)
         assert (memory.objects["a"], store.retries) == (theirs, 1)
 

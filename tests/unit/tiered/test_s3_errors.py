@@ -10,15 +10,15 @@ import pytest
 from botocore import exceptions
 
 from strandline_tiered.object_store import (
-    AlreadyThere,
-    DamagedAnswer,
+    CorruptResponse,
     InvalidKey,
     NoSuchObject,
+    ObjectExists,
     ObjectStoreError,
-    Refused,
+    Rejected,
     Unavailable,
 )
-from strandline_tiered.s3_client import MAX_PARTS, MAX_SERVER_WORDS, S3Config, foreign_errors
+from strandline_tiered.s3_client import MAX_PARTS, MAX_SERVER_MESSAGE_CHARS, S3Config, foreign_errors
 
 
 def client_error(code: str, status: int, message: str = "", **headers: str) -> exceptions.ClientError:
@@ -40,9 +40,9 @@ def mapped(error: BaseException) -> ObjectStoreError:
     [
         ("NoSuchKey", 404, NoSuchObject),
         ("404", 404, NoSuchObject),  # of HEAD, which has no body
-        ("NoSuchBucket", 404, Refused),
-        ("PreconditionFailed", 412, AlreadyThere),
-        ("412", 412, AlreadyThere),
+        ("NoSuchBucket", 404, Rejected),
+        ("PreconditionFailed", 412, ObjectExists),
+        ("412", 412, ObjectExists),
         ("ConditionalRequestConflict", 409, Unavailable),
         ("OperationAborted", 409, Unavailable),
         ("SlowDown", 503, Unavailable),
@@ -52,15 +52,15 @@ def mapped(error: BaseException) -> ObjectStoreError:
         ("RequestTimeout", 400, Unavailable),
         ("TooManyRequests", 429, Unavailable),
         ("NoSuchUpload", 404, Unavailable),
-        ("BadDigest", 400, DamagedAnswer),
-        ("IncompleteBody", 400, DamagedAnswer),
-        ("AccessDenied", 403, Refused),
-        ("403", 403, Refused),
-        ("SignatureDoesNotMatch", 403, Refused),
-        ("RequestTimeTooSkewed", 403, Refused),
-        ("PermanentRedirect", 301, Refused),
-        ("NotImplemented", 501, Refused),
-        ("SomethingNew", 400, Refused),
+        ("BadDigest", 400, CorruptResponse),
+        ("IncompleteBody", 400, CorruptResponse),
+        ("AccessDenied", 403, Rejected),
+        ("403", 403, Rejected),
+        ("SignatureDoesNotMatch", 403, Rejected),
+        ("RequestTimeTooSkewed", 403, Rejected),
+        ("PermanentRedirect", 301, Rejected),
+        ("NotImplemented", 501, Rejected),
+        ("SomethingNew", 400, Rejected),
         ("SomethingNew", 502, Unavailable),
         ("KeyTooLongError", 400, InvalidKey),
     ],
@@ -68,7 +68,7 @@ def mapped(error: BaseException) -> ObjectStoreError:
 def test_an_answer_becomes(code: str, status: int, kind: type[ObjectStoreError]) -> None:
     error = mapped(client_error(code, status, "words of  the\nserver"))
     assert type(error) is kind
-    if isinstance(error, Refused):
+    if isinstance(error, Rejected):
         assert error.reason == ("AccessDenied" if code == "403" else code)
         assert "words of the server" in str(error)
         assert "get a/b" in str(error)
@@ -88,9 +88,9 @@ def test_a_store_says_how_long_it_wants_to_be_left_alone() -> None:
         (exceptions.ReadTimeoutError(endpoint_url="http://h", error="late"), Unavailable),
         (exceptions.ConnectionClosedError(endpoint_url="http://h", error="closed"), Unavailable),
         (exceptions.HTTPClientError(error="?"), Unavailable),
-        (exceptions.NoCredentialsError(), Refused),
-        (exceptions.IncompleteReadError(actual_bytes=1, expected_bytes=2), DamagedAnswer),
-        (exceptions.FlexibleChecksumError(error_msg="differs"), DamagedAnswer),
+        (exceptions.NoCredentialsError(), Rejected),
+        (exceptions.IncompleteReadError(actual_bytes=1, expected_bytes=2), CorruptResponse),
+        (exceptions.FlexibleChecksumError(error_msg="differs"), CorruptResponse),
         (aiohttp.ClientPayloadError("cut"), Unavailable),
         (aiohttp.ServerDisconnectedError(), Unavailable),
         (TimeoutError(), Unavailable),
@@ -103,10 +103,12 @@ def test_a_failure_below_http_becomes(error: Exception, kind: type[ObjectStoreEr
 
 
 def test_a_long_speech_is_cut() -> None:
-    assert len(str(mapped(client_error("AccessDenied", 403, "no " * 10_000)))) < MAX_SERVER_WORDS + 100
+    assert (
+        len(str(mapped(client_error("AccessDenied", 403, "no " * 10_000)))) < MAX_SERVER_MESSAGE_CHARS + 100
+    )
 
 
-@pytest.mark.parametrize("error", [asyncio.CancelledError(), ZeroDivisionError(), Refused("r", "m")])
+@pytest.mark.parametrize("error", [asyncio.CancelledError(), ZeroDivisionError(), Rejected("r", "m")])
 def test_what_is_not_foreign_passes(error: BaseException) -> None:
     with pytest.raises(type(error)) as raised, foreign_errors("get", "a"):
         raise error

@@ -28,7 +28,7 @@ from strandline_tiered.topic_manifest import (
     decode_topic_manifest,
     encode_topic_manifest,
     final_tombstone,
-    says_the_same,
+    same_definition,
     swept,
 )
 
@@ -111,7 +111,7 @@ def test_a_later_version_is_refused() -> None:
 
 def test_what_changes_from_writer_to_writer_is_no_change_of_the_topic() -> None:
     later = replace(MANIFEST, name=TopicManifestName(9, 9), topic_epoch=12, written_at_ms=1)
-    assert says_the_same(later, MANIFEST)
+    assert same_definition(later, MANIFEST)
     changes: list[dict[str, Any]] = [
         {"partitions": 13},
         {"replicas": 1},
@@ -121,7 +121,7 @@ def test_what_changes_from_writer_to_writer_is_no_change_of_the_topic() -> None:
         {"topic": "other"},
     ]
     for change in changes:
-        assert not says_the_same(replace(later, **change), MANIFEST)
+        assert not same_definition(replace(later, **change), MANIFEST)
 
 
 def test_nothing_stands_above_a_final_tombstone() -> None:

@@ -40,29 +40,29 @@ def test_what_it_can_do_is_said() -> None:
     assert found.report(WORKS, "throttled") == StorageReport(
         bucket="Ready", conditional_writes=True, producers="throttled"
     )
-    broken = Capabilities(reason="AccessDenied", trouble="no")
+    broken = Capabilities(reason="AccessDenied", problem="no")
     assert found.report(broken, "free") == StorageReport(bucket="AccessDenied", message="no")
 
 
 def test_a_bucket_is_away_once_it_was_asked_and_back_with_its_next_answer() -> None:
     found = findings()
-    found.answers(7, 105.0, NOW_MS + 5_000)
-    found.answers(7, 130.0, NOW_MS + 30_000)
-    assert not found.must_ask(105.0 + QUIET_S - 0.1)
-    assert found.must_ask(105.0 + QUIET_S)
+    found.record_responses(7, 105.0, NOW_MS + 5_000)
+    found.record_responses(7, 130.0, NOW_MS + 30_000)
+    assert not found.needs_ping(105.0 + QUIET_S - 0.1)
+    assert found.needs_ping(105.0 + QUIET_S)
     assert found.report(WORKS, "free").bucket == "Ready", "silence alone says nothing"
-    found.no_answer("Unavailable", "refused")
+    found.record_failure("Unavailable", "refused")
     report = found.report(WORKS, "free")
     assert (report.bucket, report.message, report.away_since) == (
         "Unavailable",
         "refused",
         "2023-11-14T22:13:25Z",
     )
-    found.no_answer("Unavailable", "timed out")
+    found.record_failure("Unavailable", "timed out")
     assert found.report(WORKS, "free") == report, "another text is no news"
-    assert found.must_ask(106.0)
-    found.answers(8, 200.0, NOW_MS + 95_000)
-    assert not found.must_ask(201.0)
+    assert found.needs_ping(106.0)
+    found.record_responses(8, 200.0, NOW_MS + 95_000)
+    assert not found.needs_ping(201.0)
     assert found.report(WORKS, "free") == StorageReport(bucket="Ready", conditional_writes=True)
 
 

@@ -16,7 +16,7 @@ from tests.harness.tiered.virtual_time import virtually
 from strandline_broker.cluster.model import BrokerLease, BrokerPhase, ClusterState
 from strandline_broker.cluster.view import ClusterView
 from strandline_broker.seams.clock import ManualClock
-from strandline_broker.tiering.topic_records import SECOND_LOOK_S, TopicSweeper, whose_turn
+from strandline_broker.tiering.topic_records import SECOND_SWEEP_DELAY_S, TopicSweeper, sweeper_id
 from strandline_tiered.keys import ClaimName, SegmentName, TopicKeys
 from strandline_tiered.topic_manifest import FINAL
 
@@ -31,7 +31,7 @@ def lease(broker_id: int, state: BrokerPhase = BrokerPhase.RUNNING, incarnation:
 
 
 def turn(*leases: BrokerLease, silent: Iterable[int] = ()) -> int | None:
-    return whose_turn({one.broker_id: one for one in leases}, frozenset(silent))
+    return sweeper_id({one.broker_id: one for one in leases}, frozenset(silent))
 
 
 def test_the_lowest_broker_that_runs_sweeps() -> None:
@@ -81,7 +81,7 @@ class World:
 
     async def look(self, after_s: float = 0.0) -> None:
         self.clock.advance(after_s)
-        await self.sweeper.look()
+        await self.sweeper.poll()
 
 
 def scenario(test: Callable[[World], Coroutine[Any, Any, None]]) -> None:
@@ -101,11 +101,17 @@ def test_a_purge_is_followed_at_once_and_then_ever_more_rarely() -> None:
         assert not world.is_swept(SECOND)
         assert world.sweeper.deleted == 2
         world.land(FIRST)
-        await world.look(SECOND_LOOK_S - 1)
+        await world.look(SECOND_SWEEP_DELAY_S - 1)
         assert not world.is_swept(FIRST)
         await world.look(1)
         assert world.is_swept(FIRST)
-        at = [SECOND_LOOK_S * 2, SECOND_LOOK_S * 4, SECOND_LOOK_S * 8, INTERVAL_S, INTERVAL_S]
+        at = [
+            SECOND_SWEEP_DELAY_S * 2,
+            SECOND_SWEEP_DELAY_S * 4,
+            SECOND_SWEEP_DELAY_S * 8,
+            INTERVAL_S,
+            INTERVAL_S,
+        ]
         for number, delay_s in enumerate(at, 3):
             await world.look(delay_s - 1)
             assert world.sweeper.sweeps == number - 1
@@ -114,7 +120,7 @@ def test_a_purge_is_followed_at_once_and_then_ever_more_rarely() -> None:
         world.purge(FIRST, SECOND)
         await world.look()
         assert world.is_swept(SECOND), "another purge, another beginning"
-        await world.look(SECOND_LOOK_S)
+        await world.look(SECOND_SWEEP_DELAY_S)
         assert world.sweeper.sweeps == len(at) + 4
         # Ids that are forgotten because there are too many ask for nothing.
         world.purge(SECOND)
@@ -144,12 +150,12 @@ def test_who_comes_after_goes_on_and_whose_turn_it_is_not_does_nothing() -> None
     async def test(world: World) -> None:
         other = world.of_broker(1)
         world.purge(FIRST)
-        await other.look()
+        await other.poll()
         assert not world.is_swept(FIRST)
         world.store.plan = ScriptedFaults([Fault(Kind.UNAVAILABLE)], operations=("delete",))
         await world.look()
         world.silent = frozenset({0})
-        await other.look()
+        await other.poll()
         assert world.is_swept(FIRST)
         await world.look(1000)
         assert world.sweeper.sweeps == 0, "it is another's turn"
@@ -161,7 +167,7 @@ def test_who_comes_after_goes_on_and_whose_turn_it_is_not_does_nothing() -> None
         world.silent = frozenset()
         await world.look()
         assert world.sweeper.sweeps == 2, "back in turn it begins anew"
-        await other.look()
+        await other.poll()
         assert other.sweeps == 1
 
     scenario(test)
