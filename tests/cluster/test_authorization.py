@@ -684,7 +684,7 @@ def test_the_cluster_is_closed_and_opened_while_it_runs(
     with caplog.at_level(logging.INFO):
         run(scenario())
     said = [record.getMessage() for record in caplog.records if "it lacks" in record.getMessage()]
-    assert said[0] == "refused 'User:ANONYMOUS' from 127.0.0.1: it lacks Describe on Topic 'secret'"
+    assert said[0] == "denied 'User:ANONYMOUS' from 127.0.0.1: it lacks Describe on Topic 'secret'"
 
 
 def test_texts_of_refusals_do_not_name_hidden_topics(tmp_path: Path) -> None:

@@ -239,8 +239,8 @@ def test_a_version_that_is_not_served_is_called_that(
         async with cluster(tmp_path) as made, running(made) as broker:
             host, port = broker.server.address("PLAINTEXT")
             for api_key, version, expected in (
-                (int(ApiKey.FETCH), 3, "Fetch v3; served are v4 to"),
-                (999, 0, "API 999, which is not served"),
+                (int(ApiKey.FETCH), 3, "Fetch v3, but only v4 to"),
+                (999, 0, "API 999, which is not supported"),
             ):
                 reader, writer = await made.machines.connect(host, port)
                 writer.write(struct.pack(">ihhih", 10, api_key, version, 1, -1))

@@ -170,7 +170,7 @@ def test_nothing_else_is_served_before(tmp_path: Path, caplog: pytest.LogCapture
 
     run_on_real_time(test())
     assert "a METADATA request before authentication" in caplog.text
-    assert "something that is no Kafka request before authentication" in caplog.text
+    assert "data that is not a Kafka request before authentication" in caplog.text
 
 
 def test_versions_are_told_once_before_a_login(tmp_path: Path) -> None:

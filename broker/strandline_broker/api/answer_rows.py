@@ -73,7 +73,7 @@ def _encode(
             full = LimitReached(
                 "answer_bytes",
                 ErrorCode.POLICY_VIOLATION,
-                f"The answer to this {request.api_key.display_name} request would exceed {MAX_ANSWER_BYTES} bytes; "
-                "ask for less at a time.",
+                f"The response to this {request.api_key.display_name} request would exceed {MAX_ANSWER_BYTES} bytes; "
+                "request fewer resources at a time.",
             )
         yield encode_row(request.api_key, request.version, path, refuse(wish, full))

@@ -231,7 +231,7 @@ class Access:
         if self._authorizer.allows_anything(f"User:{name}"):
             return ""
         return (
-            f"ServiceAccount {account[2]} may do nothing here: apply a User in namespace {account[1]} with clusterRef.name "
+            f"ServiceAccount {account[2]} has no permissions: apply a User in namespace {account[1]} with clusterRef.name "
             f"{self._view.cluster_name}, serviceAccountName {account[2]}, authentication.type oauth, and authorization.acls"
         )
 
@@ -313,10 +313,10 @@ class Access:
         self._log.log(
             logging.INFO,
             "refused",
-            f"refused {quoted(connection.principal)} from {connection.peer[0]}: it lacks {operation} on {resource_type} "
+            f"denied {quoted(connection.principal)} from {connection.peer[0]}: it lacks {operation} on {resource_type} "
             f"{quoted(name)}",
         )
         # Omit the resource name, because a client that sent a topic id must not learn the topic's name.
         return KafkaError(
-            _REFUSALS[right.resource_type], f"Authorization failed: this needs the right {right}."
+            _REFUSALS[right.resource_type], f"Authorization failed: missing permission {right}."
         )

@@ -128,7 +128,9 @@ async def _change(
     try:
         return await retry_on_conflict(attempt, changed=changed)
     except changed as error:
-        raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, f"{subject} is being changed by others.") from error
+        raise KafkaError(
+            ErrorCode.REQUEST_TIMED_OUT, f"{subject}: too many concurrent changes; try again."
+        ) from error
     except Unavailable as error:
         raise unreachable(error) from error
 
@@ -186,7 +188,7 @@ async def create_topic(
     except Unavailable as error:
         raise unreachable(error) from error
     topic = _led_topic(broker, plan)
-    assert topic is not None, "it was there in this moment"
+    assert topic is not None, "the wait returned without yielding"
     return topic
 
 
@@ -270,7 +272,7 @@ async def _refusal(broker: BrokerApi, written: Topic) -> KafkaError | None:
     topic = await _get(broker, written.name)
     if topic is None or topic.uid != written.uid:
         raise KafkaError(
-            ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"Topic object {written.name} was deleted meanwhile."
+            ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"Topic object {written.name} was deleted concurrently."
         )
     return refusal_of(topic)
 
@@ -393,7 +395,7 @@ async def delete_topic(broker: BrokerApi, topic: TopicView, deadline: float) -> 
     """
     if is_internal(topic.topic_name):
         raise KafkaError(
-            ErrorCode.POLICY_VIOLATION, f"{topic.topic_name} is internal and stays with its cluster"
+            ErrorCode.POLICY_VIOLATION, f"{topic.topic_name} is an internal topic and cannot be deleted"
         )
     await _delete_object(broker, topic.topic_name, topic)
     left_s = max(deadline - asyncio.get_running_loop().time(), 0)
@@ -628,7 +630,7 @@ def check_group_name(section: str, key: str) -> None:
         raise LimitReached(
             "configured_group_name",
             ErrorCode.POLICY_VIOLATION,
-            f"Groups with settings of their own have names of at most {MAX_NAME_BYTES} bytes, not {len(key.encode())}.",
+            f"The name of a configured group may have at most {MAX_NAME_BYTES} bytes, not {len(key.encode())}.",
         )
 
 
@@ -640,7 +642,7 @@ def check_group_room(state: ClusterState | None, section: str, key: str, new: Ma
         raise LimitReached(
             "configured_groups",
             ErrorCode.POLICY_VIOLATION,
-            f"{len(state.group_configs)} groups have settings of their own, the limit: delete those of another first.",
+            f"{len(state.group_configs)} groups are configured, which is the limit; delete a configuration.",
         )
 
 
@@ -658,7 +660,7 @@ async def create_rules(broker: BrokerApi, rules: Collection[AclRule]) -> None:
             raise LimitReached(
                 "access_rules",
                 ErrorCode.POLICY_VIOLATION,
-                f"Kafka clients may make {MAX_RULES_OF_CLIENTS} access rules: delete some, or name topics by prefixes.",
+                f"Kafka clients may create at most {MAX_RULES_OF_CLIENTS} ACLs; delete some, or use prefixes.",
             )
         cluster = broker.view.cluster_name
         free = (
@@ -675,7 +677,7 @@ async def create_rules(broker: BrokerApi, rules: Collection[AclRule]) -> None:
             added = added[room:]
 
     try:
-        await _change("The access rules", attempt, _RULES_CHANGED)
+        await _change("The ACLs", attempt, _RULES_CHANGED)
     except Invalid as error:
         raise KafkaError(ErrorCode.POLICY_VIOLATION, str(error)) from error
     await _wait_until_seen(broker, lambda view: _rules_in(view).issuperset(rules))
@@ -690,7 +692,7 @@ async def delete_rules(broker: BrokerApi, rules: Collection[AclRule]) -> None:
             if left != part.rules:
                 await _write_rules(broker, part, left)
 
-    await _change("The access rules", attempt, _RULES_CHANGED)
+    await _change("The ACLs", attempt, _RULES_CHANGED)
     await _wait_until_seen(broker, lambda view: _rules_in(view, CREATED_BY_KAFKA_ADMIN).isdisjoint(rules))
 
 

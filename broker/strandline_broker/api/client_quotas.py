@@ -191,7 +191,7 @@ class ClientQuotas:
             if strict:
                 raise KafkaError(
                     ErrorCode.THROTTLING_QUOTA_EXCEEDED,
-                    f"The quota of {bucket.limit:g} partitions per second is used up; try again in {delay_s:.1f} s.",
+                    f"The quota of {bucket.limit:g} partitions per second is exceeded; try again in {delay_s:.1f} s.",
                 )
 
     def pause_after(self, connection: Connection) -> timedelta:

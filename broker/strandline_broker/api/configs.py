@@ -102,7 +102,7 @@ def unsupported(resource_type: int) -> KafkaError:
     if resource_type == ResourceType.BROKER_LOGGER:
         return KafkaError(
             ErrorCode.INVALID_REQUEST,
-            "This broker has no Log4j loggers to describe or alter; log_level in its configuration says what it "
+            "This broker has no Log4j loggers to describe or alter; set log_level in its configuration to control "
             "logs.",
         )
     if resource_type == ResourceType.CLIENT_METRICS:

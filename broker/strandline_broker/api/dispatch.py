@@ -200,7 +200,7 @@ class FrameHandler(Protocol):
 
 def build_registry() -> Registry:
     """Return the registry of implemented APIs."""
-    assert RIGHTS.keys() == set(IMPLEMENTED), "say in RIGHTS what a client needs for each API"
+    assert RIGHTS.keys() == set(IMPLEMENTED), "every API must declare its required permissions"
     return Registry(IMPLEMENTED)
 
 
@@ -312,9 +312,9 @@ class Dispatcher:
     def _unserved(self, api_key: int, version: int) -> str:
         served = self._broker.registry.range_of(api_key)
         if served is None:
-            return f"the client asked for API {api_key}, which is not served here"
+            return f"the client requested API {api_key}, which is not supported"
         name, first, last = served.key.display_name, served.min_version, served.max_version
-        return f"the client asked for {name} v{version}; served are v{first} to v{last}: use a client of another release"
+        return f"the client requested {name} v{version}, but only v{first} to v{last} are supported: use another client"
 
     def connection_lost(self, connection: Connection, /) -> None:
         """Discard the pending requests of a closed connection."""
@@ -405,6 +405,6 @@ class Dispatcher:
 
 
 def _refuse_answer(request: Request, error: ResponseTooLarge) -> None:
-    text = f"the answer to {request.api_key.display_name} would be too large: {error}"
+    text = f"the response to {request.api_key.display_name} would be too large: {error}"
     note_reached("answer_bytes", text)
     request.connection.close(text)

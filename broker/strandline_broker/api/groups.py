@@ -62,7 +62,7 @@ class PendingGroupRequest(Pending):
             )
         except Exception:
             # Close only this connection, so that its client retries and the coordinator can serve the others.
-            logger.exception("%s v%d: no answer", request.api_key.name, request.version)
+            logger.exception("%s v%d: cannot encode the response", request.api_key.name, request.version)
             request.connection.close(f"{request.api_key.name} failed")
             return
         self.complete(response)

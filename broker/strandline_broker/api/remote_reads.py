@@ -147,7 +147,9 @@ class RemoteReads:
             self._failing_since = None
             read.error = KafkaError(ErrorCode.OFFSET_OUT_OF_RANGE, str(error))
             if partition.tier is not None and partition.tier.holds(offset):
-                text = f"{partition!r}: offset {offset} is neither here nor in the bucket: {error}"
+                text = (
+                    f"{partition!r}: offset {offset} is neither on the local disk nor in the bucket: {error}"
+                )
                 self._log.log(logging.ERROR, "nowhere", text)
                 read.error = KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, str(error))
         except RemoteLost as error:
@@ -219,4 +221,4 @@ class RemoteReads:
 
 def _report(task: asyncio.Task[None]) -> None:
     if not task.cancelled() and task.exception() is not None:
-        logger.critical("a read from the bucket died", exc_info=task.exception())
+        logger.critical("a read from the bucket failed unexpectedly", exc_info=task.exception())

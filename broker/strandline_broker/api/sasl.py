@@ -161,7 +161,7 @@ class SaslGate:
         """Handle an intercepted frame, which is either a raw token or a request that is not allowed in this state."""
         session = self._session
         if session.state is SessionState.AUTHENTICATED:
-            text = f"the session of {self._connection.principal} is over, and it did not authenticate again"
+            text = f"the session of {self._connection.principal} expired without re-authentication"
             self._connection.close(text, CloseReason.SESSION_EXPIRED)
             return None
         if session.state is SessionState.RAW_TOKENS:
@@ -227,7 +227,7 @@ class SaslGate:
         address = self._connection.peer[0]
         most, from_here = authenticator.settings.max_waiting_checks, authenticator.checks_from[address]
         if authenticator.checks >= most or from_here >= most // 2:
-            text = f"{authenticator.checks} logins wait already, {from_here} of them from there"
+            text = f"{authenticator.checks} authentications are already queued, {from_here} of them from this address"
             self._connection.close(text, CloseReason.LOGIN_LIMIT)
             return None
         pending = Pending(mute=True)
@@ -311,4 +311,4 @@ def _name_of(api_key: int) -> str:
     try:
         return f"a {ApiKey(api_key).name} request"
     except ValueError:
-        return "something that is no Kafka request"
+        return "data that is not a Kafka request"

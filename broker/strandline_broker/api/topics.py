@@ -97,7 +97,7 @@ def check_collision(name: str, existing: Iterable[str], is_shown: Callable[[str]
     for other in existing:
         if len(other) == len(name) and other != name and other.replace(".", "_") == unified:
             which = (
-                f"existing topic: {other}" if is_shown(other) else "one that has '.' for '_', or '_' for '.'"
+                f"existing topic: {other}" if is_shown(other) else "a topic that differs only in '.' and '_'"
             )
             raise KafkaError(ErrorCode.INVALID_TOPIC_EXCEPTION, f"Topic '{name}' collides with {which}")
 
@@ -167,7 +167,7 @@ def check_brokers(view: ClusterCache) -> None:
         )
 
 
-def check_rules(view: ClusterCache, what: str = "access rules") -> None:
+def check_rules(view: ClusterCache, what: str = "ACLs") -> None:
     """Raise KafkaError(POLICY_VIOLATION) if Kafka clients may not change ACLs or quotas."""
     if not is_open(view):
         policy = kafka_admin(view)
@@ -282,7 +282,7 @@ def plan_topic(
         raise KafkaError(ErrorCode.TOPIC_ALREADY_EXISTS, f"Topic '{name}' already exists.")
     if is_internal(name):
         raise KafkaError(
-            ErrorCode.INVALID_REQUEST, f"Topic '{name}' is internal: the cluster makes it itself."
+            ErrorCode.INVALID_REQUEST, f"Topic '{name}' is internal and is created by the cluster."
         )
     config = _check_configs(view, configs)
     # This broker is evidently alive, although the store may still show it as starting.

@@ -241,11 +241,11 @@ def check_rule(rule: AclRule) -> AclRule:
         raise ValueError(f"principal {rule.principal!r} needs a type and a name, such as User:alice")
     for what, text in (("principal", rule.principal), ("resource name", rule.resource_name)):
         if not text or not text.isprintable():
-            raise ValueError(f"{what} {text!r} is empty or has characters that cannot be seen")
+            raise ValueError(f"{what} {text!r} is empty or has non-printable characters")
         if len(text.encode()) > MAX_NAME_BYTES:
             raise ValueError(f"{what} {text[:40]!r}... is too long; at most {MAX_NAME_BYTES} bytes")
     if rule.resource_type is ResourceType.CLUSTER and rule.resource_name != CLUSTER_NAME:
-        raise ValueError(f"the one resource of type Cluster is called {CLUSTER_NAME}")
+        raise ValueError(f"a resource of type Cluster must be named {CLUSTER_NAME}")
     if rule.host == WILDCARD:
         return rule
     try:

@@ -99,7 +99,7 @@ class Verifier:
 
         `objection` returns the reason why a principal may not authenticate, or an empty string.
         """
-        assert audience, "without one, tokens for others would be taken"
+        assert audience, "without an audience, tokens for other services would be accepted"
         self._issuer = issuer
         self._audience = audience
         self._name_claim = name_claim
@@ -115,14 +115,14 @@ class Verifier:
         claims = self._claims(token)
         expires, begins = _time(claims, "exp"), _time(claims, "nbf")
         if expires is None:
-            raise TokenRefused("the token has no end (exp)")
+            raise TokenRefused("the token has no expiry (exp)")
         if now >= expires + CLOCK_SKEW_S:
-            raise TokenRefused(f"the token ended {now - expires:.0f} s ago")
+            raise TokenRefused(f"the token expired {now - expires:.0f} s ago")
         if begins is not None and now < begins - CLOCK_SKEW_S:
-            raise TokenRefused(f"the token is valid in {begins - now:.0f} s")
+            raise TokenRefused(f"the token is not valid for another {begins - now:.0f} s")
         name = claims.get(self._name_claim)
         if not isinstance(name, str) or not name or not name.isprintable():
-            raise TokenRefused(f"the token's claim {self._name_claim!r} is no name")
+            raise TokenRefused(f"the token's claim {self._name_claim!r} is not a valid name")
         if len(name.encode()) > MAX_NAME_BYTES:
             raise TokenRefused(f"the name in the token has more than {MAX_NAME_BYTES} bytes")
         objection = self._objection(name)
@@ -135,7 +135,9 @@ class Verifier:
             header = jwt.get_unverified_header(token)
             algorithm, key_id = header.get("alg"), str(header.get("kid", ""))
             if algorithm not in ALGORITHMS:
-                raise TokenRefused(f"the token is signed by {algorithm!r:.20}, which is not taken here")
+                raise TokenRefused(
+                    f"the token is signed by {algorithm!r:.20}, which is not an accepted algorithm"
+                )
             key = self.keys.get(key_id)
             if key is None:
                 self._key_is_missing()
@@ -167,7 +169,7 @@ def _time(claims: Mapping[str, Any], name: str) -> float | None:
     if value is None:
         return None
     if isinstance(value, bool) or not isinstance(value, int | float) or not 0 <= value < 1 << 53:
-        raise TokenRefused(f"the token's {name} is no time")
+        raise TokenRefused(f"the token's {name} is not a valid timestamp")
     return float(value)
 
 
@@ -196,7 +198,7 @@ class OAuthExchange:
             return Failure(str(refused), f"Authentication failed: {refused}")
         wanted = (match["identity"] or "").replace("=2C", ",").replace("=3D", "=")
         if wanted not in ("", identity.name):
-            return Failure("the client wants to be somebody else than its token says", _OTHER_IDENTITY)
+            return Failure("the authorization id differs from the token's principal", _OTHER_IDENTITY)
         return Success(identity.name, lifetime_s=max(identity.expires - now, 0.0))
 
 
@@ -221,10 +223,10 @@ def answer_token_request(request: bytes, verifier: Verifier | None, now: float) 
     if target.partition(" ")[0] != ENDPOINT_PATH:
         return _refusal(HTTPStatus.NOT_FOUND, "invalid_request", f"the token endpoint is {ENDPOINT_PATH}")
     if method != "POST":
-        return _refusal(HTTPStatus.METHOD_NOT_ALLOWED, "invalid_request", "a token is asked for by POST")
+        return _refusal(HTTPStatus.METHOD_NOT_ALLOWED, "invalid_request", "token requests must use POST")
     form = parse_qs(body[: int(length[:9])].decode("latin-1"))
     if form.get("grant_type") != [JWT_BEARER]:
-        text = f"a token is given for another one alone, by grant_type {JWT_BEARER}"
+        text = f"the only supported grant_type is {JWT_BEARER}"
         return _refusal(HTTPStatus.BAD_REQUEST, "unsupported_grant_type", text)
     if verifier is None:
         text = "the keys of the token issuer are not known yet, try again"

@@ -52,7 +52,7 @@ class PlainExchange:
             text = f"Authentication failed: {'password' if name else 'username'} not specified"
             return Failure(text, text)
         if identity not in ("", name):
-            return Failure("the client wants to be somebody else than who logs in", _OTHER_IDENTITY)
+            return Failure("the authorization id differs from the user name", _OTHER_IDENTITY)
         return _check(self._users.find_for_plain(name), password)
 
 

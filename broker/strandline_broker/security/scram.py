@@ -109,7 +109,7 @@ class ScramExchange:
         name = _unescape(match["name"])
         identity = match["identity"]
         if identity is not None and _unescape(identity) != name:
-            return Failure("the client wants to be somebody else than who logs in", _OTHER_IDENTITY)
+            return Failure("the authorization id differs from the user name", _OTHER_IDENTITY)
         found = self._users.find(name, self._mechanism)
         if ",tokenauth=true" in match["extensions"]:
             found = found._replace(known=False)  # a delegation token's id, not a user's name
@@ -128,9 +128,9 @@ class ScramExchange:
         # librdkafka before 2.6.1 prepends its own nonce a second time, and Kafka accepts that. Comparing only the suffix is
         # safe, because the whole message is signed and the suffix has never been used before.
         if not match["nonce"].endswith(self._nonce):
-            return Failure("the final message has another nonce")
+            return Failure("the final message has the wrong nonce")
         if match["header"] != base64.b64encode(self._header.encode()).decode():
-            return Failure("the final message has another channel binding than the first")
+            return Failure("the final message changes the channel binding")
         signed = f"{self._first_messages},{match['unsigned']}".encode()
         credential = found.credential
         correct = _proves(self._mechanism, credential, signed, match["proof"])

@@ -210,7 +210,7 @@ def saslprep(text: str) -> str:
             raise NotPreparableError("a character that is not allowed (RFC 4013)")
         _check_directions(prepared)
     if not prepared:
-        raise NotPreparableError("nothing is left of it (RFC 4013)")
+        raise NotPreparableError("no characters left after SASLprep (RFC 4013)")
     return prepared
 
 
@@ -219,9 +219,11 @@ def _check_directions(text: str) -> None:
     if not any(map(stringprep.in_table_d1, text)):
         return
     if any(map(stringprep.in_table_d2, text)):
-        raise NotPreparableError("text from left to right within text from right to left (RFC 3454)")
+        raise NotPreparableError("left-to-right characters within right-to-left text (RFC 3454)")
     if not (stringprep.in_table_d1(text[0]) and stringprep.in_table_d1(text[-1])):
-        raise NotPreparableError("text from right to left must begin and end so (RFC 3454)")
+        raise NotPreparableError(
+            "right-to-left text that starts or ends with another kind of character (RFC 3454)"
+        )
 
 
 class UsersError(ValueError):
@@ -442,7 +444,7 @@ def check_new_name(name: object) -> str:
     if is_reserved(name):
         raise ValueError(
             "the name is reserved: names with `=`, `system:...`, `__...`, `ANONYMOUS` and `*` stand for certificates, "
-            "accounts of Kubernetes, brokers, clients without a login, and everybody"
+            "Kubernetes accounts, brokers, unauthenticated clients and the wildcard"
         )
     return name
 
@@ -488,7 +490,7 @@ def _credentials_of(
         raise ValueError(f"needs {', '.join(ScramMechanism)} or {_PASSWORD}")
     if _PASSWORD in entry:
         if len(entry) > 1:
-            raise ValueError(f"has a {_PASSWORD} and something else; only one can count")
+            raise ValueError(f"has a {_PASSWORD} and other credentials; remove one of them")
         password = check_password(entry[_PASSWORD])
         for mechanism in ScramMechanism:
             salt = made_up_bytes(secret, mechanism, "salt", name)[:SALT_BYTES]

@@ -51,7 +51,7 @@ def test_an_answer_that_is_full_refuses_the_rest(monkeypatch: pytest.MonkeyPatch
             served = codes.count(ErrorCode.NONE)
             assert 1 < served < 20
             assert codes == [ErrorCode.NONE] * served + [ErrorCode.POLICY_VIOLATION] * (50 - served)
-            assert "ask for less" in answer.results[-1].error_message
+            assert "request fewer" in answer.results[-1].error_message
 
     run(scenario())
 

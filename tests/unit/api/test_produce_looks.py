@@ -45,7 +45,7 @@ def test_a_batch_without_keys_is_refused_after_the_look() -> None:
         while not unanswered.done:
             await asyncio.sleep(0.001)
         assert unanswered.response is None
-        assert "refused" in bench.connection.closed
+        assert "rejected" in bench.connection.closed
 
     virtual_run.run(scenario())
 

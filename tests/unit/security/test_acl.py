@@ -212,7 +212,7 @@ def test_rules_survive_json(rules: list[AclRule]) -> None:
     [
         (rule("orders", Operation.READ, "alice"), "User:alice"),
         (rule("", Operation.READ), "resource name"),
-        (rule("a\nb", Operation.READ), "cannot be seen"),
+        (rule("a\nb", Operation.READ), "non-printable"),
         (rule("x" * 513, Operation.READ), "at most 512 bytes"),
         (rule("orders", Operation.READ, host="client.example"), "neither an IP address nor"),
         (rule("mine", Operation.CREATE, resource_type=CLUSTER), "kafka-cluster"),

@@ -71,15 +71,15 @@ def test_another_claim_may_name_the_user() -> None:
         ({"aud": None}, "not for this cluster"),
         ({"iss": "https://elsewhere.example"}, "not from"),
         ({"iss": None}, "not for this cluster|not from"),
-        ({"exp": NOW - 31}, "ended 31 s ago"),
-        ({"exp": None}, "no end"),
-        ({"exp": "soon"}, "no time"),
-        ({"exp": True}, "no time"),
-        ({"nbf": NOW + 100}, "valid in 100 s"),
-        ({"sub": None}, "no name"),
-        ({"sub": ""}, "no name"),
+        ({"exp": NOW - 31}, "expired 31 s ago"),
+        ({"exp": None}, "no expiry"),
+        ({"exp": "soon"}, "not a valid timestamp"),
+        ({"exp": True}, "not a valid timestamp"),
+        ({"nbf": NOW + 100}, "not valid for another 100 s"),
+        ({"sub": None}, "not a valid name"),
+        ({"sub": ""}, "not a valid name"),
         ({"sub": 7}, "no name|cannot be used"),
-        ({"sub": "a\nb"}, "no name"),
+        ({"sub": "a\nb"}, "not a valid name"),
         ({"sub": "x" * 600}, "more than 512 bytes"),
     ],
 )
@@ -108,7 +108,7 @@ def test_a_token_cannot_choose_how_it_is_checked() -> None:
     header = base64.urlsafe_b64encode(b'{"alg":"none","kid":"rsa"}').rstrip(b"=").decode()
     modulus = KEY_SET["keys"][0]["n"]
     for forged in (f"{header}.{none[1]}.", jwt.encode(CLAIMS, modulus, "HS256", headers={"kid": "rsa"})):
-        with pytest.raises(TokenRefused, match="not taken here"):
+        with pytest.raises(TokenRefused, match="not an accepted algorithm"):
             VERIFIER.verify(forged, NOW)
 
 

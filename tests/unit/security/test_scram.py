@@ -119,7 +119,7 @@ def test_extensions_are_ignored_but_delegation_tokens_are_not_there() -> None:
     [
         (b"p=tls-unique,,n=alice,r=abc", "channel binding"),
         (b"n,,m=must,n=alice,r=abc", "extension"),
-        (b"n,a=bob,n=alice,r=abc", "somebody else"),
+        (b"n,a=bob,n=alice,r=abc", "authorization id"),
         (b"n,,n=alice,r=", "not SCRAM"),
         (b"n,,n=,r=abc", "not SCRAM"),
         (b"n,,n=al=2ice,r=abc", "not SCRAM"),
@@ -135,7 +135,7 @@ def test_extensions_are_ignored_but_delegation_tokens_are_not_there() -> None:
 def test_first_messages_that_are_refused(token: bytes, reason: str) -> None:
     failure = failure_of(exchange(), token)
     assert reason in failure.reason
-    assert (failure.message is not None) == (reason == "somebody else")
+    assert (failure.message is not None) == (reason == "authorization id")
 
 
 def test_wanting_to_be_somebody_else_says_the_same_of_known_and_unknown_names() -> None:
@@ -145,10 +145,10 @@ def test_wanting_to_be_somebody_else_says_the_same_of_known_and_unknown_names() 
 @pytest.mark.parametrize(
     ("nonce", "binding", "reason"),
     [
-        ("clientnonce", None, "another nonce"),
-        ("x", None, "another nonce"),
-        (None, "y,,", "another channel binding"),
-        (None, "p=tls-unique,,", "another channel binding"),
+        ("clientnonce", None, "wrong nonce"),
+        ("x", None, "wrong nonce"),
+        (None, "y,,", "changes the channel binding"),
+        (None, "p=tls-unique,,", "changes the channel binding"),
     ],
 )
 def test_final_messages_that_do_not_fit_the_first(

@@ -69,7 +69,7 @@ def test_errors_of_files_quote_nothing(text: str, *, is_json: bool) -> None:
         ({"users": {"alice": {}}}, "needs"),
         ({"users": {"alice": {"SCRAM-SHA-1": {}}}}, "'SCRAM-SHA-1' is none of"),
         ({"users": {"alice": {"SCRAM-SHA-256": {"salt": "geheim"}}}}, "SCRAM-SHA-256: needs"),
-        ({"users": {"alice": {"password": "geheim"} | entry("x")}}, "only one can count"),
+        ({"users": {"alice": {"password": "geheim"} | entry("x")}}, "remove one of them"),
         ({"users": {"alice": {"password": 12345678}}}, "put it in quotes"),
         ({"users": {"alice": {"password": ""}}}, "empty"),
         ({"users": {"alice": {"password": None}}}, "the password is missing"),

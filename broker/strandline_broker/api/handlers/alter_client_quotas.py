@@ -81,7 +81,7 @@ def _read_entity(parts: Any) -> Entity:
         if kind == IP:
             raise KafkaError(
                 ErrorCode.INVALID_REQUEST,
-                "IP addresses have no quotas here: limit their connections with max.connections.per.ip",
+                "IP quotas are not supported: limit connections with max.connections.per.ip",
             )
         if kind not in (USER, CLIENT_ID):
             raise KafkaError(ErrorCode.INVALID_REQUEST, f"Unhandled client quota entity type: {quoted(kind)}")
@@ -91,7 +91,7 @@ def _read_entity(parts: Any) -> Entity:
             raise KafkaError(ErrorCode.INVALID_REQUEST, f"Empty {kind} not supported")
         if name is not None and len(name.encode()) > MAX_NAME_BYTES:
             raise KafkaError(
-                ErrorCode.POLICY_VIOLATION, f"Quotas are for names of at most {MAX_NAME_BYTES} bytes"
+                ErrorCode.POLICY_VIOLATION, f"Names in a quota may have at most {MAX_NAME_BYTES} bytes"
             )
         names[kind] = DEFAULT if name is None else name
     if not names:
@@ -104,7 +104,8 @@ def _read_limit(op: Any) -> tuple[Limit, float | None]:
     if op.key not in [*Limit]:
         served = ", ".join(Limit)
         raise KafkaError(
-            ErrorCode.INVALID_REQUEST, f"Invalid configuration key {quoted(op.key)}: there are {served}"
+            ErrorCode.INVALID_REQUEST,
+            f"Invalid configuration key {quoted(op.key)}: the supported keys are {served}",
         )
     limit = Limit(op.key)
     if op.remove:

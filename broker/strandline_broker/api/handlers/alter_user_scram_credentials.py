@@ -44,7 +44,9 @@ MAX_ITERATIONS = 16_384
 """Kafka's limit. The broker runs this many iterations for each PLAIN authentication."""
 MAX_USERS = 1_000
 """Most users that one request may change."""
-NO_USERS = "the brokers of this Cluster keep no users: add a listener with `authentication: {type: scram-sha-512}` to it"
+NO_USERS = (
+    "this Cluster does not store users: add a listener with `authentication: {type: scram-sha-512}` to it"
+)
 
 # The new credential by user and mechanism. None removes the credential.
 _Changes = dict[str, dict[str, Mapping[str, Any] | None]]
@@ -146,7 +148,9 @@ async def _write(broker: BrokerApi, changes: _Changes) -> dict[str, KafkaError]:
     except TooManyUsersError as error:
         raise KafkaError(ErrorCode.POLICY_VIOLATION, str(error)) from error
     except Conflict as error:
-        raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, "users are being changed by others") from error
+        raise KafkaError(
+            ErrorCode.REQUEST_TIMED_OUT, "too many concurrent changes to users; try again"
+        ) from error
     except Unavailable as error:
         if error.denied:
             text = f"{NO_USERS} ({error})"

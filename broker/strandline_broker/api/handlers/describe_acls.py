@@ -57,7 +57,7 @@ def check_enabled(broker: BrokerApi) -> None:
     if not broker.access.enabled:
         raise KafkaError(
             ErrorCode.SECURITY_DISABLED,
-            "No Authorizer is configured: everybody may do everything. Set spec.authorization of the Cluster.",
+            "No Authorizer is configured: all clients have full access. Set spec.authorization of the Cluster.",
         )
 
 
@@ -70,7 +70,7 @@ def filter_of(wish: Any) -> AclFilter:
         (wish.permission_type, {ANY, *Permission}),
     )
     if any(number not in known for number, known in numbers):
-        raise KafkaError(ErrorCode.INVALID_REQUEST, "The filter has a value that this broker does not know.")
+        raise KafkaError(ErrorCode.INVALID_REQUEST, "The filter contains an unknown enum value.")
     return AclFilter(
         wish.resource_type_filter,
         wish.resource_name_filter,

@@ -66,7 +66,7 @@ def _read_filter(components: Iterable[Any]) -> _Filter:
             raise KafkaError(ErrorCode.INVALID_REQUEST, f"Unknown match type {match_type}")
         if (match_type == _EXACT) != (match is not None):
             raise KafkaError(
-                ErrorCode.INVALID_REQUEST, f"Match type {match_type} for {kind} does not go with {match!r}"
+                ErrorCode.INVALID_REQUEST, f"Match type {match_type} for {kind} cannot be used with {match!r}"
             )
         # An exact match on the empty name must match nothing, although `DEFAULT` is also the empty string.
         wanted[kind] = (

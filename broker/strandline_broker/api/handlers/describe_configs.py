@@ -51,7 +51,7 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable
         excess = LimitReached(
             "described_resources",
             ErrorCode.POLICY_VIOLATION,
-            f"One request may describe {MAX_OTHER_RESOURCES} resources that are no topics, not {others}.",
+            f"One request may describe at most {MAX_OTHER_RESOURCES} resources other than topics, not {others}.",
         )
         return {"results": [_refused(resource, excess) for resource in resources.values()]}
     return in_rows(

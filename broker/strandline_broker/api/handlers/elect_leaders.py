@@ -78,7 +78,7 @@ def _refusal(broker: BrokerApi, wanted: int) -> KafkaError | None:
     if wanted not in tuple(ElectionType):
         return KafkaError(ErrorCode.INVALID_REQUEST, f"Unknown election type {wanted}")
     try:
-        topics.check_admin(broker.view, "hold elections")
+        topics.check_admin(broker.view, "elect partition leaders")
     except KafkaError as refusal:
         return refusal
     return None
@@ -143,7 +143,7 @@ def _preferred(broker: BrokerApi) -> Any:
         if not may_lead or live[preferred].draining:
             raise KafkaError(
                 ErrorCode.PREFERRED_LEADER_NOT_AVAILABLE,
-                f"Broker {preferred} is not in sync, or not up.",
+                f"Broker {preferred} is offline, shutting down or not in sync.",
             )
         election = transitions.elect(state, live=live, min_isr=part.min_insync_replicas, prefer_first=True)
         assert election.state.leader == preferred, "it is the first of the candidates"
@@ -161,10 +161,10 @@ async def _wait_for_unclean(
         state = broker.view.partition(topic.topic_name, number)
         return state is not None and state.leader != NO_LEADER
 
-    message = "No replica of the partition lives."
+    message = "No replica of the partition is online."
     if not part.unclean_leader_election:
         message = (
-            "No in-sync replica lives. Set unclean.leader.election.enable=true on the topic to accept the loss of "
+            "No in-sync replica is online. Set unclean.leader.election.enable=true on the topic to accept the loss of "
             "records, or bring a replica's broker back."
         )
     else:

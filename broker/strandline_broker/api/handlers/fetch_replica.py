@@ -478,7 +478,7 @@ class ReplicaFetchHandler:
         the local log. The follower's progress must not be recorded before this check passes.
         """
         if target.current_leader_epoch < 0:
-            raise KafkaError(ErrorCode.FENCED_LEADER_EPOCH, "a follower names the epoch in which it follows")
+            raise KafkaError(ErrorCode.FENCED_LEADER_EPOCH, "a follower must send its leader epoch")
         partition.check_leader(target.current_leader_epoch)
         if target.last_fetched_epoch >= 0:
             diverging = partition.diverging_epoch(target.last_fetched_epoch, target.fetch_offset)

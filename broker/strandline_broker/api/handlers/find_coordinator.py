@@ -79,5 +79,7 @@ def _find(broker: BrokerApi, request: Request, key: str) -> BrokerAddress:
         leader = state.leader if state is not None else NO_LEADER
     addresses = leader_endpoints(broker.view, request.connection.listener.name, (leader,))
     if not addresses:
-        raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE, "its partition has no leader just now")
+        raise KafkaError(
+            ErrorCode.COORDINATOR_NOT_AVAILABLE, "the coordinator's partition has no leader; try again"
+        )
     return addresses[0]

@@ -55,7 +55,7 @@ def _expected(body: Any) -> ProducerEpoch | None:
     """Return the producer's previous id and epoch, or None for a new producer."""
     old_id, old_epoch = getattr(body, "producer_id", _NONE), getattr(body, "producer_epoch", _NONE)
     if (old_id == _NONE) != (old_epoch == _NONE):
-        raise KafkaError(ErrorCode.INVALID_REQUEST, "producer id and epoch come together or not at all")
+        raise KafkaError(ErrorCode.INVALID_REQUEST, "producer id and epoch must both be set or both be -1")
     return None if old_id == _NONE else ProducerEpoch(old_id, old_epoch)
 
 

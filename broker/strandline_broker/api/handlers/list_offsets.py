@@ -171,7 +171,7 @@ def _partition(broker: BrokerApi, request: Request, topic: str, part: Any, asked
     """Authorize and validate one partition of the request, and return its handle. Raises KafkaError."""
     broker.access.check(request.connection, DESCRIBE_TOPIC, topic)
     if asked[topic, part.partition_index] > 1:
-        raise KafkaError(ErrorCode.INVALID_REQUEST, "a partition is asked for twice")
+        raise KafkaError(ErrorCode.INVALID_REQUEST, "the request names a partition twice")
     if part.timestamp < 0 and _MIN_VERSION.get(part.timestamp, 1 << 15) > request.version:
         raise KafkaError(ErrorCode.UNSUPPORTED_VERSION, f"timestamp {part.timestamp} in v{request.version}")
     return broker.partition(topic, part.partition_index, getattr(part, "current_leader_epoch", -1))
@@ -209,7 +209,7 @@ def _look_up(partition: PartitionHandle, timestamp: int, end: int) -> OffsetAt:
     elif timestamp == LATEST_TIERED:
         offset = partition.highest_tiered_offset
     else:
-        assert timestamp == EARLIEST_PENDING_UPLOAD, "no other is without a look at records"
+        assert timestamp == EARLIEST_PENDING_UPLOAD, "all other lookups read records"
         offset = partition.earliest_pending_upload_offset
     return (-1, offset, partition.epoch_at(offset)) if offset >= 0 else _NOT_FOUND
 

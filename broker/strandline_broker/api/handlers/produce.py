@@ -276,7 +276,7 @@ class ProduceHandler:
                     self._dirty.append(partition)
         if refused and acks == 0:
             # As in Kafka, closing the connection is the only way to report an error with acks=0.
-            connection.close("an acks=0 produce request was refused")
+            connection.close("an acks=0 produce request was rejected")
         return self._staged(connection, operation, late, request.transactional_id)
 
     def _refusals(self, connection: Connection, request: ProduceRequest) -> Mapping[str | bytes, KafkaError]:
@@ -353,7 +353,7 @@ class ProduceHandler:
             raise LimitReached(
                 "batches_to_look_into",
                 ErrorCode.REQUEST_TIMED_OUT,
-                "too many batches wait for a look at their records, or for their transactions; try again",
+                "too many batches are waiting for record validation or transaction verification; try again",
             )
         self._late_bytes += size
         return _LateBatch(partition, key, row, memoryview(bytearray(records)), config, verification)
@@ -380,7 +380,7 @@ class ProduceHandler:
                     if error.code is ErrorCode.NOT_LEADER_OR_FOLLOWER:
                         self._name_leader(connection, operation, batch.row, batch.key)
                     if operation.acks == 0:
-                        connection.close("an acks=0 produce request was refused")
+                        connection.close("an acks=0 produce request was rejected")
                     operation.partition_done(batch.row)
         except Exception:
             # Close the connection on an internal error, so that the client retries instead of waiting forever.
@@ -396,7 +396,7 @@ class ProduceHandler:
         new = [batch for batch in late if batch.verification not in (None, IS_OPEN)]
         if not new:
             return {}
-        assert self._gate is not None, "refused without"
+        assert self._gate is not None, "transactional requests are rejected without a gate"
         producer_id, epoch, _ = _PRODUCER(new[0].batch, PRODUCER_ID_OFFSET)
         names = {
             TxnPartition(one.topic, one.index, UUID(bytes=one.topic_id)): one
@@ -434,7 +434,7 @@ class ProduceHandler:
             if late.config is not None:
                 batch = await in_thread(partial(look_inside, batch, late.config, now_ms))
             if self._clock.monotonic() >= operation.deadline:
-                raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, "looking at the records took too long")
+                raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, "record validation timed out")
             try:
                 partition.stage(operation, late.row, batch, now_ms, late.config, late.verification)
             except LongLookError as long:
@@ -457,7 +457,7 @@ class ProduceHandler:
             self._log.log(
                 logging.WARNING,
                 "corrupt",
-                f"refused a batch for {partition.topic}-{partition.index}: {error}",
+                f"rejected a batch for {partition.topic}-{partition.index}: {error}",
             )
 
     def _name_leader(
@@ -494,7 +494,7 @@ class ProduceHandler:
         """Throttle the burst's connection for disk pressure or its quota, and return the delay in milliseconds."""
         connection, byte_count = self._paced, self._paced_bytes
         self._paced, self._paced_bytes = None, 0
-        assert connection is not None, "asked for only if there is one"
+        assert connection is not None, "called only for a tracked burst"
         pause_s = self._pressure.pause_s(byte_count, self._clock.monotonic())
         if self._quotas.on_produce:
             pause_s = max(pause_s, self._quotas.produced(connection, byte_count))
@@ -531,7 +531,8 @@ def _transaction_error(code: ErrorCode, version: int) -> KafkaError:
     if code in _TRY_AGAIN:
         # Producers retry this error without refreshing their metadata.
         return KafkaError(
-            ErrorCode.NOT_ENOUGH_REPLICAS, f"the transaction's coordinator cannot tell yet: {code.name}"
+            ErrorCode.NOT_ENOUGH_REPLICAS,
+            f"the transaction coordinator cannot verify the partition yet: {code.name}",
         )
     if code is ErrorCode.PRODUCER_FENCED:
         code = ErrorCode.INVALID_PRODUCER_EPOCH

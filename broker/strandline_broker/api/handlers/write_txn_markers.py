@@ -68,7 +68,7 @@ def _refusal(broker: BrokerApi, request: Request) -> KafkaError | None:
         if refusal is not None:
             return refusal
     try:
-        check_admin(broker.view, "end transactions of others")
+        check_admin(broker.view, "abort transactions")
     except KafkaError as error:
         return error
     return None
