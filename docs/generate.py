@@ -15,7 +15,7 @@ from dataclasses import fields
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from strandline_broker.api.dispatch import RIGHTS
+from strandline_broker.api.dispatch import REQUIRED_PERMISSIONS
 from strandline_broker.cluster.cluster_settings import CLUSTER_SETTINGS
 from strandline_broker.cluster.topic_config import LONG_MAX, TABLE, ConfigType, TopicConfig, Unit
 from strandline_broker.config.broker import BrokerConfig, TieringConfig, spec_of
@@ -126,7 +126,7 @@ def compatibility_page(handlers: Iterable[Handler], table: Iterable[ApiRange] = 
         handler = served.get(entry.key)
         own = "-" if handler is None else _versions(handler.min_version, handler.max_version)
         kafka = _versions(entry.min_version, entry.max_version)
-        groups = (" or ".join(map(str, group)) for group in RIGHTS.get(entry.key, ()))
+        groups = (" or ".join(map(str, group)) for group in REQUIRED_PERMISSIONS.get(entry.key, ()))
         rights = ", and ".join(groups)
         lines.append(f"| {int(entry.key)} | {entry.key.display_name} | {own} | {kafka} | {rights} |\n")
     lines.append(_BELOW_API_TABLE)

@@ -33,9 +33,9 @@ from strandline_broker.api.authorization import (
     IDEMPOTENT_WRITE,
     WRITE_TOPIC,
     WRITE_TRANSACTIONAL_ID,
-    Right,
+    AccessRequirement,
 )
-from strandline_broker.api.dispatch import IMPLEMENTED, RIGHTS
+from strandline_broker.api.dispatch import IMPLEMENTED, REQUIRED_PERMISSIONS
 from strandline_broker.cluster.model import (
     ACCESS_RULES,
     CLUSTER,
@@ -67,7 +67,7 @@ class Case(NamedTuple):
 
     key: ApiKey
     body: Any
-    needs: tuple[Right, ...] = ()
+    needs: tuple[AccessRequirement, ...] = ()
     version: int = -1
     silent: bool = False
     """Who lacks the rights gets an empty answer, no error."""
@@ -77,9 +77,9 @@ class Case(NamedTuple):
         return self.key, version, self.body(topic)
 
     @property
-    def rights(self) -> tuple[Right, ...]:
+    def rights(self) -> tuple[AccessRequirement, ...]:
         """The rights, those of the table where the case names none."""
-        return self.needs or tuple(group[0] for group in RIGHTS[self.key])
+        return self.needs or tuple(group[0] for group in REQUIRED_PERMISSIONS[self.key])
 
 
 def configs(key: ApiKey, kind: int, name: str) -> Body:
@@ -223,7 +223,7 @@ CASES = [
             },
             needs,
         )
-        for needs in ((), (CREATE_ON_CLUSTER,), (Right(Operation.CREATE, ResourceType.TOPIC),))
+        for needs in ((), (CREATE_ON_CLUSTER,), (AccessRequirement(Operation.CREATE, ResourceType.TOPIC),))
     ),
     Case(ApiKey.DELETE_TOPICS, lambda t: {"topics": [{"name": t, "topic_id": None}], "timeout": SECOND}),
     Case(
@@ -287,7 +287,7 @@ CASES = [
             },
             (right,),
         )
-        for right in (CLUSTER_ACTION, Right(Operation.ALTER, ResourceType.CLUSTER))
+        for right in (CLUSTER_ACTION, AccessRequirement(Operation.ALTER, ResourceType.CLUSTER))
     ),
     Case(ApiKey.DESCRIBE_TRANSACTIONS, lambda _: {"transactional_ids": ["tx"]}, (DESCRIBE_TRANSACTIONAL_ID,)),
     Case(ApiKey.LIST_TRANSACTIONS, lambda _: {"state_filters": [], "producer_id_filters": []}, silent=True),
@@ -305,7 +305,7 @@ CASES = [
             },
             (right,),
         )
-        for right in (CLUSTER_ACTION, Right(Operation.DESCRIBE, ResourceType.TOPIC))
+        for right in (CLUSTER_ACTION, AccessRequirement(Operation.DESCRIBE, ResourceType.TOPIC))
     ),
     *(
         Case(key, lambda t, key=key, kind=kind, name=name: configs(key, kind, name or t), (right,))
@@ -420,7 +420,7 @@ async def grant(made: Cluster, broker: Broker, rules: list[AclRule], owner: str 
     await until(lambda: tuple(rules) in {part.rules for part in broker.view.access_rules() or ()})
 
 
-def rule(right: Right, name: str, host: str = "*") -> AclRule:
+def rule(right: AccessRequirement, name: str, host: str = "*") -> AclRule:
     return AclRule(right.resource_type, name, ANONYMOUS, right.operation, host=host)
 
 
@@ -440,12 +440,12 @@ async def ask(client: Client, case: Case, topic: str) -> Any:
 
 def test_every_api_has_a_case() -> None:
     asked = {case.key for case in CASES}
-    assert asked == {key for key in IMPLEMENTED if RIGHTS[key]}
+    assert asked == {key for key in IMPLEMENTED if REQUIRED_PERMISSIONS[key]}
     for case in CASES:
-        for group in RIGHTS[case.key]:
+        for group in REQUIRED_PERMISSIONS[case.key]:
             assert set(group) & set(case.rights), f"{case.key.name} has no case for {group}"
     for key in asked:
-        alternatives = {right for group in RIGHTS[key] for right in group}
+        alternatives = {right for group in REQUIRED_PERMISSIONS[key] for right in group}
         assert alternatives == {right for case in CASES if case.key is key for right in case.rights}, key
 
 
@@ -507,8 +507,8 @@ def test_who_has_exactly_the_rights_is_served(tmp_path: Path) -> None:
 
 # -- rights that come and go ------------------------------------------------------------------------------------------
 
-READ = Right(Operation.READ, ResourceType.TOPIC)
-DESCRIBE = Right(Operation.DESCRIBE, ResourceType.TOPIC)
+READ = AccessRequirement(Operation.READ, ResourceType.TOPIC)
+DESCRIBE = AccessRequirement(Operation.DESCRIBE, ResourceType.TOPIC)
 
 
 def by_id(topic_id: UUID, **session: int) -> Body:
@@ -612,7 +612,7 @@ def test_metadata_shows_and_creates_what_each_client_may(tmp_path: Path) -> None
             await made.create_topic("open")
             await leads(broker, SECRET)
             await leads(broker, "open")
-            create = Right(Operation.CREATE, ResourceType.TOPIC)
+            create = AccessRequirement(Operation.CREATE, ResourceType.TOPIC)
             host = "127.0.0.2"
             await grant(
                 made,
@@ -673,9 +673,9 @@ def test_the_cluster_is_closed_and_opened_while_it_runs(
                 (topic,) = (await client.ask(ApiKey.METADATA, 9, {"topics": [{"name": SECRET}]})).topics
                 return int(topic.error_code)
 
-            assert not broker.access.refusals
+            assert not broker.access.denials
             assert await error_after({"type": "simple"}) == 29
-            assert broker.access.refusals == {("Describe", "Topic"): 1}
+            assert broker.access.denials == {("Describe", "Topic"): 1}
             assert await error_after({"type": "simple", "superUsers": ["ANONYMOUS"]}) == 0
             assert await error_after({"type": "simple", "allowEveryoneIfNoAclFound": True}) == 0
             assert await error_after({"type": "simple"}) == 29

@@ -108,7 +108,7 @@ def test_a_new_connection_waits_out_the_pause_of_its_quota(tmp_path: Path, limit
         async with limited(tmp_path, limit, RATE if limit is Limit.PRODUCE else 1) as (broker, request, now):
             await request(*requests[0])
             if limit is Limit.REQUEST:
-                broker.quotas._book.meter(limit, "ANONYMOUS", "test").use(100, now[0])
+                broker.quotas._registry.meter(limit, "ANONYMOUS", "test").use(100, now[0])
             loop = asyncio.get_running_loop()
             began = loop.time()
             await request(*requests[1])

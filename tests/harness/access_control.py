@@ -415,7 +415,7 @@ class AccessWorld:
 
     def allows(self, username, operation, topic):
         connection = SimpleNamespace(
-            rights=None,
+            permissions=None,
             principal=f"User:{username}",
             peer=("10.0.0.1", 1),
             listener=SimpleNamespace(internal=False),

@@ -27,7 +27,7 @@ pytestmark = pytest.mark.kubernetes
 PLURALS = {"Topic": "topics", "Cluster": "clusters", "User": "users"}
 
 
-async def refusal_of(api: KubernetesApi, namespace: str, case: Case) -> str | None:
+async def rejection_of(api: KubernetesApi, namespace: str, case: Case) -> str | None:
     obj = case.object()
     path = f"/apis/{obj['apiVersion']}/namespaces/{namespace}/{PLURALS[obj['kind']]}"
     strict = {"fieldValidation": "Strict"}
@@ -56,7 +56,7 @@ def test_the_rules_of_an_api_server_are_ours(kubeconfig: str) -> None:
             namespace = await create_namespace(api)
             try:
                 for case in CASES:
-                    found = await refusal_of(api, namespace, case)
+                    found = await rejection_of(api, namespace, case)
                     if (found is None) != (case.refusal is None) or (case.refusal or "") not in (found or ""):
                         wrong.append(f"{case.name}: expected {case.refusal!r}, found {found!r}")
             finally:

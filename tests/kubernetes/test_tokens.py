@@ -13,7 +13,7 @@ from tests.kubernetes.api import open_api, post
 from strandline_broker.authentication import token_issuer
 from strandline_broker.authentication.token_issuer import IssuerSettings, TokenIssuer
 from strandline_broker.cluster.kubernetes_api import KubernetesApi
-from strandline_broker.security.oauth import TokenRefused
+from strandline_broker.security.oauth import TokenRejected
 
 pytestmark = pytest.mark.kubernetes
 
@@ -45,7 +45,7 @@ def test_a_broker_knows_pods_by_their_tokens(
             found = issuer.verifier.verify(await token_for(admin, audience), time.time())
             assert found.name == f"system:serviceaccount:{namespace}:orders"
             for wanted in (None, f"strandline:{namespace}/other"):
-                with pytest.raises(TokenRefused, match="not for this cluster"):
+                with pytest.raises(TokenRejected, match="not for this cluster"):
                     issuer.verifier.verify(await token_for(admin, wanted), time.time())
         finally:
             await admin.close()

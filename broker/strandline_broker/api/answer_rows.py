@@ -17,29 +17,29 @@ from strandline_broker.wire.cold import encode_row
 from strandline_broker.wire.primitives import EncodedRow
 
 MAX_ANSWER_BYTES = 64 << 20
-_AT_ONCE = 10
+_MAX_ROWS_WITHOUT_YIELD = 10
 """Most rows that are built without yielding. A larger response yields to the event loop after each row."""
 
-_Wish = TypeVar("_Wish")
+_Item = TypeVar("_Item")
 _Row = Mapping[str, Any]
 
 
-def in_rows(
+def encode_limited_rows(
     request: Request,
     path: str,
-    wishes: Collection[_Wish],
+    items: Collection[_Item],
     *,
-    describe: Callable[[_Wish], _Row],
-    refuse: Callable[[_Wish, KafkaError], _Row],
+    describe: Callable[[_Item], _Row],
+    refuse: Callable[[_Item, KafkaError], _Row],
     whole: Callable[[list[EncodedRow]], Mapping[str, Any]],
 ) -> Mapping[str, Any] | Awaitable[Mapping[str, Any]]:
-    """Encode one row for each of the distinct `wishes`, and return the response that `whole` builds from the rows.
+    """Encode one row for each of the distinct `items`, and return the response that `whole` builds from the rows.
 
     `path` names the response array, such as `topics.partitions`. `refuse` builds the error row for an item that no longer
     fits.
     """
-    rows = _encode(request, path, wishes, describe, refuse)
-    if len(wishes) <= _AT_ONCE:
+    rows = _encode(request, path, items, describe, refuse)
+    if len(items) <= _MAX_ROWS_WITHOUT_YIELD:
         return whole(list(rows))
     return _with_pauses(rows, whole)
 
@@ -47,25 +47,25 @@ def in_rows(
 async def _with_pauses(
     rows: Iterator[EncodedRow], whole: Callable[[list[EncodedRow]], Mapping[str, Any]]
 ) -> Mapping[str, Any]:
-    made = []
+    encoded = []
     for row in rows:
-        made.append(row)
+        encoded.append(row)
         await asyncio.sleep(0)
-    return whole(made)
+    return whole(encoded)
 
 
 def _encode(
     request: Request,
     path: str,
-    wishes: Collection[_Wish],
-    describe: Callable[[_Wish], _Row],
-    refuse: Callable[[_Wish, KafkaError], _Row],
+    items: Collection[_Item],
+    describe: Callable[[_Item], _Row],
+    refuse: Callable[[_Item, KafkaError], _Row],
 ) -> Iterator[EncodedRow]:
     size = 0
     full: KafkaError | None = None
-    for wish in wishes:
+    for item in items:
         if full is None:
-            row = encode_row(request.api_key, request.version, path, describe(wish))
+            row = encode_row(request.api_key, request.version, path, describe(item))
             size += len(row)
             if size <= MAX_ANSWER_BYTES:
                 yield row
@@ -76,4 +76,4 @@ def _encode(
                 f"The response to this {request.api_key.display_name} request would exceed {MAX_ANSWER_BYTES} bytes; "
                 "request fewer resources at a time.",
             )
-        yield encode_row(request.api_key, request.version, path, refuse(wish, full))
+        yield encode_row(request.api_key, request.version, path, refuse(item, full))

@@ -16,9 +16,9 @@ An unauthorized client must not learn which resources exist. Handlers therefore 
 omit unauthorized resources that the client did not name. A denial uses Kafka's error code, is counted, and is logged at a
 limited rate.
 
-`Rights` holds the permissions of one connection. Produce and Fetch need a decision for every topic, so the connection
-caches grants until the ACLs change. It never caches a denial, or a topic that does not exist, because the client chooses
-those names. Responses also report permissions as bit fields (KIP-430).
+`ConnectionPermissions` holds the permissions of one connection. Produce and Fetch need a decision for every topic, so the
+connection caches grants until the ACLs change. It never caches a denial, or a topic that does not exist, because the client
+chooses those names. Responses also report permissions as bit fields (KIP-430).
 
 Source: Apache Kafka 4.2, `AuthHelper`, `KafkaApis`, `ControllerApis`.
 """
@@ -62,7 +62,7 @@ TopicKey = str | bytes
 """A topic's name or id."""
 
 
-class Right(NamedTuple):
+class AccessRequirement(NamedTuple):
     """An operation on a type of resource."""
 
     operation: Operation
@@ -72,35 +72,35 @@ class Right(NamedTuple):
         return f"{self.operation.text} {self.resource_type.text}"
 
 
-READ_TOPIC: Final = Right(Operation.READ, ResourceType.TOPIC)
-WRITE_TOPIC: Final = Right(Operation.WRITE, ResourceType.TOPIC)
-CREATE_TOPIC: Final = Right(Operation.CREATE, ResourceType.TOPIC)
-DELETE_TOPIC: Final = Right(Operation.DELETE, ResourceType.TOPIC)
-ALTER_TOPIC: Final = Right(Operation.ALTER, ResourceType.TOPIC)
-DESCRIBE_TOPIC: Final = Right(Operation.DESCRIBE, ResourceType.TOPIC)
-DESCRIBE_TOPIC_CONFIGS: Final = Right(Operation.DESCRIBE_CONFIGS, ResourceType.TOPIC)
-ALTER_TOPIC_CONFIGS: Final = Right(Operation.ALTER_CONFIGS, ResourceType.TOPIC)
-READ_GROUP: Final = Right(Operation.READ, ResourceType.GROUP)
-DELETE_GROUP: Final = Right(Operation.DELETE, ResourceType.GROUP)
-DESCRIBE_GROUP: Final = Right(Operation.DESCRIBE, ResourceType.GROUP)
-DESCRIBE_GROUP_CONFIGS: Final = Right(Operation.DESCRIBE_CONFIGS, ResourceType.GROUP)
-ALTER_GROUP_CONFIGS: Final = Right(Operation.ALTER_CONFIGS, ResourceType.GROUP)
-CREATE_ON_CLUSTER: Final = Right(Operation.CREATE, ResourceType.CLUSTER)
-DELETE_ON_CLUSTER: Final = Right(Operation.DELETE, ResourceType.CLUSTER)
-ALTER_CLUSTER: Final = Right(Operation.ALTER, ResourceType.CLUSTER)
-DESCRIBE_CLUSTER: Final = Right(Operation.DESCRIBE, ResourceType.CLUSTER)
-CLUSTER_ACTION: Final = Right(Operation.CLUSTER_ACTION, ResourceType.CLUSTER)
-DESCRIBE_CLUSTER_CONFIGS: Final = Right(Operation.DESCRIBE_CONFIGS, ResourceType.CLUSTER)
-ALTER_CLUSTER_CONFIGS: Final = Right(Operation.ALTER_CONFIGS, ResourceType.CLUSTER)
-IDEMPOTENT_WRITE: Final = Right(Operation.IDEMPOTENT_WRITE, ResourceType.CLUSTER)
-WRITE_TRANSACTIONAL_ID: Final = Right(Operation.WRITE, ResourceType.TRANSACTIONAL_ID)
-DESCRIBE_TRANSACTIONAL_ID: Final = Right(Operation.DESCRIBE, ResourceType.TRANSACTIONAL_ID)
+READ_TOPIC: Final = AccessRequirement(Operation.READ, ResourceType.TOPIC)
+WRITE_TOPIC: Final = AccessRequirement(Operation.WRITE, ResourceType.TOPIC)
+CREATE_TOPIC: Final = AccessRequirement(Operation.CREATE, ResourceType.TOPIC)
+DELETE_TOPIC: Final = AccessRequirement(Operation.DELETE, ResourceType.TOPIC)
+ALTER_TOPIC: Final = AccessRequirement(Operation.ALTER, ResourceType.TOPIC)
+DESCRIBE_TOPIC: Final = AccessRequirement(Operation.DESCRIBE, ResourceType.TOPIC)
+DESCRIBE_TOPIC_CONFIGS: Final = AccessRequirement(Operation.DESCRIBE_CONFIGS, ResourceType.TOPIC)
+ALTER_TOPIC_CONFIGS: Final = AccessRequirement(Operation.ALTER_CONFIGS, ResourceType.TOPIC)
+READ_GROUP: Final = AccessRequirement(Operation.READ, ResourceType.GROUP)
+DELETE_GROUP: Final = AccessRequirement(Operation.DELETE, ResourceType.GROUP)
+DESCRIBE_GROUP: Final = AccessRequirement(Operation.DESCRIBE, ResourceType.GROUP)
+DESCRIBE_GROUP_CONFIGS: Final = AccessRequirement(Operation.DESCRIBE_CONFIGS, ResourceType.GROUP)
+ALTER_GROUP_CONFIGS: Final = AccessRequirement(Operation.ALTER_CONFIGS, ResourceType.GROUP)
+CREATE_ON_CLUSTER: Final = AccessRequirement(Operation.CREATE, ResourceType.CLUSTER)
+DELETE_ON_CLUSTER: Final = AccessRequirement(Operation.DELETE, ResourceType.CLUSTER)
+ALTER_CLUSTER: Final = AccessRequirement(Operation.ALTER, ResourceType.CLUSTER)
+DESCRIBE_CLUSTER: Final = AccessRequirement(Operation.DESCRIBE, ResourceType.CLUSTER)
+CLUSTER_ACTION: Final = AccessRequirement(Operation.CLUSTER_ACTION, ResourceType.CLUSTER)
+DESCRIBE_CLUSTER_CONFIGS: Final = AccessRequirement(Operation.DESCRIBE_CONFIGS, ResourceType.CLUSTER)
+ALTER_CLUSTER_CONFIGS: Final = AccessRequirement(Operation.ALTER_CONFIGS, ResourceType.CLUSTER)
+IDEMPOTENT_WRITE: Final = AccessRequirement(Operation.IDEMPOTENT_WRITE, ResourceType.CLUSTER)
+WRITE_TRANSACTIONAL_ID: Final = AccessRequirement(Operation.WRITE, ResourceType.TRANSACTIONAL_ID)
+DESCRIBE_TRANSACTIONAL_ID: Final = AccessRequirement(Operation.DESCRIBE, ResourceType.TRANSACTIONAL_ID)
 
 ALL_OPERATIONS: Final = {
     kind: sum(1 << operation for operation in operations) for kind, operations in OPERATIONS.items()
 }
 """Bit field of all operations that each resource type supports."""
-_REFUSALS: Final = {
+_DENIAL_CODES: Final = {
     ResourceType.TOPIC: ErrorCode.TOPIC_AUTHORIZATION_FAILED,
     ResourceType.GROUP: ErrorCode.GROUP_AUTHORIZATION_FAILED,
     ResourceType.CLUSTER: ErrorCode.CLUSTER_AUTHORIZATION_FAILED,
@@ -108,40 +108,44 @@ _REFUSALS: Final = {
     ResourceType.DELEGATION_TOKEN: ErrorCode.DELEGATION_TOKEN_AUTHORIZATION_FAILED,
     ResourceType.USER: ErrorCode.CLUSTER_AUTHORIZATION_FAILED,
 }
-_NONE_REFUSED: Final[Mapping[TopicKey, KafkaError]] = {}
+_NONE_DENIED: Final[Mapping[TopicKey, KafkaError]] = {}
 _SERVICE_ACCOUNT: Final = re.compile("system:serviceaccount:([^:]+):([^:]+)")
 
 
-class Rights:
+class ConnectionPermissions:
     """The permissions of one connection. Valid until the ACLs or the connection's principal change."""
 
-    __slots__ = ("_granted", "_host", "authorizer", "has_all", "principal", "readable", "writable")
+    __slots__ = ("_granted", "_host", "authorizer", "is_super_user", "principal", "readable", "writable")
 
     def __init__(self, authorizer: Authorizer, principal: str, host: str) -> None:
         self.authorizer = authorizer
         self.principal = principal
-        self.has_all = authorizer.is_super_user(principal)
+        self.is_super_user = authorizer.is_super_user(principal)
         self._host = host
-        self._granted: set[tuple[Right, str]] = set()
+        self._granted: set[tuple[AccessRequirement, str]] = set()
         self.readable: set[TopicKey] = set()
         """Cached topics that the connection may read, by name or id as requests give them."""
         self.writable: set[TopicKey] = set()
 
-    def may(self, right: Right, name: str) -> bool:
+    def may(self, permission: AccessRequirement, name: str) -> bool:
         """Return whether the connection has the permission on the named resource."""
-        if (right, name) in self._granted:
+        if (permission, name) in self._granted:
             return True
-        if not self.authorizer.allows(self.principal, self._host, right.operation, right.resource_type, name):
+        if not self.authorizer.allows(
+            self.principal, self._host, permission.operation, permission.resource_type, name
+        ):
             return False
         if len(name) <= _MAX_CACHED_NAME_LENGTH:
             if len(self._granted) >= MAX_RECENT_GRANTS:
                 self._granted.clear()
-            self._granted.add((right, name))
+            self._granted.add((permission, name))
         return True
 
-    def may_some(self, right: Right) -> bool:
+    def may_any(self, permission: AccessRequirement) -> bool:
         """Return whether the ACLs could grant the permission on at least one resource of its type."""
-        return self.authorizer.allows_some(self.principal, self._host, right.operation, right.resource_type)
+        return self.authorizer.allows_any_resource(
+            self.principal, self._host, permission.operation, permission.resource_type
+        )
 
 
 class Access:
@@ -156,7 +160,7 @@ class Access:
         self._log = RateLimitedLog(logger, now)
         self.is_on = True
         """False only if authorization is known to be off. Hot paths test this flag to skip all checks."""
-        self.refusals: Counter[tuple[str, str]] = Counter()
+        self.denials: Counter[tuple[str, str]] = Counter()
         """Number of denials by operation and resource type."""
         view.on_change(self._on_change)
 
@@ -171,7 +175,7 @@ class Access:
             return cluster.authorization or self._configured
         return Authorization(self._configured.super_users if self._configured is not None else frozenset())
 
-    def _renew(self) -> None:
+    def _reload(self) -> None:
         wanted = self._settings()
         self.is_on = wanted is not None
         if wanted is None:
@@ -188,35 +192,37 @@ class Access:
     def enabled(self) -> bool:
         """Whether the cluster has an authorizer."""
         if not self._is_current:
-            self._renew()
+            self._reload()
         return self._authorizer is not None
 
-    def rights(self, connection: Connection) -> Rights | None:
+    def permissions(self, connection: Connection) -> ConnectionPermissions | None:
         """Return the permissions of a connection, or None if it is unrestricted."""
-        rights: Rights | None = connection.rights
+        permissions: ConnectionPermissions | None = connection.permissions
         if (
-            rights is None
-            or rights.authorizer is not self._authorizer
-            or rights.principal is not connection.principal
+            permissions is None
+            or permissions.authorizer is not self._authorizer
+            or permissions.principal is not connection.principal
         ):
-            rights = self._new_rights(connection)
-            if rights is None:
+            permissions = self._new_permissions(connection)
+            if permissions is None:
                 return None
-        return None if rights.has_all else rights
+        return None if permissions.is_super_user else permissions
 
-    def _new_rights(self, connection: Connection) -> Rights | None:
+    def _new_permissions(self, connection: Connection) -> ConnectionPermissions | None:
         if not self.enabled or connection.listener.internal:
             return None
         assert self._authorizer is not None, "it is enabled"
-        rights = Rights(self._authorizer, connection.principal, normal_host(connection.peer[0]))
+        permissions = ConnectionPermissions(
+            self._authorizer, connection.principal, normal_host(connection.peer[0])
+        )
         if self._is_current:
-            connection.rights = rights
-        return rights
+            connection.permissions = permissions
+        return permissions
 
-    def may(self, connection: Connection, right: Right, name: str = CLUSTER_NAME) -> bool:
+    def may(self, connection: Connection, permission: AccessRequirement, name: str = CLUSTER_NAME) -> bool:
         """Return whether a connection has a permission, without logging or counting a denial. Use this for filtering."""
-        rights = self.rights(connection)
-        return rights is None or rights.may(right, name)
+        permissions = self.permissions(connection)
+        return permissions is None or permissions.may(permission, name)
 
     def objection(self, name: str) -> str:
         """Return instructions for a ServiceAccount that has no permissions at all, or an empty string.
@@ -235,54 +241,58 @@ class Access:
             f"{self._view.cluster_name}, serviceAccountName {account[2]}, authentication.type oauth, and authorization.acls"
         )
 
-    def refusal(self, connection: Connection, right: Right, name: str = CLUSTER_NAME) -> KafkaError | None:
+    def denial(
+        self, connection: Connection, permission: AccessRequirement, name: str = CLUSTER_NAME
+    ) -> KafkaError | None:
         """Return the authorization error if the connection lacks the permission, or None. Logs and counts a denial."""
-        return None if self.may(connection, right, name) else self._refused(connection, right, name)
+        return None if self.may(connection, permission, name) else self._deny(connection, permission, name)
 
-    def check(self, connection: Connection, right: Right, name: str = CLUSTER_NAME) -> None:
+    def check(self, connection: Connection, permission: AccessRequirement, name: str = CLUSTER_NAME) -> None:
         """Raise KafkaError if the connection lacks the permission."""
-        refusal = self.refusal(connection, right, name)
-        if refusal is not None:
-            raise refusal
+        denial = self.denial(connection, permission, name)
+        if denial is not None:
+            raise denial
 
-    def is_known_to_write(self, connection: Connection, topics: Iterable[tuple[TopicKey, object]]) -> bool:
-        """Return whether write permission is cached for all these topics. If it is not, call `refused_topics`."""
-        rights = self.rights(connection)
-        if rights is not None:
+    def has_cached_write_access(
+        self, connection: Connection, topics: Iterable[tuple[TopicKey, object]]
+    ) -> bool:
+        """Return whether write permission is cached for all these topics. If it is not, call `denied_topics`."""
+        permissions = self.permissions(connection)
+        if permissions is not None:
             for key, _ in topics:
-                if key not in rights.writable:
+                if key not in permissions.writable:
                     return False
         return True
 
-    def refused_topics(
-        self, connection: Connection, right: Right, keys: Collection[TopicKey]
+    def denied_topics(
+        self, connection: Connection, permission: AccessRequirement, keys: Collection[TopicKey]
     ) -> Mapping[TopicKey, KafkaError]:
         """Return the topics among `keys` that a connection may not read (`READ_TOPIC`) or write (`WRITE_TOPIC`).
 
         Unknown topic ids are omitted, because they have no name to authorize and reveal nothing.
         """
-        rights = self.rights(connection)
-        if rights is None:
-            return _NONE_REFUSED
-        allowed = rights.readable if right is READ_TOPIC else rights.writable
+        permissions = self.permissions(connection)
+        if permissions is None:
+            return _NONE_DENIED
+        allowed = permissions.readable if permission is READ_TOPIC else permissions.writable
         if allowed.issuperset(keys):
-            return _NONE_REFUSED
-        refused: dict[TopicKey, KafkaError] | None = None
+            return _NONE_DENIED
+        denied: dict[TopicKey, KafkaError] | None = None
         for key in keys:
-            if key in allowed or (refused is not None and key in refused):
+            if key in allowed or (denied is not None and key in denied):
                 continue
             name = key if isinstance(key, str) else self._name_of(key)
             if name is None:
                 continue
-            refusal = self.refusal(connection, right, name)
-            if refusal is not None:
-                refused = refused if refused is not None else {}
-                refused[key] = refusal
+            denial = self.denial(connection, permission, name)
+            if denial is not None:
+                denied = denied if denied is not None else {}
+                denied[key] = denial
             elif name in self._view.topics:
                 if len(allowed) >= MAX_DECISIONS:
                     allowed.clear()
                 allowed.add(key)
-        return refused if refused is not None else _NONE_REFUSED
+        return denied if denied is not None else _NONE_DENIED
 
     def _name_of(self, topic_id: bytes) -> str | None:
         topic = self._view.topic_by_id(UUID(bytes=topic_id))
@@ -292,13 +302,13 @@ class Access:
         self, connection: Connection, resource_type: ResourceType, name: str = CLUSTER_NAME
     ) -> int:
         """Return the operations that a connection may perform on a resource, as a bit field."""
-        rights = self.rights(connection)
-        if rights is None:
+        permissions = self.permissions(connection)
+        if permissions is None:
             return ALL_OPERATIONS[resource_type]
         return sum(
             1 << operation
             for operation in OPERATIONS[resource_type]
-            if rights.may(Right(operation, resource_type), name)
+            if permissions.may(AccessRequirement(operation, resource_type), name)
         )
 
     def cluster_operations(self, connection: Connection) -> int:
@@ -307,9 +317,9 @@ class Access:
             return 0
         return self.operations(connection, ResourceType.CLUSTER)
 
-    def _refused(self, connection: Connection, right: Right, name: str) -> KafkaError:
-        operation, resource_type = right.operation.text, right.resource_type.text
-        self.refusals[operation, resource_type] += 1
+    def _deny(self, connection: Connection, permission: AccessRequirement, name: str) -> KafkaError:
+        operation, resource_type = permission.operation.text, permission.resource_type.text
+        self.denials[operation, resource_type] += 1
         self._log.log(
             logging.INFO,
             "refused",
@@ -318,5 +328,5 @@ class Access:
         )
         # Omit the resource name, because a client that sent a topic id must not learn the topic's name.
         return KafkaError(
-            _REFUSALS[right.resource_type], f"Authorization failed: missing permission {right}."
+            _DENIAL_CODES[permission.resource_type], f"Authorization failed: missing permission {permission}."
         )

@@ -67,16 +67,16 @@ def leader_endpoints(view: ClusterCache, listener: str, leaders: Collection[int]
 
 
 def offline_replicas(
-    state: PartitionState, reachable: AbstractSet[int], silent: AbstractSet[int]
+    state: PartitionState, reachable: AbstractSet[int], stale: AbstractSet[int]
 ) -> list[int]:
     """Return the replicas of a partition to report as offline.
 
-    `silent` holds the brokers that have stopped renewing their Leases (`ClusterView.stale_brokers`). Such a broker is
+    `stale` holds the brokers that have stopped renewing their Leases (`ClusterView.stale_brokers`). Such a broker is
     still reported as online if it is in the ISR and the partition has a leader.
     """
-    vouched_for = state.isr_ids if state.leader != NO_LEADER else ()
+    in_sync = state.isr_ids if state.leader != NO_LEADER else ()
     return [
         replica
         for replica in state.replicas
-        if replica not in reachable or (replica in silent and replica not in vouched_for)
+        if replica not in reachable or (replica in stale and replica not in in_sync)
     ]

@@ -38,7 +38,7 @@ from strandline_broker.api.topics import (
     new_topic_object,
     object_names,
     read_topic,
-    room_of,
+    remaining_capacity,
 )
 from strandline_broker.cluster import transitions
 from strandline_broker.cluster.cluster_settings import PartitionCapacity, config_defaults
@@ -98,12 +98,12 @@ MAX_NAME_BYTES = 249
 MAX_RULES_OF_CLIENTS = 10_000
 """Most ACLs that Kafka clients may create."""
 
-_FIRST_LOOK_S = 0.1
-_LONGEST_LOOK_S = 1.0
-_SEEN_S = 2.0
+_FIRST_POLL_S = 0.1
+_MAX_POLL_S = 1.0
+_VIEW_WAIT_S = 2.0
 _THROTTLES = frozenset(("follower.replication.throttled.replicas", "leader.replication.throttled.replicas"))
 # Error codes for the condition reasons with which the operator rejects a Topic.
-_REFUSALS = {
+_REJECTION_CODES = {
     "ResourceConflict": ErrorCode.TOPIC_ALREADY_EXISTS,
     "InvalidConfig": ErrorCode.INVALID_CONFIG,
     "NotEnoughBrokers": ErrorCode.INVALID_REPLICATION_FACTOR,
@@ -148,7 +148,7 @@ def _invalid_topic(error: Invalid) -> KafkaError:
 async def _wait_until_seen(broker: BrokerApi, seen: Callable[[ClusterCache], bool]) -> None:
     """Wait briefly until this broker's view shows a change. A timeout is not an error, because the change is stored."""
     with contextlib.suppress(TimeoutError):
-        await broker.view.wait_until(seen, _SEEN_S)
+        await broker.view.wait_until(seen, _VIEW_WAIT_S)
 
 
 async def create_topic(
@@ -164,14 +164,14 @@ async def create_topic(
     """
     gate = gate if gate is not None else asyncio.Semaphore()
 
-    async def give_up_refused() -> None:
+    async def delete_if_rejected() -> None:
         async with gate:
-            refusal = await _refusal(broker, created)
-        if refusal is not None:
+            rejection = await _read_rejection(broker, created)
+        if rejection is not None:
             with contextlib.suppress(StoreError):
                 # Delete the rejected Topic, so that the operator cannot create it later.
                 await broker.store.delete_if(TOPIC, created.name, uid=created.uid)
-            raise refusal
+            raise rejection
 
     try:
         async with gate:
@@ -179,7 +179,7 @@ async def create_topic(
         await _wait_for_operator(
             broker,
             lambda: _led_topic(broker, plan) is not None,
-            give_up_refused,
+            delete_if_rejected,
             deadline,
             f"Topic '{plan.name}' is being created: not every partition has a leader yet.",
         )
@@ -215,8 +215,8 @@ async def _create_object(broker: BrokerApi, plan: NewTopic, deadline: float) -> 
             if (existing.cluster, existing.topic_name) != (cluster, plan.name):
                 break  # another topic uses this object name, so try the next one
             if not existing.deleting or asyncio.get_running_loop().time() >= deadline:
-                refusal = refusal_of(existing)
-                why = f" It is not served: {refusal.message}" if refusal is not None else ""
+                rejection = rejection_of(existing)
+                why = f" It is not served: {rejection.message}" if rejection is not None else ""
                 raise KafkaError(ErrorCode.TOPIC_ALREADY_EXISTS, f"Topic '{plan.name}' already exists.{why}")
             # A deleted Topic of this name is waiting for the operator to finalize it.
             await asyncio.sleep(pause_s)
@@ -246,64 +246,64 @@ def _led_topic(broker: BrokerApi, plan: NewTopic) -> TopicView | None:
 async def _wait_for_operator(
     broker: BrokerApi,
     done: Callable[[], bool],
-    raise_refusal: Callable[[], Awaitable[None]],
+    raise_if_rejected: Callable[[], Awaitable[None]],
     deadline: float,
     unfinished: str,
 ) -> None:
-    """Wait until `done` returns True, and poll `raise_refusal` for a rejection in the meantime.
+    """Wait until `done` returns True, and poll `raise_if_rejected` for a rejection in the meantime.
 
-    Raises KafkaError: the error of `raise_refusal`, or REQUEST_TIMED_OUT with the message `unfinished` at `deadline`.
+    Raises KafkaError: the error of `raise_if_rejected`, or REQUEST_TIMED_OUT with the message `unfinished` at `deadline`.
     """
     loop = asyncio.get_running_loop()
-    look_s = _FIRST_LOOK_S
+    poll_s = _FIRST_POLL_S
     while not done():
         left_s = deadline - loop.time()
         if left_s <= 0:
             raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, unfinished)
         with contextlib.suppress(TimeoutError):
-            await broker.view.wait_until(lambda _: done(), min(look_s, left_s))
+            await broker.view.wait_until(lambda _: done(), min(poll_s, left_s))
             continue
-        await raise_refusal()
-        look_s = min(look_s * 2, _LONGEST_LOOK_S)
+        await raise_if_rejected()
+        poll_s = min(poll_s * 2, _MAX_POLL_S)
 
 
-async def _refusal(broker: BrokerApi, written: Topic) -> KafkaError | None:
+async def _read_rejection(broker: BrokerApi, written: Topic) -> KafkaError | None:
     """Return the operator's rejection of a Topic, if any. Raises KafkaError if the Topic was deleted, or StoreError."""
     topic = await _get(broker, written.name)
     if topic is None or topic.uid != written.uid:
         raise KafkaError(
             ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"Topic object {written.name} was deleted concurrently."
         )
-    return refusal_of(topic)
+    return rejection_of(topic)
 
 
-def refusal_of(topic: Topic) -> KafkaError | None:
+def rejection_of(topic: Topic) -> KafkaError | None:
     """Return the Kafka error for a Topic whose current generation is Stalled, or None."""
     for condition in topic.status.get("conditions") or ():
         if condition.get("type") != "Stalled" or condition.get("status") != "True":
             continue
         if condition.get("observedGeneration", 0) < topic.meta.generation:
             continue
-        code = _REFUSALS.get(condition.get("reason", ""), ErrorCode.INVALID_REQUEST)
+        code = _REJECTION_CODES.get(condition.get("reason", ""), ErrorCode.INVALID_REQUEST)
         return KafkaError(code, condition.get("message") or condition.get("reason", ""))
     return None
 
 
-async def find_room(broker: BrokerApi, wanted: int) -> PartitionCapacity:
+async def find_capacity(broker: BrokerApi, wanted: int) -> PartitionCapacity:
     """Return the remaining partition capacity, after existing partitions and those that Topic objects request.
 
     A newly written Topic has no partitions yet. Topic objects are listed only if `wanted` more partitions would use much of
     the capacity. They are ignored while the store is unavailable, because nothing can be created then.
     """
     view = broker.view
-    room = room_of(view)
+    room = remaining_capacity(view)
     if room.has_headroom(wanted):
         return room
     with contextlib.suppress(Unavailable):
         for obj in (await broker.store.list(TOPIC))[0]:
             with contextlib.suppress(*MALFORMED):  # the operator logs malformed Topics
                 topic = Topic.from_object(obj)
-                if topic.cluster == view.cluster_name and not topic.deleting and refusal_of(topic) is None:
+                if topic.cluster == view.cluster_name and not topic.deleting and rejection_of(topic) is None:
                     served = view.topic_by_name(topic.topic_name)
                     missing = topic.partitions - (served.partition_count if served is not None else 0)
                     room.count(max(missing, 0), topic.replicas)
@@ -378,14 +378,14 @@ async def wait_until_done(
     After a timeout the change may still take effect.
     """
 
-    async def raise_refusal() -> None:
-        refusal = None
+    async def raise_if_rejected() -> None:
+        rejection = None
         with contextlib.suppress(StoreError):  # keep polling until the deadline
-            refusal = await _refusal(broker, written)
-        if refusal is not None:
-            raise refusal
+            rejection = await _read_rejection(broker, written)
+        if rejection is not None:
+            raise rejection
 
-    await _wait_for_operator(broker, done, raise_refusal, deadline, unfinished)
+    await _wait_for_operator(broker, done, raise_if_rejected, deadline, unfinished)
 
 
 async def delete_topic(broker: BrokerApi, topic: TopicView, deadline: float) -> None:
@@ -483,7 +483,7 @@ def _object_of(broker: BrokerApi, topic: TopicView, object_name: str) -> dict[st
 
 
 async def change_partitions(
-    broker: BrokerApi, part: PartitionSet, wishes: Mapping[int, DecidePartition], *, guarded: bool
+    broker: BrokerApi, part: PartitionSet, items: Mapping[int, DecidePartition], *, guarded: bool
 ) -> dict[int, KafkaError | None]:
     """Change partitions of one slice in a single write, and return the error or None for each partition index.
 
@@ -496,7 +496,7 @@ async def change_partitions(
         stored = PartitionSet.from_object(await broker.store.get(PARTITION_SET, part.name))
         if stored.uid != part.uid or stored.deleting:
             raise NotFound(part.name)
-        results = _decide_each(stored, wishes, new_states)
+        results = _decide_each(stored, items, new_states)
         if new_states:
             if guarded:
                 check_change(
@@ -514,28 +514,28 @@ async def change_partitions(
 
     try:
         results = await _change(part.topic_name, attempt)
-    except KafkaError as refusal:
-        return dict.fromkeys(wishes, refusal)
+    except KafkaError as rejection:
+        return dict.fromkeys(items, rejection)
     except NotFound:
         gone = KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, "The topic is being deleted.")
-        return dict.fromkeys(wishes, gone)
+        return dict.fromkeys(items, gone)
     except Invalid as error:
-        return dict.fromkeys(wishes, KafkaError(ErrorCode.INVALID_REQUEST, str(error)))
+        return dict.fromkeys(items, KafkaError(ErrorCode.INVALID_REQUEST, str(error)))
     if new_states:
         await _wait_until_seen(broker, seen)
     return results
 
 
 def _decide_each(
-    part: PartitionSet, wishes: Mapping[int, DecidePartition], new_states: dict[int, PartitionState]
+    part: PartitionSet, items: Mapping[int, DecidePartition], new_states: dict[int, PartitionState]
 ) -> dict[int, KafkaError | None]:
     """Add the changed states to `new_states`, and return the error or None for each partition index."""
     results: dict[int, KafkaError | None] = {}
-    for number, decide in wishes.items():
+    for number, decide in items.items():
         try:
             new = decide(part, number)
-        except KafkaError as refusal:
-            results[number] = refusal
+        except KafkaError as rejection:
+            results[number] = rejection
             continue
         results[number] = None
         if new is not part.partition(number):
@@ -585,7 +585,7 @@ def _changes_throttles(part: PartitionSet, new: Mapping[str, str]) -> bool:
 async def write_configs(broker: BrokerApi, section: str, key: str, decide: DecideConfigs) -> None:
     """Store the configuration that `decide` computes from the latest one, and wait until this broker's view shows it.
 
-    Raises KafkaError: the error of `decide` or `check_group_room`, POLICY_VIOLATION if a limit of the schema is exceeded,
+    Raises KafkaError: the error of `decide` or `check_group_limit`, POLICY_VIOLATION if a limit of the schema is exceeded,
     or REQUEST_TIMED_OUT if the store is unavailable.
     """
     name = cluster_state_name(broker.view.cluster_name)
@@ -596,7 +596,7 @@ async def write_configs(broker: BrokerApi, section: str, key: str, decide: Decid
         new = decide(old)
         if new == old:
             return None
-        check_group_room(state, section, key, new)
+        check_group_limit(state, section, key, new)
         path = pointer("spec", section, key)
         operation: Operation = (
             {"op": "add", "path": path, "value": new} if new else {"op": "remove", "path": path}
@@ -634,7 +634,7 @@ def check_group_name(section: str, key: str) -> None:
         )
 
 
-def check_group_room(state: ClusterState | None, section: str, key: str, new: Mapping[str, str]) -> None:
+def check_group_limit(state: ClusterState | None, section: str, key: str, new: Mapping[str, str]) -> None:
     """Raise KafkaError(POLICY_VIOLATION) if configuring this group would exceed `MAX_GROUPS`."""
     if section != GROUP_SECTION or not new or state is None or key in state.group_configs:
         return

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Final
 from strandline_broker.cluster.model import ACCESS_RULES, AccessRules
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.security.principals import spellings
-from strandline_broker.security.quotas import WHOLE_SECONDS, Entity, Limit, Meter, Quota, QuotaBook
+from strandline_broker.security.quotas import WHOLE_SECONDS, Entity, Limit, Meter, Quota, QuotaRegistry
 from strandline_broker.wire.apis import ApiKey
 
 if TYPE_CHECKING:
@@ -47,8 +47,8 @@ class _Metered:
 
     __slots__ = (
         "client_id",
-        "edition",
         "fetch",
+        "generation",
         "mutation",
         "pause_s",
         "principal",
@@ -57,23 +57,23 @@ class _Metered:
         "waited",
     )
 
-    def __init__(self, book: QuotaBook, edition: object, connection: Connection) -> None:
-        self.edition = edition
+    def __init__(self, registry: QuotaRegistry, generation: object, connection: Connection) -> None:
+        self.generation = generation
         self.principal = connection.principal
         self.client_id = connection.client_id
         user, *aliases = (name.partition(":")[2] for name in spellings(connection.principal))
         client_id = connection.client_id or ""
         if connection.listener.internal:
-            book = _NO_QUOTAS
-        self.produce = book.meter(Limit.PRODUCE, user, client_id, aliases)
-        self.fetch = book.meter(Limit.FETCH, user, client_id, aliases)
-        self.request = book.meter(Limit.REQUEST, user, client_id, aliases)
-        self.mutation = book.bucket(user, client_id, aliases)
+            registry = _NO_QUOTAS
+        self.produce = registry.meter(Limit.PRODUCE, user, client_id, aliases)
+        self.fetch = registry.meter(Limit.FETCH, user, client_id, aliases)
+        self.request = registry.meter(Limit.REQUEST, user, client_id, aliases)
+        self.mutation = registry.bucket(user, client_id, aliases)
         self.pause_s = 0.0
         self.waited: set[Limit] = set()
 
 
-_NO_QUOTAS = QuotaBook()
+_NO_QUOTAS = QuotaRegistry()
 
 
 class ClientQuotas:
@@ -82,9 +82,9 @@ class ClientQuotas:
     def __init__(self, view: ClusterView, now: Callable[[], float]) -> None:
         self._view = view
         self._now = now
-        self._book = QuotaBook()
+        self._registry = QuotaRegistry()
         # None until first use, because the view has not loaded the broker's saved state yet.
-        self._edition: object | None = None
+        self._generation: object | None = None
         self.on_produce = self.on_fetch = self.on_request = True
         """Whether a quota of each kind may exist."""
         self.delays: Counter[tuple[Limit, Entity]] = Counter()
@@ -96,30 +96,30 @@ class ClientQuotas:
             return
         old, new = (one.quotas if isinstance(one, AccessRules) else () for one in (change.old, change.new))
         if old != new:
-            self._renew()
+            self._reload()
 
-    def _renew(self) -> None:
-        book = self._book
-        book.replace(quotas_in(self._view))
-        self._edition = object()
-        self.on_produce = bool(book.limits(Limit.PRODUCE))
-        self.on_fetch = bool(book.limits(Limit.FETCH))
-        self.on_request = bool(book.limits(Limit.REQUEST))
+    def _reload(self) -> None:
+        registry = self._registry
+        registry.replace(quotas_in(self._view))
+        self._generation = object()
+        self.on_produce = bool(registry.limits(Limit.PRODUCE))
+        self.on_fetch = bool(registry.limits(Limit.FETCH))
+        self.on_request = bool(registry.limits(Limit.REQUEST))
         for limit, entity in [*self.delays]:
-            if entity not in book.limits(limit):
+            if entity not in registry.limits(limit):
                 del self.delays[limit, entity]
 
     def _metered(self, connection: Connection) -> _Metered:
-        if self._edition is None:
-            self._renew()
+        if self._generation is None:
+            self._reload()
         known: _Metered | None = connection.quotas
         if (
             known is None
-            or known.edition is not self._edition
+            or known.generation is not self._generation
             or known.principal is not connection.principal
             or known.client_id is not connection.client_id
         ):
-            known = connection.quotas = _Metered(self._book, self._edition, connection)
+            known = connection.quotas = _Metered(self._registry, self._generation, connection)
         return known
 
     def _delay_s(self, limit: Limit, meter: Meter | None, amount: float) -> float:
@@ -130,7 +130,7 @@ class ClientQuotas:
             self.delays[limit, meter.entity] += 1
         return delay_s
 
-    def produced(self, connection: Connection, byte_count: int) -> float:
+    def record_produce(self, connection: Connection, byte_count: int) -> float:
         """Record the bytes of produce requests, and return the connection's throttle time in seconds."""
         return self._delay_s(Limit.PRODUCE, self._metered(connection).produce, byte_count)
 
@@ -163,19 +163,19 @@ class ClientQuotas:
             connection.throttle(delay_s)
         return admitted, ceil(1000 * delay_s)
 
-    def most_fetched(self, connection: Connection, wanted: int) -> int:
+    def cap_fetch_bytes(self, connection: Connection, wanted: int) -> int:
         """Return `wanted`, capped as in Kafka at the bytes that the consumer's quota allows in one full window."""
         meter = self._metered(connection).fetch
         return wanted if meter is None else min(wanted, max(int(meter.limit * WHOLE_SECONDS), 1))
 
-    def worked(self, connection: Connection, seconds: float) -> None:
+    def record_request_time(self, connection: Connection, seconds: float) -> None:
         """Record request handling time, and throttle the connection for at most one second, as Kafka does."""
         delay_s = self._delay_s(Limit.REQUEST, self._metered(connection).request, 100 * seconds)
         if delay_s:
             connection.throttle(min(delay_s, _MAX_REQUEST_PAUSE_S))
 
-    def mutate(self, connection: Connection, partitions: int, *, strict: bool) -> None:
-        """Record partitions that a request is about to create or delete. The caller must finish with `pause_after`.
+    def record_mutation(self, connection: Connection, partitions: int, *, strict: bool) -> None:
+        """Record partitions that a request is about to create or delete. Then call `apply_mutation_throttle`.
 
         If `strict` is set, the client supports THROTTLING_QUOTA_EXCEEDED, which is raised as KafkaError while the quota is
         exhausted. Other clients are only throttled.
@@ -194,8 +194,8 @@ class ClientQuotas:
                     f"The quota of {bucket.limit:g} partitions per second is exceeded; try again in {delay_s:.1f} s.",
                 )
 
-    def pause_after(self, connection: Connection) -> timedelta:
-        """Throttle the connection for the time that `mutate` computed, and return that time."""
+    def apply_mutation_throttle(self, connection: Connection) -> timedelta:
+        """Throttle the connection for the time that `record_mutation` computed, and return that time."""
         metered = self._metered(connection)
         pause_s, metered.pause_s = metered.pause_s, 0.0
         if pause_s:

@@ -31,14 +31,14 @@ from strandline_broker.api.authorization import (
     DESCRIBE_CLUSTER_CONFIGS,
     DESCRIBE_GROUP_CONFIGS,
     DESCRIBE_TOPIC_CONFIGS,
-    Right,
+    AccessRequirement,
 )
 from strandline_broker.api.changes import (
     BROKER_SECTION,
     GROUP_SECTION,
     change_internal_topic,
+    check_group_limit,
     check_group_name,
-    check_group_room,
     check_topic,
     configs_in,
     wait_until_done,
@@ -66,9 +66,9 @@ MAX_RESOURCES = 5_000
 """Most resources that one request may change."""
 # A broker's settings as `BrokerSettings.kafka_configs` returns them: value, type name, documentation, default.
 Settings = Mapping[str, tuple[str | None, str, str, str | None]]
-_PATIENCE_S = 15.0
+_MAX_WAIT_S = 15.0
 """Time to wait for a change to reach the partitions. These requests have no timeout field."""
-_AT_ONCE = 16
+_MAX_CONCURRENCY = 16
 
 
 class ResourceType(IntEnum):
@@ -81,18 +81,18 @@ class ResourceType(IntEnum):
     GROUP = 32
 
 
-_RIGHTS: Mapping[int, tuple[Right, Right]] = {
+_PERMISSIONS: Mapping[int, tuple[AccessRequirement, AccessRequirement]] = {
     ResourceType.TOPIC: (DESCRIBE_TOPIC_CONFIGS, ALTER_TOPIC_CONFIGS),
     ResourceType.GROUP: (DESCRIBE_GROUP_CONFIGS, ALTER_GROUP_CONFIGS),
 }
 
 
-def check_right(
+def authorize_config(
     broker: BrokerApi, connection: Connection, resource_type: int, name: str, *, alter: bool
 ) -> None:
     """Raise KafkaError unless the connection may describe the resource's configuration, or change it if `alter` is set."""
-    if resource_type in _RIGHTS:
-        broker.access.check(connection, _RIGHTS[resource_type][alter], name)
+    if resource_type in _PERMISSIONS:
+        broker.access.check(connection, _PERMISSIONS[resource_type][alter], name)
     else:
         broker.access.check(connection, ALTER_CLUSTER_CONFIGS if alter else DESCRIBE_CLUSTER_CONFIGS)
 
@@ -227,7 +227,7 @@ async def alter(
         )
         return [_row(change, excess) for change in changes]
     times = Counter((change.resource_type, change.resource_name) for change in changes)
-    gate = asyncio.Semaphore(_AT_ONCE)
+    gate = asyncio.Semaphore(_MAX_CONCURRENCY)
 
     async def one(change: ConfigChange) -> dict[str, Any]:
         if times[change.resource_type, change.resource_name] > 1:
@@ -236,7 +236,7 @@ async def alter(
         async with gate:
             await asyncio.sleep(0)  # yield to other connections between resources
             try:
-                check_right(broker, connection, change.resource_type, change.resource_name, alter=True)
+                authorize_config(broker, connection, change.resource_type, change.resource_name, alter=True)
                 await _alter(broker, change, validate_only=validate_only)
             except KafkaError as refusal:
                 return _row(change, refusal)
@@ -316,7 +316,7 @@ async def alter_topic(broker: BrokerApi, change: ConfigChange, *, validate_only:
         broker,
         written.topic,
         lambda: _is_seen(broker, topic, touched),
-        asyncio.get_running_loop().time() + _PATIENCE_S,
+        asyncio.get_running_loop().time() + _MAX_WAIT_S,
         f"The configuration of topic '{topic.topic_name}' is written, but not every partition has it yet.",
     )
 
@@ -382,7 +382,7 @@ async def _alter_state(
 
     if validate_only:
         new = decide(configs_in(broker.view.state, section, key))
-        check_group_room(broker.view.state, section, key, new)
+        check_group_limit(broker.view.state, section, key, new)
     else:
         await write_configs(broker, section, key, decide)
 

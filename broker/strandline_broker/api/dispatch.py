@@ -43,11 +43,11 @@ from strandline_broker.api.authorization import (
     READ_TOPIC,
     WRITE_TOPIC,
     WRITE_TRANSACTIONAL_ID,
-    Right,
+    AccessRequirement,
 )
 from strandline_broker.api.client_quotas import FIRST_STRICT_VERSION
 from strandline_broker.api.context import Request
-from strandline_broker.api.held_requests import NAMED_BY
+from strandline_broker.api.held_requests import REQUESTED_PARTITIONS
 from strandline_broker.errors import ResponseTooLarge
 from strandline_broker.limits import note_reached
 from strandline_broker.net.connection import HOLD, Pending
@@ -67,8 +67,8 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-ColdAnswer: TypeAlias = "Mapping[str, Any] | Awaitable[Mapping[str, Any]] | Pending"
-ColdHandler = Callable[["BrokerApi", "Request"], ColdAnswer]
+ColdResult: TypeAlias = "Mapping[str, Any] | Awaitable[Mapping[str, Any]] | Pending"
+ColdHandler = Callable[["BrokerApi", "Request"], ColdResult]
 
 HOT = (ApiKey.PRODUCE, ApiKey.FETCH)
 FRAME = (ApiKey.API_VERSIONS, ApiKey.METADATA, ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE)
@@ -120,7 +120,7 @@ COLD: Mapping[ApiKey, str] = {
 }
 """Module of each cold API, in `api.handlers`."""
 IMPLEMENTED: tuple[ApiKey, ...] = (*HOT, *FRAME, *COLD)
-RIGHTS: Mapping[ApiKey, tuple[tuple[Right, ...], ...]] = {
+REQUIRED_PERMISSIONS: Mapping[ApiKey, tuple[tuple[AccessRequirement, ...], ...]] = {
     ApiKey.PRODUCE: ((WRITE_TOPIC,),),
     ApiKey.FETCH: ((READ_TOPIC,),),
     ApiKey.API_VERSIONS: (),
@@ -200,7 +200,7 @@ class FrameHandler(Protocol):
 
 def build_registry() -> Registry:
     """Return the registry of implemented APIs."""
-    assert RIGHTS.keys() == set(IMPLEMENTED), "every API must declare its required permissions"
+    assert REQUIRED_PERMISSIONS.keys() == set(IMPLEMENTED), "every API must declare its required permissions"
     return Registry(IMPLEMENTED)
 
 
@@ -252,7 +252,7 @@ class Dispatcher:
         self._waiting: dict[asyncio.Task[None], int] = {}
         self._waiting_bytes = 0
         # Connections whose next request is held until one of those tasks finishes, oldest first.
-        self._resting: dict[Connection, None] = {}
+        self._held_connections: dict[Connection, None] = {}
         self.end_of_burst = produce.end_of_burst
         self._quotas = broker.quotas
         # The connection being timed and its handling time in this burst. Used only if a request quota exists.
@@ -307,7 +307,9 @@ class Dispatcher:
         began = self._broker.clock.monotonic()
         self.end_of_burst()
         if connection is not None:
-            self._quotas.worked(connection, self._timed_s + self._broker.clock.monotonic() - began)
+            self._quotas.record_request_time(
+                connection, self._timed_s + self._broker.clock.monotonic() - began
+            )
 
     def _unserved(self, api_key: int, version: int) -> str:
         served = self._broker.registry.range_of(api_key)
@@ -318,7 +320,7 @@ class Dispatcher:
 
     def connection_lost(self, connection: Connection, /) -> None:
         """Discard the pending requests of a closed connection."""
-        self._resting.pop(connection, None)
+        self._held_connections.pop(connection, None)
         self._fetch.connection_lost(connection)
         self._held.connection_lost(connection)
         if connection.context is not None:
@@ -340,7 +342,7 @@ class Dispatcher:
         if version < FIRST_STRICT_VERSION.get(key, 0) and self._quotas.holds(connection, Limit.MUTATION):
             return HOLD
         body = cold.decode_request(key, version, frame, header.body_offset)
-        if key in NAMED_BY and self._held.hold(
+        if key in REQUESTED_PARTITIONS and self._held.hold(
             connection, header.correlation_id, self._awaited(key, connection, body), _COLD_TIMEOUT_S
         ):
             return HOLD
@@ -352,7 +354,7 @@ class Dispatcher:
             try:
                 return cold.encode_response(key, version, header.correlation_id, answer)
             except ResponseTooLarge as error:
-                _refuse_answer(request, error)
+                _close_for_oversized_response(request, error)
                 return None
         size = len(frame)
         if len(self._waiting) >= self._max_waiting or (
@@ -364,28 +366,28 @@ class Dispatcher:
                 "waiting_requests",
                 f"{len(self._waiting)} slow requests wait, with {self._waiting_bytes} bytes",
             )
-            self._resting[connection] = None
+            self._held_connections[connection] = None
             return HOLD
         pending = Pending(mute=True)
         task = asyncio.get_running_loop().create_task(self._wait(request, answer, pending))
         self._waiting[task] = size
         self._waiting_bytes += size
-        task.add_done_callback(self._answered)
+        task.add_done_callback(self._on_task_done)
         return pending
 
     def _awaited(self, key: ApiKey, connection: Connection, body: Any) -> Iterable[PartitionName]:
         """Return the partitions that a request may wait for. Unauthorized partitions are omitted and fail at once."""
-        named, access = NAMED_BY[key](body), self._broker.access
+        named, access = REQUESTED_PARTITIONS[key](body), self._broker.access
         if not access.is_on:
             return named
-        right = RIGHTS[key][-1][-1]
-        return [name for name in named if access.may(connection, right, str(name[0]))]
+        permission = REQUIRED_PERMISSIONS[key][-1][-1]
+        return [name for name in named if access.may(connection, permission, str(name[0]))]
 
-    def _answered(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         self._waiting_bytes -= self._waiting.pop(task)
-        if self._resting:
-            connection = next(iter(self._resting))
-            del self._resting[connection]
+        if self._held_connections:
+            connection = next(iter(self._held_connections))
+            del self._held_connections[connection]
             connection.resume()
 
     @staticmethod
@@ -394,7 +396,7 @@ class Dispatcher:
             body = await answer
             response = cold.encode_response(request.api_key, request.version, request.correlation_id, body)
         except ResponseTooLarge as error:
-            _refuse_answer(request, error)
+            _close_for_oversized_response(request, error)
             return
         except Exception:
             # Close the connection on an internal error, so that the client retries instead of waiting forever.
@@ -404,7 +406,7 @@ class Dispatcher:
         pending.complete(response)
 
 
-def _refuse_answer(request: Request, error: ResponseTooLarge) -> None:
+def _close_for_oversized_response(request: Request, error: ResponseTooLarge) -> None:
     text = f"the response to {request.api_key.display_name} would be too large: {error}"
     note_reached("answer_bytes", text)
     request.connection.close(text)

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Collection
 
-    from strandline_broker.api.authorization import Rights
+    from strandline_broker.api.authorization import ConnectionPermissions
     from strandline_broker.cluster.view import ClusterView
     from strandline_broker.net.buffers import Response
     from strandline_broker.net.connection import Connection
@@ -69,20 +69,20 @@ class FetchTarget:
         "last_fetched_epoch",
         "log_start_offset",
         "max_bytes",
-        "told_age_offset",
-        "told_compaction",
-        "told_high_watermark",
-        "told_start_offset",
-        "told_tiered_through",
+        "sent_age_offset",
+        "sent_compaction",
+        "sent_high_watermark",
+        "sent_start_offset",
+        "sent_tiered_through",
     )
 
     def __init__(self, key: TopicKey, entry: tuple[int, int, int, int, int, int]) -> None:
         self.key = key
-        self.told_age_offset = -1
-        self.told_compaction = NEVER_COMPACTED
-        self.told_high_watermark = -1
-        self.told_start_offset = -1
-        self.told_tiered_through = -1
+        self.sent_age_offset = -1
+        self.sent_compaction = NEVER_COMPACTED
+        self.sent_high_watermark = -1
+        self.sent_start_offset = -1
+        self.sent_tiered_through = -1
         self.index = entry[0]
         self.update(entry)
 
@@ -112,7 +112,7 @@ class FetchSession:
         self.last_used = now
         self.uses_topic_ids = uses_topic_ids
         # The permissions under which all targets were authorized, or None if they must be checked again.
-        self.readable_by: Rights | None = None
+        self.readable_by: ConnectionPermissions | None = None
         self.targets: OrderedDict[tuple[TopicKey, int], FetchTarget] = OrderedDict(
             ((target.key, target.index), target) for target in targets
         )
@@ -292,8 +292,8 @@ def _remember(session: FetchSession, topics: dict[TopicKey, list[Row]]) -> None:
             target = session.targets.get((key, row[0]))  # type: ignore[arg-type]
             if target is None or row[1] != 0:
                 continue
-            target.told_high_watermark = row[2]  # type: ignore[assignment]
-            target.told_start_offset = row[4]  # type: ignore[assignment]
+            target.sent_high_watermark = row[2]  # type: ignore[assignment]
+            target.sent_start_offset = row[4]  # type: ignore[assignment]
             if len(row) > _ROW_COMPACTION:
                 _remember_tags(target, row)
             if row[7] is not NO_RECORDS:
@@ -304,11 +304,11 @@ def _remember_tags(target: FetchTarget, row: Row) -> None:
     """Record the tagged fields that only followers receive."""
     tier = cast("TierNews | None", row[_ROW_TIER])
     if tier is not None:
-        target.told_tiered_through = tier.tiered_through
-        target.told_age_offset = tier.ages[-1].offset if tier.ages else -1
+        target.sent_tiered_through = tier.tiered_through
+        target.sent_age_offset = tier.ages[-1].offset if tier.ages else -1
     compaction = cast("CompactionOffsets | None", row[_ROW_COMPACTION])
     if compaction is not None:
-        target.told_compaction = compaction
+        target.sent_compaction = compaction
 
 
 def error_row(

@@ -87,7 +87,11 @@ class SharedTicket:
     __slots__ = ("_answers", "_index", "_refusal", "_whole")
 
     def __init__(
-        self, whole: Gathering, index: int, answers: list[Body | None], refusal: Callable[[ErrorCode], Body]
+        self,
+        whole: ResponseCollector,
+        index: int,
+        answers: list[Body | None],
+        refusal: Callable[[ErrorCode], Body],
     ) -> None:
         self._whole = whole
         self._index = index
@@ -105,7 +109,7 @@ class SharedTicket:
         self.answer(self._refusal(code))
 
 
-class Gathering:
+class ResponseCollector:
     """Combines the results of several shards into one response."""
 
     __slots__ = ("_answers", "_assemble", "_missing", "_ticket")
@@ -153,7 +157,7 @@ def has_partition(view: ClusterCache, topic: str, index: int) -> bool:
     return known is not None and known.partition(index) is not None
 
 
-def refused_topic(topic: Any, name: str, rows: Iterable[Row]) -> Row:
+def rejected_topic(topic: Any, name: str, rows: Iterable[Row]) -> Row:
     """Return the response entry for partitions that were rejected before reaching the coordinator."""
     return {"name": name, "topic_id": id_of(topic), "partitions": list(rows)}
 

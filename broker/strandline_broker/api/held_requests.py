@@ -8,8 +8,9 @@ A request is held as a whole and later handled as if it had just arrived. Its co
 request order and avoids a copy. A request waits no longer than its own timeout. Each partition also has a limit, measured
 from the first request for it:
 
-- `COMING_S` if the cluster state names this broker as the leader.
-- `UNHEARD_S` if the partition is unknown here, because another broker may have seen it a few milliseconds earlier.
+- `PENDING_LEADER_WAIT_S` if the cluster state names this broker as the leader.
+- `UNKNOWN_PARTITION_WAIT_S` if the partition is unknown here, because another broker may have seen it a few milliseconds
+  earlier.
 
 After that, requests for the partition fail immediately until this broker leads it. A log that cannot be opened must not
 delay a producer's writes to other partitions.
@@ -30,9 +31,9 @@ if TYPE_CHECKING:
     from strandline_broker.net.connection import Connection
     from strandline_broker.replica.manager import ReplicaManager
 
-COMING_S: Final = 15.0
-UNHEARD_S: Final = 1.0
-_FORGOTTEN_S: Final = 60.0
+PENDING_LEADER_WAIT_S: Final = 15.0
+UNKNOWN_PARTITION_WAIT_S: Final = 1.0
+_WAIT_EXPIRY_S: Final = 60.0
 """Time after which an unsuccessful wait for a partition is forgotten, so that requests wait for it again."""
 _MAX_AWAITED: Final = 10_000
 
@@ -41,7 +42,7 @@ PartitionName = tuple[str | bytes, int]
 
 _ANY: Final = -1
 
-NAMED_BY: Final[Mapping[ApiKey, Callable[[Any], Iterable[PartitionName]]]] = {
+REQUESTED_PARTITIONS: Final[Mapping[ApiKey, Callable[[Any], Iterable[PartitionName]]]] = {
     ApiKey.LIST_OFFSETS: lambda body: (
         (topic.name, part.partition_index) for topic in body.topics for part in topic.partitions
     ),
@@ -110,19 +111,19 @@ class HeldRequests:
     def _end_of_wait(self, name: PartitionName, now: float) -> float:
         """Return the time until which requests for a partition are held, or 0 if they are not held."""
         if self._replicas.is_coming(*name):
-            patience_s = COMING_S
+            max_wait_s = PENDING_LEADER_WAIT_S
         elif can_name_topic(name[0]) and self._replicas.may_be_new(*name):
             name = (name[0], _ANY)  # one wait per topic, because a producer may try each partition in turn
-            patience_s = UNHEARD_S
+            max_wait_s = UNKNOWN_PARTITION_WAIT_S
         else:
             self._awaited_since.pop(name, None)
             return 0.0
         since = self._awaited_since.get(name)
-        if since is None or now - since > _FORGOTTEN_S:
+        if since is None or now - since > _WAIT_EXPIRY_S:
             if len(self._awaited_since) >= _MAX_AWAITED:
                 return 0.0
             since = self._awaited_since[name] = now
-        return since + patience_s
+        return since + max_wait_s
 
     def roles_changed(self) -> None:
         """Resume the requests that no longer have a partition to wait for."""
@@ -134,7 +135,7 @@ class HeldRequests:
             elif not any(self._end_of_wait(name, now) > now for name in held.awaited):
                 self._resume(connection)
         for name, since in list(self._awaited_since.items()):
-            if now - since > _FORGOTTEN_S or not (name[1] == _ANY or self._replicas.is_coming(*name)):
+            if now - since > _WAIT_EXPIRY_S or not (name[1] == _ANY or self._replicas.is_coming(*name)):
                 del self._awaited_since[name]
 
     def _resume(self, connection: Connection) -> None:

@@ -27,7 +27,7 @@ from strandline_broker.net.connection import Pending
 from strandline_broker.net.limits import LOGIN_FRAME_BYTES
 from strandline_broker.net.metrics import CloseReason
 from strandline_broker.security.exchange import OAUTHBEARER, Check, Failure, Success
-from strandline_broker.security.session import SaslSession, SessionState, TokenAnswer, new_exchange
+from strandline_broker.security.session import SaslSession, SessionState, TokenResult, new_exchange
 from strandline_broker.security.users import Users
 from strandline_broker.wire.apis import KAFKA_RANGES, ApiKey
 from strandline_broker.wire.primitives import INT32
@@ -43,13 +43,13 @@ logger = logging.getLogger(__name__)
 
 _HANDSHAKE = int(ApiKey.SASL_HANDSHAKE)
 _API_VERSIONS = int(ApiKey.API_VERSIONS)
-_SERVED_BEFORE = frozenset((_HANDSHAKE, int(ApiKey.SASL_AUTHENTICATE)))
+_SASL_API_KEYS = frozenset((_HANDSHAKE, int(ApiKey.SASL_AUTHENTICATE)))
 _VERSIONS_KNOWN = next(known.max_version for known in KAFKA_RANGES if known.key is ApiKey.API_VERSIONS)
 _ANONYMOUS = "User:ANONYMOUS"
 # Time that a client has to read the error response before its connection is closed.
-_FAREWELL_S = 5.0
+_DRAIN_TIMEOUT_S = 5.0
 
-_Encode = Callable[[TokenAnswer], bytes | None]
+_Encode = Callable[[TokenResult], bytes | None]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -99,12 +99,12 @@ class SaslAuthenticator:
         connection.principal = _ANONYMOUS
         connection.context = SaslGate(self, connection, mechanisms)
         if OAUTHBEARER in mechanisms:
-            connection.http = self._answer_http
+            connection.http = self._handle_http
 
-    def _answer_http(self, request: bytes) -> bytes | None:
-        from strandline_broker.security.oauth import answer_token_request
+    def _handle_http(self, request: bytes) -> bytes | None:
+        from strandline_broker.security.oauth import handle_token_request
 
-        return answer_token_request(request, self.verifier(), self.clock.now_ms() / 1000)
+        return handle_token_request(request, self.verifier(), self.clock.now_ms() / 1000)
 
 
 class SaslGate:
@@ -142,7 +142,7 @@ class SaslGate:
             ),
             settings.max_reauth_ms,
         )
-        self._timer = authenticator.loop.call_later(settings.timeout_ms / 1000, self._too_late)
+        self._timer = authenticator.loop.call_later(settings.timeout_ms / 1000, self._on_timeout)
 
     # --- called by api.dispatch --------------------------------------------------------------------------------------
 
@@ -155,7 +155,7 @@ class SaslGate:
             known = int.from_bytes(frame[2:4], signed=True) <= _VERSIONS_KNOWN
             self._versions_left = 0 if known else self._versions_left - 1
             return False
-        return state is SessionState.RAW_TOKENS or _api_key(frame) not in _SERVED_BEFORE
+        return state is SessionState.RAW_TOKENS or _api_key(frame) not in _SASL_API_KEYS
 
     def answer(self, frame: memoryview) -> Response | Pending | None:
         """Handle an intercepted frame, which is either a raw token or a request that is not allowed in this state."""
@@ -195,7 +195,7 @@ class SaslGate:
     def authenticate(self, header: RequestHeader, token: bytes) -> Response | Pending | None:
         """Handle a SaslAuthenticate request."""
 
-        def encode(answer: TokenAnswer) -> bytes:
+        def encode(answer: TokenResult) -> bytes:
             return encode_sasl_authenticate_response(
                 header.api_version,
                 header.correlation_id,
@@ -259,7 +259,7 @@ class SaslGate:
         else:
             self._fail(pending, encode(answer), CloseReason.AUTHENTICATION_FAILED, answer.closing)
 
-    def _accept(self, answer: TokenAnswer, encode: _Encode) -> bytes | None:
+    def _accept(self, answer: TokenResult, encode: _Encode) -> bytes | None:
         """Encode the response to an accepted token, and admit the connection if the exchange is complete."""
         session = self._session
         connection = self._connection
@@ -285,18 +285,18 @@ class SaslGate:
             if response is None:
                 self._connection.close(reason, kind)
             else:
-                self._connection.drain(_FAREWELL_S, kind, reason)
+                self._connection.drain(_DRAIN_TIMEOUT_S, kind, reason)
 
         self._timer.cancel()
         delay_s = self._authenticator.settings.failure_delay_ms / 1000
         self._timer = self._authenticator.loop.call_later(delay_s, end)
 
-    def _too_late(self) -> None:
+    def _on_timeout(self) -> None:
         text = f"not authenticated after {self._authenticator.settings.timeout_ms} ms"
         self._connection.close(text, CloseReason.AUTHENTICATION_TIMEOUT)
 
 
-def _encode_raw(answer: TokenAnswer) -> bytes | None:
+def _encode_raw(answer: TokenResult) -> bytes | None:
     """Encode a raw token for SaslHandshake v0. That version reports a failure only by closing the connection."""
     if answer.closing is not None:
         return None

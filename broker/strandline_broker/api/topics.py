@@ -322,7 +322,7 @@ def plan_topic(
     return plan
 
 
-def room_of(view: ClusterCache) -> PartitionCapacity:
+def remaining_capacity(view: ClusterCache) -> PartitionCapacity:
     """Return the remaining partition capacity. Create one per request, because checks consume it."""
     room = PartitionCapacity(view.cluster, len(view.leases))
     room.add(view.partition_count, view.replica_count)
@@ -331,15 +331,15 @@ def room_of(view: ClusterCache) -> PartitionCapacity:
 
 def check_room(room: PartitionCapacity, partitions: int, factor: int) -> None:
     """Reserve capacity for new partitions, or raise KafkaError(POLICY_VIOLATION)."""
-    _refuse_for(room.take(partitions, factor))
+    _raise_if_exceeded(room.take(partitions, factor))
 
 
-def check_room_for_replicas(room: PartitionCapacity, replicas: int) -> None:
+def reserve_replica_capacity(room: PartitionCapacity, replicas: int) -> None:
     """Reserve capacity for additional replicas, or raise KafkaError(POLICY_VIOLATION)."""
-    _refuse_for(room.reserve_replicas(replicas))
+    _raise_if_exceeded(room.reserve_replicas(replicas))
 
 
-def _refuse_for(reason: str) -> None:
+def _raise_if_exceeded(reason: str) -> None:
     if reason:
         raise LimitReached("partitions", ErrorCode.POLICY_VIOLATION, reason)
 
@@ -400,12 +400,12 @@ def _check_assignments(
             "partitions should be a consecutive 0-based integer sequence",
         )
     for index, brokers in assignments.items():
-        check_lives(index, brokers, live)
+        check_live_replica(index, brokers, live)
     check_text(assignments)
     return factor
 
 
-def check_lives(index: int, brokers: Iterable[int], live: Collection[int]) -> None:
+def check_live_replica(index: int, brokers: Iterable[int], live: Collection[int]) -> None:
     """Raise KafkaError unless a new partition has a live broker that can lead it."""
     if not any(broker in live for broker in brokers):
         raise KafkaError(
@@ -533,6 +533,6 @@ def _check_new_assignments(
             raise KafkaError(
                 ErrorCode.INVALID_REPLICA_ASSIGNMENT, f"The manual partition assignment includes {why}"
             )
-        check_lives(current, brokers, live)
+        check_live_replica(current, brokers, live)
         current += 1
     check_text(dict(enumerate(assignments)))

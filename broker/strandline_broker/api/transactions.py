@@ -15,17 +15,17 @@ PATIENCE_S: Final = 0.1
 RETRY_S: Final = 0.01
 
 
-async def ask_patiently(ask: Callable[[], Awaitable[Codes]]) -> Codes:
+async def retry_while_concurrent(ask: Callable[[], Awaitable[Codes]]) -> Codes:
     """Call `ask` until it no longer returns CONCURRENT_TRANSACTIONS, for at most `PATIENCE_S`.
 
     With transaction version 2, a client continues immediately after EndTxn, while the markers are still in flight. Waiting
     here saves the client a retry. `ask` must start a new verification each time, because a marker invalidates earlier ones.
     """
     loop = asyncio.get_running_loop()
-    patient_until = loop.time() + PATIENCE_S
+    deadline = loop.time() + PATIENCE_S
     while True:
         codes = await ask()
-        if ErrorCode.CONCURRENT_TRANSACTIONS not in codes.values() or loop.time() >= patient_until:
+        if ErrorCode.CONCURRENT_TRANSACTIONS not in codes.values() or loop.time() >= deadline:
             return codes
         await asyncio.sleep(RETRY_S)
 
@@ -39,7 +39,7 @@ def partition_named(request: Request, topic: str, index: int) -> TxnPartition:
     )
 
 
-def known_code(code: ErrorCode, version: int, first_with_fenced: int) -> ErrorCode:
+def error_for_version(code: ErrorCode, version: int, first_with_fenced: int) -> ErrorCode:
     """Map PRODUCER_FENCED to INVALID_PRODUCER_EPOCH for request versions before `first_with_fenced`."""
     if code is ErrorCode.PRODUCER_FENCED and version < first_with_fenced:
         return ErrorCode.INVALID_PRODUCER_EPOCH

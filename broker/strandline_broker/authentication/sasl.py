@@ -249,7 +249,9 @@ class KnownUsers:
         self._replace()
 
     def _joined(self) -> Users:
-        return self._file.current.joined_by(self._of_cluster) if self._file is not None else self._of_cluster
+        return (
+            self._file.current.merged_with(self._of_cluster) if self._file is not None else self._of_cluster
+        )
 
     def _replace(self) -> None:
         before, self.current = self.current, self._joined()

@@ -76,7 +76,7 @@ class TokenIssuer:
         self._disk = LocalDisk(directory)
         self._monotonic = monotonic
         self._fetched_at = float("-inf")
-        self._key_is_missing = False
+        self._on_unknown_key = False
         self._known: dict[str, Any] = {}
         self.verifier: Verifier | None = None
 
@@ -96,9 +96,9 @@ class TokenIssuer:
     async def refresh(self) -> None:
         """Fetch the keys if a refresh is due. A failure is logged, and the current keys are kept."""
         now = self._monotonic()
-        if now - self._fetched_at < _REFRESH_S and self.verifier is not None and not self._key_is_missing:
+        if now - self._fetched_at < _REFRESH_S and self.verifier is not None and not self._on_unknown_key:
             return
-        self._fetched_at, self._key_is_missing = now, False
+        self._fetched_at, self._on_unknown_key = now, False
         try:
             found = await self._fetch()
             self._use(found)
@@ -130,13 +130,13 @@ class TokenIssuer:
                 self._settings.audience,
                 keys,
                 name_claim=self._settings.name_claim,
-                key_is_missing=self._request_refresh,
+                on_unknown_key=self._request_refresh,
                 objection=self._objection,
             )
         self.verifier.keys = keys
 
     def _request_refresh(self) -> None:
-        self._key_is_missing = True
+        self._on_unknown_key = True
 
     async def _fetch(self) -> dict[str, Any]:
         """Return the issuer's name and keys. Raises TokenIssuerError."""

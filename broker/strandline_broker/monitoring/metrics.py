@@ -283,7 +283,7 @@ _SERVICE: Final[tuple[_Row[Broker], ...]] = (
         "strandline_authorization_refusals",
         _COUNTER,
         "Times that a client lacked the right to do something, by operation and type of resource.",
-        lambda broker: broker.access.refusals,
+        lambda broker: broker.access.denials,
         ("operation", "resource_type"),
     ),
     _Row(

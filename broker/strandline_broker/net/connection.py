@@ -229,10 +229,10 @@ class Connection:
         "listener",
         "max_frame_bytes",
         "peer",
+        "permissions",
         "principal",
         "quotas",
         "requests",
-        "rights",
     )
 
     def __init__(
@@ -264,7 +264,7 @@ class Connection:
         self.context: Any = None
         self.http: Callable[[bytes], bytes | None] | None = None
         """Optional HTTP handler. It maps the bytes received so far to a response, or to None if they are incomplete."""
-        self.rights: Any = None
+        self.permissions: Any = None
         self.quotas: Any = None
         self.max_frame_bytes = hub.limits.max_broker_frame_bytes if listener.internal else hub.max_frame_bytes
         """Maximum request size. The API layer may lower it, which takes effect with the next burst."""

@@ -248,11 +248,11 @@ class SocketPeers:
 
     async def _authenticate(self, name: str, connection: SocketPeerConnection, token: str) -> None:
         # Imported lazily, so that a broker without peers does not load the cryptography modules.
-        from strandline_broker.security.scram import ScramRefused
+        from strandline_broker.security.scram import ScramRejected
 
         try:
             await self._log_in(name, connection, token)
-        except (DecodeError, ScramRefused) as error:
+        except (DecodeError, ScramRejected) as error:
             raise PeerError(f"{name}: {error}") from error
 
     async def _log_in(self, name: str, connection: SocketPeerConnection, token: str) -> None:

@@ -27,7 +27,7 @@ from typing import Any, Final, NamedTuple, Self, TypeVar
 from strandline_broker.security.principals import deny_spellings, spellings
 
 WILDCARD: Final = "*"
-EVERYBODY: Final = "User:*"
+WILDCARD_PRINCIPAL: Final = "User:*"
 NO_PRINCIPAL: Final = "User:__placeholder"
 """A reserved name that no client authenticates as. See `placeholder`."""
 CLUSTER_NAME: Final = "kafka-cluster"
@@ -281,7 +281,13 @@ def read_fail_closed(obj: object) -> list[AclRule]:
         return [AclRule(kind, name, principal, operation, permission, pattern, host)]
     if not (name and pattern):
         name, pattern = WILDCARD, PatternType.LITERAL
-    widest = (principal or EVERYBODY, operation or Operation.ALL, Permission.DENY, pattern, host or WILDCARD)
+    widest = (
+        principal or WILDCARD_PRINCIPAL,
+        operation or Operation.ALL,
+        Permission.DENY,
+        pattern,
+        host or WILDCARD,
+    )
     denials = [AclRule(one, name, *widest) for one in ([kind] if kind else ResourceType)]
     return [placeholder(rule) for rule in denials] if permission is Permission.ALLOW else denials
 
@@ -353,7 +359,7 @@ class Authorizer:
         self._allow_if_no_rule = allow_if_no_rule
         self._by_type = {kind: _Patterns() for kind in ResourceType}
         self.rule_count = 0
-        self._allowed = {EVERYBODY} if allow_if_no_rule else set()
+        self._allowed = {WILDCARD_PRINCIPAL} if allow_if_no_rule else set()
         for rule in dict.fromkeys(rules):
             self.rule_count += 1
             if rule.permission is Permission.ALLOW:
@@ -372,9 +378,9 @@ class Authorizer:
 
     def allows_anything(self, principal: str) -> bool:
         """Return whether `principal` could have any permission at all."""
-        return not self._allowed.isdisjoint((*spellings(principal), EVERYBODY)) or self.is_super_user(
-            principal
-        )
+        return not self._allowed.isdisjoint(
+            (*spellings(principal), WILDCARD_PRINCIPAL)
+        ) or self.is_super_user(principal)
 
     def allows(
         self, principal: str, host: str, operation: Operation, resource_type: ResourceType, name: str
@@ -386,21 +392,23 @@ class Authorizer:
         if not patterns:
             return self._allow_if_no_rule
         allowing = _IMPLIES.get(operation, (operation,))
-        grantees = (*spellings(principal), EVERYBODY)
+        grantees = (*spellings(principal), WILDCARD_PRINCIPAL)
         allowed = False
         for by_principal in patterns:
-            for who in (*deny_spellings(principal), EVERYBODY):
-                for rule in by_principal.get(who, ()):
+            for grantee in (*deny_spellings(principal), WILDCARD_PRINCIPAL):
+                for rule in by_principal.get(grantee, ()):
                     if rule.host not in (WILDCARD, host):
                         continue
                     if rule.permission is Permission.DENY:
                         if rule.operation in (operation, Operation.ALL):
                             return False
-                    elif who in grantees and (rule.operation in allowing or rule.operation is Operation.ALL):
+                    elif grantee in grantees and (
+                        rule.operation in allowing or rule.operation is Operation.ALL
+                    ):
                         allowed = True
         return allowed
 
-    def allows_some(
+    def allows_any_resource(
         self, principal: str, host: str, operation: Operation, resource_type: ResourceType
     ) -> bool:
         """Return whether `principal` could perform the operation on at least one resource of this type (KIP-679).
@@ -412,8 +420,8 @@ class Authorizer:
         patterns = self._by_type[resource_type]
         found = [
             rule
-            for who in {*deny_spellings(principal), EVERYBODY}
-            for rule in patterns.of(who)
+            for grantee in {*deny_spellings(principal), WILDCARD_PRINCIPAL}
+            for rule in patterns.of(grantee)
             if rule.host in (WILDCARD, host) and rule.operation in (operation, Operation.ALL)
         ]
         denied = [rule for rule in found if rule.permission is Permission.DENY]
@@ -424,7 +432,10 @@ class Authorizer:
         if self._allow_if_no_rule and WILDCARD not in patterns.literal:
             return True
         for rule in found:
-            if rule.permission is Permission.DENY or rule.principal not in (*spellings(principal), EVERYBODY):
+            if rule.permission is Permission.DENY or rule.principal not in (
+                *spellings(principal),
+                WILDCARD_PRINCIPAL,
+            ):
                 continue
             if rule.pattern_type is PatternType.LITERAL:
                 if rule.resource_name == WILDCARD:

@@ -15,7 +15,7 @@ The session expires with the token (KIP-368). `Verifier` is pure, except that it
 them.
 
 librdkafka cannot use a token file directly. It posts the file's content to a token endpoint and authenticates with the
-response (RFC 7523). `answer_token_request` implements that endpoint. It returns the submitted token if that token is valid,
+response (RFC 7523). `handle_token_request` implements that endpoint. It returns the submitted token if that token is valid,
 so a caller gains nothing that it did not already have.
 
 Source: RFC 7628, RFC 7519, RFC 7523, KIP-255, KIP-768; Kafka's `OAuthBearerSaslServer`.
@@ -53,7 +53,7 @@ _CLIENT_FIRST: Final = re.compile(
 )
 
 
-class TokenRefused(Exception):  # noqa: N818 - an expected outcome, not a program error
+class TokenRejected(Exception):  # noqa: N818 - an expected outcome, not a program error
     """The token was rejected. The message is sent to the client and logged, and never includes the token itself."""
 
 
@@ -92,10 +92,10 @@ class Verifier:
         keys: Mapping[str, jwt.PyJWK],
         *,
         name_claim: str = "sub",
-        key_is_missing: Callable[[], None] = lambda: None,
+        on_unknown_key: Callable[[], None] = lambda: None,
         objection: Callable[[str], str] = lambda _: "",
     ) -> None:
-        """`key_is_missing` is called for a token with an unknown key id, because the issuer may have rotated its keys.
+        """`on_unknown_key` is called for a token with an unknown key id, because the issuer may have rotated its keys.
 
         `objection` returns the reason why a principal may not authenticate, or an empty string.
         """
@@ -103,31 +103,31 @@ class Verifier:
         self._issuer = issuer
         self._audience = audience
         self._name_claim = name_claim
-        self._key_is_missing = key_is_missing
+        self._on_unknown_key = on_unknown_key
         self._objection = objection
         self.keys = keys
         """The issuer's keys by id. Replaced as a whole when they change."""
 
     def verify(self, token: str, now: float) -> Identity:
-        """Return the token's identity. `now` is in seconds since the epoch. Raises TokenRefused."""
+        """Return the token's identity. `now` is in seconds since the epoch. Raises TokenRejected."""
         if len(token) > MAX_TOKEN_BYTES:
-            raise TokenRefused(f"the token has {len(token)} bytes, more than {MAX_TOKEN_BYTES}")
+            raise TokenRejected(f"the token has {len(token)} bytes, more than {MAX_TOKEN_BYTES}")
         claims = self._claims(token)
         expires, begins = _time(claims, "exp"), _time(claims, "nbf")
         if expires is None:
-            raise TokenRefused("the token has no expiry (exp)")
+            raise TokenRejected("the token has no expiry (exp)")
         if now >= expires + CLOCK_SKEW_S:
-            raise TokenRefused(f"the token expired {now - expires:.0f} s ago")
+            raise TokenRejected(f"the token expired {now - expires:.0f} s ago")
         if begins is not None and now < begins - CLOCK_SKEW_S:
-            raise TokenRefused(f"the token is not valid for another {begins - now:.0f} s")
+            raise TokenRejected(f"the token is not valid for another {begins - now:.0f} s")
         name = claims.get(self._name_claim)
         if not isinstance(name, str) or not name or not name.isprintable():
-            raise TokenRefused(f"the token's claim {self._name_claim!r} is not a valid name")
+            raise TokenRejected(f"the token's claim {self._name_claim!r} is not a valid name")
         if len(name.encode()) > MAX_NAME_BYTES:
-            raise TokenRefused(f"the name in the token has more than {MAX_NAME_BYTES} bytes")
+            raise TokenRejected(f"the name in the token has more than {MAX_NAME_BYTES} bytes")
         objection = self._objection(name)
         if objection:
-            raise TokenRefused(objection)
+            raise TokenRejected(objection)
         return Identity(name, expires)
 
     def _claims(self, token: str) -> dict[str, Any]:
@@ -135,13 +135,13 @@ class Verifier:
             header = jwt.get_unverified_header(token)
             algorithm, key_id = header.get("alg"), str(header.get("kid", ""))
             if algorithm not in ALGORITHMS:
-                raise TokenRefused(
+                raise TokenRejected(
                     f"the token is signed by {algorithm!r:.20}, which is not an accepted algorithm"
                 )
             key = self.keys.get(key_id)
             if key is None:
-                self._key_is_missing()
-                raise TokenRefused(
+                self._on_unknown_key()
+                raise TokenRejected(
                     "the token is signed by a key that its issuer does not publish, or not yet: is it from another cluster?"
                 )
             # `verify` checks the time claims, because it must use the caller's clock.
@@ -154,13 +154,13 @@ class Verifier:
                 options={"verify_exp": False, "verify_nbf": False, "verify_iat": False},
             )
         except (jwt.InvalidAudienceError, jwt.MissingRequiredClaimError):
-            raise TokenRefused(
+            raise TokenRejected(
                 f"the token is not for this cluster, whose audience is {self._audience!r}"
             ) from None
         except jwt.InvalidIssuerError:
-            raise TokenRefused(f"the token is not from {self._issuer!r}") from None
+            raise TokenRejected(f"the token is not from {self._issuer!r}") from None
         except (jwt.PyJWTError, ValueError, TypeError) as error:
-            raise TokenRefused(f"the token cannot be used: {error}") from None
+            raise TokenRejected(f"the token cannot be used: {error}") from None
         return claims
 
 
@@ -169,7 +169,7 @@ def _time(claims: Mapping[str, Any], name: str) -> float | None:
     if value is None:
         return None
     if isinstance(value, bool) or not isinstance(value, int | float) or not 0 <= value < 1 << 53:
-        raise TokenRefused(f"the token's {name} is not a valid timestamp")
+        raise TokenRejected(f"the token's {name} is not a valid timestamp")
     return float(value)
 
 
@@ -194,7 +194,7 @@ class OAuthExchange:
         now = self._now()
         try:
             identity = self._verifier.verify(value.strip(), now)
-        except TokenRefused as refused:
+        except TokenRejected as refused:
             return Failure(str(refused), f"Authentication failed: {refused}")
         wanted = (match["identity"] or "").replace("=2C", ",").replace("=3D", "=")
         if wanted not in ("", identity.name):
@@ -202,7 +202,7 @@ class OAuthExchange:
         return Success(identity.name, lifetime_s=max(identity.expires - now, 0.0))
 
 
-def answer_token_request(request: bytes, verifier: Verifier | None, now: float) -> bytes | None:
+def handle_token_request(request: bytes, verifier: Verifier | None, now: float) -> bytes | None:
     """Return the HTTP response to a token request, or None if the request is incomplete.
 
     `request` holds all bytes received so far, and the caller limits its size. `now` is in seconds since the epoch.
@@ -217,30 +217,36 @@ def answer_token_request(request: bytes, verifier: Verifier | None, now: float) 
     method, _, target = first.partition(" ")
     length = fields.get("content-length", "0")
     if "transfer-encoding" in fields or not (length.isascii() and length.isdigit()):
-        return _refusal(HTTPStatus.LENGTH_REQUIRED, "invalid_request", "the request has no Content-Length")
+        return _error_response(
+            HTTPStatus.LENGTH_REQUIRED, "invalid_request", "the request has no Content-Length"
+        )
     if len(body) < int(length[:9]):
         return None
     if target.partition(" ")[0] != ENDPOINT_PATH:
-        return _refusal(HTTPStatus.NOT_FOUND, "invalid_request", f"the token endpoint is {ENDPOINT_PATH}")
+        return _error_response(
+            HTTPStatus.NOT_FOUND, "invalid_request", f"the token endpoint is {ENDPOINT_PATH}"
+        )
     if method != "POST":
-        return _refusal(HTTPStatus.METHOD_NOT_ALLOWED, "invalid_request", "token requests must use POST")
+        return _error_response(
+            HTTPStatus.METHOD_NOT_ALLOWED, "invalid_request", "token requests must use POST"
+        )
     form = parse_qs(body[: int(length[:9])].decode("latin-1"))
     if form.get("grant_type") != [JWT_BEARER]:
         text = f"the only supported grant_type is {JWT_BEARER}"
-        return _refusal(HTTPStatus.BAD_REQUEST, "unsupported_grant_type", text)
+        return _error_response(HTTPStatus.BAD_REQUEST, "unsupported_grant_type", text)
     if verifier is None:
         text = "the keys of the token issuer are not known yet, try again"
-        return _refusal(HTTPStatus.SERVICE_UNAVAILABLE, "temporarily_unavailable", text)
+        return _error_response(HTTPStatus.SERVICE_UNAVAILABLE, "temporarily_unavailable", text)
     token = "".join(form.get("assertion", ())).strip()
     try:
         identity = verifier.verify(token, now)
-    except TokenRefused as refused:
-        return _refusal(HTTPStatus.BAD_REQUEST, "invalid_grant", str(refused))
+    except TokenRejected as refused:
+        return _error_response(HTTPStatus.BAD_REQUEST, "invalid_grant", str(refused))
     seconds = max(0, int(identity.expires - now))
     return _http(HTTPStatus.OK, {"access_token": token, "token_type": "Bearer", "expires_in": seconds})
 
 
-def _refusal(status: HTTPStatus, error: str, description: str) -> bytes:
+def _error_response(status: HTTPStatus, error: str, description: str) -> bytes:
     return _http(status, {"error": error, "error_description": description})
 
 

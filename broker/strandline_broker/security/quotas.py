@@ -190,7 +190,7 @@ class Bucket:
 _Kept = TypeVar("_Kept", Meter, Bucket)
 
 
-class QuotaBook:
+class QuotaRegistry:
     """The quotas of a cluster, and the meters of the clients that they limit."""
 
     def __init__(self, quotas: Iterable[Quota] = ()) -> None:

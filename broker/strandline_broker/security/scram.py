@@ -161,7 +161,7 @@ def _unescape(name: str) -> str:
     return name.replace("=2C", ",").replace("=3D", "=")
 
 
-class ScramRefused(Exception):  # noqa: N818 - an expected outcome, not a program error
+class ScramRejected(Exception):  # noqa: N818 - an expected outcome, not a program error
     """The server's message is malformed, or the server does not know the password. Never quotes the server's message."""
 
 
@@ -211,19 +211,19 @@ class ScramClient:
         return (_CLIENT_HEADER + self._bare).encode()
 
     def challenged(self, token: bytes) -> tuple[bytes, int]:
-        """Process the server's first message, and return the salt and iteration count. Raises ScramRefused."""
+        """Process the server's first message, and return the salt and iteration count. Raises ScramRejected."""
         match = _SERVER_FIRST.fullmatch(_checked_text(token))
         if match is None:
-            raise ScramRefused("the challenge is not SCRAM")
+            raise ScramRejected("the challenge is not SCRAM")
         nonce = match["nonce"]
         if not nonce.startswith(self._nonce) or len(nonce) == len(self._nonce):
-            raise ScramRefused("the challenge is not for this login: it has another nonce")
+            raise ScramRejected("the challenge is not for this login: it has another nonce")
         salt = _from_base64(match["salt"])
         if not _MIN_SALT_BYTES <= len(salt) <= MAX_SALT_BYTES:
-            raise ScramRefused(f"a salt of {len(salt)} bytes")
+            raise ScramRejected(f"a salt of {len(salt)} bytes")
         iterations = int(match["iterations"])
         if not MIN_ITERATIONS <= iterations <= self._max_iterations:
-            raise ScramRefused(
+            raise ScramRejected(
                 f"{iterations} iterations, not between {MIN_ITERATIONS} and {self._max_iterations}"
             )
         self._nonce = nonce
@@ -240,25 +240,25 @@ class ScramClient:
         return f"{unsigned},p={base64.b64encode(proof).decode()}".encode()
 
     def verify(self, token: bytes) -> None:
-        """Verify the server's final message. Raises ScramRefused if the server does not know the password."""
+        """Verify the server's final message. Raises ScramRejected if the server does not know the password."""
         match = _SERVER_FINAL.fullmatch(_checked_text(token))
         if match is None:
-            raise ScramRefused("the final message is not SCRAM")
+            raise ScramRejected("the final message is not SCRAM")
         if not self._signature or not hmac.compare_digest(_from_base64(match["signature"]), self._signature):
-            raise ScramRefused("the server does not know the secret")
+            raise ScramRejected("the server does not know the secret")
 
 
 def _checked_text(token: bytes) -> str:
     if len(token) > MAX_TOKEN_BYTES:
-        raise ScramRefused(f"a message of {len(token)} bytes")
+        raise ScramRejected(f"a message of {len(token)} bytes")
     try:
         return str(token, "ascii")
     except UnicodeDecodeError:
-        raise ScramRefused("a message that is not ASCII") from None
+        raise ScramRejected("a message that is not ASCII") from None
 
 
 def _from_base64(text: str) -> bytes:
     try:
         return base64.b64decode(text, validate=True)
     except binascii.Error:
-        raise ScramRefused("a value that is not base64") from None
+        raise ScramRejected("a value that is not base64") from None

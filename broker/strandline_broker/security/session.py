@@ -56,7 +56,7 @@ class SessionState(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class HandshakeAnswer:
+class HandshakeResult:
     """The response to a SaslHandshake."""
 
     error: ErrorCode
@@ -66,7 +66,7 @@ class HandshakeAnswer:
 
 
 @dataclass(frozen=True, slots=True)
-class TokenAnswer:
+class TokenResult:
     """The response to a token."""
 
     error: ErrorCode = ErrorCode.NONE
@@ -85,8 +85,8 @@ class SaslSession:
     """
 
     __slots__ = (
-        "_ends",
         "_exchange",
+        "_expires_at",
         "_max_reauth_ms",
         "_mechanism",
         "_mechanisms",
@@ -104,7 +104,7 @@ class SaslSession:
         self._max_reauth_ms = max_reauth_ms
         self._mechanism = ""
         self._exchange: Exchange | None = None
-        self._ends = math.inf
+        self._expires_at = math.inf
         self._reauthentication_began = float("-inf")
         self.state = SessionState.NEW
         self.name: str | None = None
@@ -113,7 +113,7 @@ class SaslSession:
     @property
     def endless(self) -> bool:
         """Whether the client is authenticated for as long as the connection lasts."""
-        return self.state is SessionState.AUTHENTICATED and self._ends == math.inf
+        return self.state is SessionState.AUTHENTICATED and self._expires_at == math.inf
 
     @property
     def mechanism(self) -> str:
@@ -122,60 +122,62 @@ class SaslSession:
 
     def expired(self, now: float) -> bool:
         """Return whether the session has expired, so that only a handshake may follow."""
-        return now > self._ends
+        return now > self._expires_at
 
-    def handshake(self, mechanism: str, *, version: int, now: float) -> HandshakeAnswer:
+    def handshake(self, mechanism: str, *, version: int, now: float) -> HandshakeResult:
         """Process a SaslHandshake. After version 0, the client sends raw tokens."""
         if self.state is SessionState.AUTHENTICATED:
             if not self._may_authenticate_again(now):
-                return HandshakeAnswer(ErrorCode.ILLEGAL_SASL_STATE)
+                return HandshakeResult(ErrorCode.ILLEGAL_SASL_STATE)
             self._reauthentication_began = now
         elif self.state is not SessionState.NEW:
             self.state = SessionState.FAILED
-            return HandshakeAnswer(
+            return HandshakeResult(
                 ErrorCode.ILLEGAL_SASL_STATE, closing="a SASL handshake where a token was expected"
             )
         if mechanism not in self._mechanisms:
             self.state = SessionState.FAILED
             closing = f"the SASL mechanism {mechanism[:100]!r} is not one of {', '.join(self._mechanisms)}"
-            return HandshakeAnswer(ErrorCode.UNSUPPORTED_SASL_MECHANISM, self._mechanisms, closing)
+            return HandshakeResult(ErrorCode.UNSUPPORTED_SASL_MECHANISM, self._mechanisms, closing)
         if self.name is not None and mechanism != self._mechanism:
             text = (
                 f"SASL mechanism '{mechanism}' requested by client is not supported for re-authentication of "
                 f"mechanism '{self._mechanism}'"
             )
             # As in Kafka, the handshake succeeds and the first token fails.
-            self._exchange = _Refusal(text)
+            self._exchange = _FailingExchange(text)
         else:
             self._mechanism = mechanism
             self._exchange = self._new_exchange(mechanism)
         self.state = SessionState.TOKENS if version > 0 else SessionState.RAW_TOKENS
-        return HandshakeAnswer(ErrorCode.NONE, self._mechanisms)
+        return HandshakeResult(ErrorCode.NONE, self._mechanisms)
 
     def _may_authenticate_again(self, now: float) -> bool:
-        return self._ends < math.inf and now - self._reauthentication_began >= _REAUTHENTICATION_INTERVAL_S
+        return (
+            self._expires_at < math.inf and now - self._reauthentication_began >= _REAUTHENTICATION_INTERVAL_S
+        )
 
-    def token(self, token: bytes, *, now: float) -> TokenAnswer | Check:
+    def token(self, token: bytes, *, now: float) -> TokenResult | Check:
         """Process a token. If the result is a `Check`, run it and pass its outcome to `checked`."""
         if self.state is SessionState.AUTHENTICATED:
             message = "SaslAuthenticate request received after successful authentication"
-            return TokenAnswer(ErrorCode.ILLEGAL_SASL_STATE, message)
+            return TokenResult(ErrorCode.ILLEGAL_SASL_STATE, message)
         if self._exchange is None:
             self.state = SessionState.FAILED
             message = "SaslAuthenticate request received without a SASL handshake"
-            return TokenAnswer(
+            return TokenResult(
                 ErrorCode.ILLEGAL_SASL_STATE, message, closing="a token without a SASL handshake"
             )
         outcome = self._exchange.step(token)
         match outcome:
             case Challenge():
-                return TokenAnswer(token=outcome.token)
+                return TokenResult(token=outcome.token)
             case Check():
                 return outcome
             case _:
                 return self.checked(outcome, now=now)
 
-    def checked(self, outcome: Success | Failure, *, now: float) -> TokenAnswer:
+    def checked(self, outcome: Success | Failure, *, now: float) -> TokenResult:
         """Process the final outcome of an exchange."""
         self._exchange = None
         if isinstance(outcome, Success) and self.name not in (None, outcome.name):
@@ -189,17 +191,17 @@ class SaslSession:
                 f"with SASL mechanism {self._mechanism}"
             )
             closing = f"{again}authentication failed with SASL mechanism {self._mechanism}: {outcome.reason}"
-            return TokenAnswer(ErrorCode.SASL_AUTHENTICATION_FAILED, message, closing=closing)
+            return TokenResult(ErrorCode.SASL_AUTHENTICATION_FAILED, message, closing=closing)
         self.state = SessionState.AUTHENTICATED
         self.name = outcome.name
         lifetime_s = min(outcome.lifetime_s, self._max_reauth_ms / 1000 if self._max_reauth_ms else math.inf)
-        self._ends = now + lifetime_s
+        self._expires_at = now + lifetime_s
         # Report at least 1 ms, because 0 means that the session never expires.
         lifetime_ms = max(int(lifetime_s * 1000), 1) if lifetime_s < math.inf else 0
-        return TokenAnswer(token=outcome.token, session_lifetime_ms=lifetime_ms)
+        return TokenResult(token=outcome.token, session_lifetime_ms=lifetime_ms)
 
 
-class _Refusal:
+class _FailingExchange:
     """An exchange that fails at its first token."""
 
     __slots__ = ("_message",)
@@ -225,7 +227,7 @@ def new_exchange(
     """
     if mechanism == OAUTHBEARER:
         if verifier is None:
-            return _Refusal(
+            return _FailingExchange(
                 "Authentication failed: the keys of the token issuer are not known yet, try again"
             )
         from strandline_broker.security.oauth import OAuthExchange

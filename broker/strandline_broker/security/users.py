@@ -284,16 +284,16 @@ class Users:
         left = {name: found for name, found in self._credentials.items() if name not in reserved}
         return Users(left, self._secret, self.clear_passwords), reserved
 
-    def joined_by(self, others: Users) -> Users:
+    def merged_with(self, others: Users) -> Users:
         """Return the union with `others`, whose entries take precedence."""
         return Users({**self._credentials, **others._credentials}, self._secret, self.clear_passwords)
 
     def find(self, name: str, mechanism: ScramMechanism) -> FoundUser:
         """Return the credential for a name and mechanism, which is fake if the user has none."""
         prepared = _prepare(name)
-        made_up = self._make_up(mechanism, name)
+        fake = self._fake_credential(mechanism, name)
         credential = self._credentials.get(prepared, {}).get(mechanism)
-        return FoundUser(prepared, credential or made_up, credential is not None)
+        return FoundUser(prepared, credential or fake, credential is not None)
 
     def find_for_plain(self, name: str) -> FoundUser:
         """Return the credential to verify PLAIN against, preferring the mechanism that most users have."""
@@ -305,15 +305,15 @@ class Users:
             return self.find(name, other)
         return found
 
-    def _make_up(self, mechanism: ScramMechanism, name: str) -> ScramCredential:
+    def _fake_credential(self, mechanism: ScramMechanism, name: str) -> ScramCredential:
         common = self._common[mechanism]
         size = mechanism.key_bytes
         return ScramCredential(
             mechanism,
-            made_up_bytes(self._secret, mechanism, "salt", name)[: common.salt_bytes],
+            fake_bytes(self._secret, mechanism, "salt", name)[: common.salt_bytes],
             common.iterations,
-            made_up_bytes(self._secret, mechanism, "stored key", name)[:size],
-            made_up_bytes(self._secret, mechanism, "server key", name)[:size],
+            fake_bytes(self._secret, mechanism, "stored key", name)[:size],
+            fake_bytes(self._secret, mechanism, "server key", name)[:size],
         )
 
 
@@ -340,7 +340,7 @@ def _most_common(
     return _Common(iterations, salt_bytes, shapes.total())
 
 
-def made_up_bytes(secret: bytes, mechanism: ScramMechanism, use: str, name: str) -> bytes:
+def fake_bytes(secret: bytes, mechanism: ScramMechanism, use: str, name: str) -> bytes:
     """Return 64 deterministic pseudorandom bytes for these arguments."""
     return hmac.digest(secret, f"{mechanism}\0{use}\0{name}".encode(errors="surrogatepass"), "sha512")
 
@@ -493,7 +493,7 @@ def _credentials_of(
             raise ValueError(f"has a {_PASSWORD} and other credentials; remove one of them")
         password = check_password(entry[_PASSWORD])
         for mechanism in ScramMechanism:
-            salt = made_up_bytes(secret, mechanism, "salt", name)[:SALT_BYTES]
+            salt = fake_bytes(secret, mechanism, "salt", name)[:SALT_BYTES]
             yield mechanism, derive(mechanism, password, salt, DEFAULT_ITERATIONS)
         return
     for mechanism_name, raw in entry.items():

@@ -260,7 +260,7 @@ class Replication:
             max_bytes=config.replica_fetch_response_max_bytes,
             may_join=self._may_join,
             limit=self.copying.leader,
-            whole_interval_max_s=config.replica_lag_time_max_ms / 4000,
+            full_scan_interval_max_s=config.replica_lag_time_max_ms / 4000,
         )
 
     def roles_changed(self, keys: Collection[TopicIdPartition] | None = None) -> None:

@@ -59,7 +59,7 @@ class Bench:
             30_000,
             cast("Any", free),
             cast("Any", SimpleNamespace(hold=lambda *request: False)),
-            cast("Any", access or SimpleNamespace(is_on=False, refusal=lambda *right: None)),
+            cast("Any", access or SimpleNamespace(is_on=False, denial=lambda *_: None)),
             cast("Any", SimpleNamespace(on_produce=False)),
             gate,
         )

@@ -12,7 +12,7 @@ from tests.harness.replica.support import state_of
 
 from strandline_broker.api.fetch_sessions import FetchSessionCache
 from strandline_broker.api.handlers.fetch_replica import (
-    NEWS_MS,
+    HIGH_WATERMARK_DELAY_MS,
     ReplicaFetchHandler,
 )
 from strandline_broker.cluster.model import ReplicaRef
@@ -254,7 +254,7 @@ class Follower:
         for _ in range(10):
             if self.waiting is None:
                 self.fetch()
-            if self.turn(NEWS_MS / 1000) is None:
+            if self.turn(HIGH_WATERMARK_DELAY_MS / 1000) is None:
                 return
         raise AssertionError("there is always something new")
 

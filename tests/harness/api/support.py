@@ -67,7 +67,7 @@ class FakeConnection:
         self.listener = FakeListener(listener)
         self.principal = principal
         self.peer = ("127.0.0.1", 40_000)
-        self.rights: Any = None
+        self.permissions: Any = None
         self.quotas: Any = None
         self.client_id: str | None = None
         self.paused_s = 0.0

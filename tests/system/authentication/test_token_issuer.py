@@ -12,7 +12,7 @@ from tests.harness.security.issuer import TOKEN, Issuer
 from tests.harness.security.tokens import AUDIENCE, EC_KEY, ISSUER, KEY_SET, NAME, NOW, public, token
 
 from strandline_broker.authentication.token_issuer import IssuerSettings, TokenIssuer
-from strandline_broker.security.oauth import TokenRefused
+from strandline_broker.security.oauth import TokenRejected
 
 
 def kubeconfig(folder: Path, server: str) -> str:
@@ -67,7 +67,7 @@ def test_an_issuer_is_found_by_its_name_and_may_change_its_keys(tmp_path: Path) 
             await issuer.refresh()
             assert len(server.asked) == asked, "there is no reason"
             server.keys = KEY_SET
-            with pytest.raises(TokenRefused):
+            with pytest.raises(TokenRejected):
                 verifier.verify(token(**claims), NOW)
             await issuer.refresh()
             assert verifier.verify(token(**claims), NOW).name == NAME

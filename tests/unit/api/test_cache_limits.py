@@ -23,7 +23,7 @@ PARTITION = (0, -1, 0, -1, -1, 1 << 20)
 
 
 class Client:
-    principal, peer, listener, rights = (
+    principal, peer, listener, permissions = (
         "User:stranger",
         ("10.0.0.1", 1),
         SimpleNamespace(internal=False),
@@ -53,7 +53,7 @@ def test_the_authorizer_keeps_no_made_up_names(allow_everyone, length, count):
 
     def use(name):
         assert access.may(client, DESCRIBE_GROUP, name) is allow_everyone
-        assert bool(access.refused_topics(client, WRITE_TOPIC, [name])) is not allow_everyone
+        assert bool(access.denied_topics(client, WRITE_TOPIC, [name])) is not allow_everyone
 
     assert retained_bytes(use, length, count) < LIMIT_BYTES
 

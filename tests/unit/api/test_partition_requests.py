@@ -97,7 +97,7 @@ def test_delete_records_waits_a_moment_whatever_the_timeout(timeout_ms: int) -> 
 
 
 def test_delete_records_times_out_when_replicas_do_not_follow(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(delete_records, "_LEAST_PATIENCE_MS", 1)
+    monkeypatch.setattr(delete_records, "_MIN_TIMEOUT_MS", 1)
 
     async def never(_: int) -> int:
         await asyncio.Event().wait()

@@ -224,8 +224,8 @@ def test_without_a_gate_or_the_right_nothing_is_taken() -> None:
         code = ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
         access = SimpleNamespace(
             is_on=True,
-            is_known_to_write=lambda connection, topics: True,
-            refusal=lambda connection, right, name: KafkaError(code, name),
+            has_cached_write_access=lambda connection, topics: True,
+            denial=lambda connection, right, name: KafkaError(code, name),
         )
         bench = Bench(gate=Gate(), access=access)
         assert await outcome(bench, bench.send(batch(), transactional_id="app")) == [(code, -1)]

@@ -13,10 +13,10 @@ from tests.harness.api.replica_fetch import (
 )
 
 from strandline_broker.api.handlers.fetch_replica import (
-    MANY_OUTSIDE,
-    NEWS_MS,
-    OUTSIDE_INTERVAL_S,
-    WHOLE_INTERVAL_S,
+    FULL_SCAN_INTERVAL_S,
+    HIGH_WATERMARK_DELAY_MS,
+    JOINING_SCAN_INTERVAL_S,
+    MANY_JOINING,
 )
 from strandline_broker.errors import ErrorCode
 from strandline_broker.replica.leadership import JOIN_WITHIN_S
@@ -41,7 +41,7 @@ def test_what_is_written_is_sent_at_once_and_nothing_else_is_looked_at() -> None
     follower.fetch()
     assert set(leader.replicas.looked_at) == {7}
     assert leader.replicas.partitions[7].high_watermark == 1
-    rows = follower.turn(NEWS_MS / 1000)
+    rows = follower.turn(HIGH_WATERMARK_DELAY_MS / 1000)
     assert rows is not None
     assert {index: row.high_watermark for index, row in rows.items()} == {7: 1}
 
@@ -50,7 +50,7 @@ def test_everything_is_looked_at_now_and_then() -> None:
     leader = Leader(3)
     follower = settled(leader)
     leader.write(0)
-    follower.turn(WHOLE_INTERVAL_S)
+    follower.turn(FULL_SCAN_INTERVAL_S)
     follower.fetch()
     assert set(leader.replicas.looked_at) == {0, 1, 2}
     leadership = leader.replicas.partitions[2].leadership
@@ -132,18 +132,18 @@ def test_each_fetch_counts_while_the_follower_is_outside_the_isr() -> None:
 
 
 def test_very_many_partitions_outside_the_isr_count_now_and_then() -> None:
-    count = 4 * MANY_OUTSIDE  # so many that no fetch looks at all of them for another reason
+    count = 4 * MANY_JOINING  # so many that no fetch looks at all of them for another reason
     leader = Leader(count, in_sync=False)
     follower = settled(leader)
     looked_at = []
     for _ in range(4):
         leader.write(0)
-        follower.turn(OUTSIDE_INTERVAL_S / 4)
+        follower.turn(JOINING_SCAN_INTERVAL_S / 4)
         leader.replicas.looked_at.clear()
         follower.fetch()
         looked_at.append(len(set(leader.replicas.looked_at)))
     assert sorted(looked_at) == [1, 1, 1, count]
-    assert OUTSIDE_INTERVAL_S + MAX_WAIT_MS / 1000 < JOIN_WITHIN_S
+    assert JOINING_SCAN_INTERVAL_S + MAX_WAIT_MS / 1000 < JOIN_WITHIN_S
 
 
 def test_a_fetch_does_not_wait_on_when_there_is_more_to_ask_for() -> None:
@@ -151,10 +151,10 @@ def test_a_fetch_does_not_wait_on_when_there_is_more_to_ask_for() -> None:
     leader = Leader(2)
     follower = settled(leader)
     leader.handler.roles_changed()
-    assert follower.turn(NEWS_MS / 1000) is None, "nothing is new"
+    assert follower.turn(HIGH_WATERMARK_DELAY_MS / 1000) is None, "nothing is new"
     leader.open(2)
     leader.handler.roles_changed()
-    assert follower.turn(NEWS_MS / 1000) == {}
+    assert follower.turn(HIGH_WATERMARK_DELAY_MS / 1000) == {}
 
 
 def test_deleted_records_are_told_soon() -> None:
@@ -166,7 +166,7 @@ def test_deleted_records_are_told_soon() -> None:
     deletion = partition.delete_records(1)
     with pytest.raises(RuntimeError):
         deletion.send(None)  # waits for the follower; there is no loop to wait in
-    rows = follower.turn(NEWS_MS / 1000)
+    rows = follower.turn(HIGH_WATERMARK_DELAY_MS / 1000)
     assert rows is not None
     assert rows[0].log_start_offset == 1
 
@@ -175,7 +175,7 @@ def test_a_follower_without_a_session_is_served_as_well() -> None:
     leader = Leader(3, slots=0)
     follower = Follower(leader)
     follower.fetch()
-    follower.turn(NEWS_MS / 1000)
+    follower.turn(HIGH_WATERMARK_DELAY_MS / 1000)
     assert follower.session == (0, 0)
     follower.fetch()
     leader.write(2)

@@ -11,7 +11,7 @@ from typing import Any, cast
 import pytest
 
 from strandline_broker.api.context import Request
-from strandline_broker.api.groups import Gathering, PendingGroupRequest
+from strandline_broker.api.groups import PendingGroupRequest, ResponseCollector
 from strandline_broker.errors import ErrorCode
 from strandline_broker.wire import cold
 from strandline_broker.wire.apis import ApiKey
@@ -85,7 +85,7 @@ def results(bodies: list[Mapping[str, Any]]) -> Mapping[str, Any]:
 
 def test_a_gathering_answers_when_its_last_part_is_there_in_the_order_asked() -> None:
     ticket = PendingGroupRequest(request(FakeConnection(), ApiKey.DELETE_GROUPS, 2), refusal)
-    gathering = Gathering(ticket, 2, results)
+    gathering = ResponseCollector(ticket, 2, results)
     first = gathering.ticket(0, lambda code: {"group_id": "a", "error_code": code})
     second = gathering.ticket(1, lambda code: {"group_id": "b", "error_code": code})
     second.refuse(ErrorCode.NOT_COORDINATOR)
@@ -101,5 +101,5 @@ def test_a_gathering_answers_when_its_last_part_is_there_in_the_order_asked() ->
 
 def test_an_empty_gathering_answers_at_once() -> None:
     ticket = PendingGroupRequest(request(FakeConnection(), ApiKey.DELETE_GROUPS, 2), refusal)
-    Gathering(ticket, 0, results)
+    ResponseCollector(ticket, 0, results)
     assert answered(ticket, ApiKey.DELETE_GROUPS, 2).results == ()

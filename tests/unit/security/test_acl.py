@@ -102,7 +102,9 @@ def test_super_users_and_what_no_rule_names() -> None:
 
 def test_writing_to_some_topic() -> None:
     def some(*rules: AclRule, **more: bool) -> bool:
-        return Authorizer(rules, ["User:root"], **more).allows_some(ALICE, HOST, Operation.WRITE, TOPIC)
+        return Authorizer(rules, ["User:root"], **more).allows_any_resource(
+            ALICE, HOST, Operation.WRITE, TOPIC
+        )
 
     write = rule("orders", Operation.WRITE)
     assert some(write)
@@ -194,7 +196,7 @@ def test_some_topic_is_allowed_where_one_of_these_is(
 ) -> None:
     authorizer = Authorizer(rules)
     explicit = {Operation.ALL, operation}
-    if not authorizer.allows_some(who, host, operation, TOPIC):
+    if not authorizer.allows_any_resource(who, host, operation, TOPIC):
         only = Authorizer([rule for rule in rules if rule.operation in explicit])
         assert not any(
             only.allows(who, host, operation, TOPIC, name) for name in ("a", "ab", "orders", "x", "by")

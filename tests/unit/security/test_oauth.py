@@ -29,12 +29,12 @@ from strandline_broker.security.exchange import Failure, Success
 from strandline_broker.security.oauth import (
     JWT_BEARER,
     OAuthExchange,
-    TokenRefused,
+    TokenRejected,
     Verifier,
-    answer_token_request,
+    handle_token_request,
     parse_keys,
 )
-from strandline_broker.security.session import SaslSession, SessionState, TokenAnswer
+from strandline_broker.security.session import SaslSession, SessionState, TokenResult
 
 STRANGER = rsa.generate_private_key(65537, 2048)
 
@@ -84,7 +84,7 @@ def test_another_claim_may_name_the_user() -> None:
     ],
 )
 def test_claims_that_let_nobody_in(claims: dict[str, Any], reason: str) -> None:
-    with pytest.raises(TokenRefused, match=reason):
+    with pytest.raises(TokenRejected, match=reason):
         verifier().verify(token(**claims), NOW)
 
 
@@ -94,11 +94,11 @@ def test_clocks_may_differ_a_little() -> None:
 
 def test_a_strangers_key_lets_nobody_in() -> None:
     missing = []
-    checks = verifier(key_is_missing=lambda: missing.append(1))
-    with pytest.raises(TokenRefused, match="cannot be used"):
+    checks = verifier(on_unknown_key=lambda: missing.append(1))
+    with pytest.raises(TokenRejected, match="cannot be used"):
         checks.verify(token(key=STRANGER), NOW)
     assert not missing
-    with pytest.raises(TokenRefused, match="does not publish"):
+    with pytest.raises(TokenRejected, match="does not publish"):
         checks.verify(token(key=STRANGER, kid="new"), NOW)
     assert missing, "the issuer may have made a new key"
 
@@ -108,7 +108,7 @@ def test_a_token_cannot_choose_how_it_is_checked() -> None:
     header = base64.urlsafe_b64encode(b'{"alg":"none","kid":"rsa"}').rstrip(b"=").decode()
     modulus = KEY_SET["keys"][0]["n"]
     for forged in (f"{header}.{none[1]}.", jwt.encode(CLAIMS, modulus, "HS256", headers={"kid": "rsa"})):
-        with pytest.raises(TokenRefused, match="not an accepted algorithm"):
+        with pytest.raises(TokenRejected, match="not an accepted algorithm"):
             VERIFIER.verify(forged, NOW)
 
 
@@ -156,7 +156,7 @@ def test_the_session_ends_with_the_token() -> None:
     machine = SaslSession(("OAUTHBEARER",), lambda _: OAuthExchange(verifier(), lambda: NOW))
     machine.handshake("OAUTHBEARER", version=1, now=100.0)
     answer = machine.token(first(token()), now=100.0)
-    assert isinstance(answer, TokenAnswer)
+    assert isinstance(answer, TokenResult)
     assert answer.session_lifetime_ms == 600_000
     assert not machine.endless
     assert not machine.expired(699.0)
@@ -182,7 +182,7 @@ class TestTokenEndpoint:
 
     @staticmethod
     def ask(request: bytes, who: Verifier | None = VERIFIER) -> tuple[int, dict[str, Any]]:
-        answer = answer_token_request(request, who, NOW)
+        answer = handle_token_request(request, who, NOW)
         assert answer is not None
         head, _, body = answer.partition(b"\r\n\r\n")
         assert f"Content-Length: {len(body)}\r\n".encode() in head
@@ -197,7 +197,7 @@ class TestTokenEndpoint:
 
     def test_it_waits_for_the_end_of_a_request(self) -> None:
         whole = self.request({"grant_type": JWT_BEARER, "assertion": token()})
-        assert not [end for end in range(len(whole)) if answer_token_request(whole[:end], VERIFIER, NOW)]
+        assert not [end for end in range(len(whole)) if handle_token_request(whole[:end], VERIFIER, NOW)]
 
     def test_a_wrong_token_is_refused_with_the_reason(self) -> None:
         request = self.request({"grant_type": JWT_BEARER, "assertion": token(aud="other")})
@@ -229,4 +229,4 @@ class TestTokenEndpoint:
 
     @given(st.binary(max_size=200))
     def test_no_bytes_break_it(self, data: bytes) -> None:
-        answer_token_request(b"POST /token HTTP/1.1\r\n" + data + b"\r\n\r\n" + data, VERIFIER, NOW)
+        handle_token_request(b"POST /token HTTP/1.1\r\n" + data + b"\r\n\r\n" + data, VERIFIER, NOW)

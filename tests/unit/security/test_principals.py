@@ -9,7 +9,7 @@ import pytest
 
 from strandline_broker.security.acl import AclRule, Authorizer, Operation, Permission, ResourceType
 from strandline_broker.security.principals import deny_spellings, principal_of, spellings
-from strandline_broker.security.quotas import DEFAULT, Entity, Limit, Quota, QuotaBook
+from strandline_broker.security.quotas import DEFAULT, Entity, Limit, Quota, QuotaRegistry
 
 JAVA = json.loads((Path(__file__).parent / "data" / "java_subjects.json").read_text())
 JAVA_SPELLING = "User:1.2.840.113549.1.9.1=#1603614062,CN=orders"
@@ -38,7 +38,7 @@ def rule(name: str, permission: Permission = Permission.ALLOW) -> AclRule:
 def may_write(client: str, *rules: AclRule, super_users=()) -> bool:
     authorizer = Authorizer(rules, super_users)
     allowed = authorizer.allows(client, "10.0.0.1", Operation.WRITE, ResourceType.TOPIC, "t")
-    assert authorizer.allows_some(client, "10.0.0.1", Operation.WRITE, ResourceType.TOPIC) == allowed
+    assert authorizer.allows_any_resource(client, "10.0.0.1", Operation.WRITE, ResourceType.TOPIC) == allowed
     return allowed
 
 
@@ -75,7 +75,7 @@ def test_acls_and_super_users_match_either_spelling(name: str) -> None:
 @pytest.mark.parametrize("name", [JAVA_SPELLING, OPENSSL_SPELLING])
 def test_a_quota_in_either_spelling_precedes_the_default(name: str) -> None:
     own = Quota(Entity(name.removeprefix("User:")), {Limit.FETCH: 1.0})
-    book = QuotaBook([own, Quota(Entity(DEFAULT), {Limit.FETCH: 2.0})])
+    book = QuotaRegistry([own, Quota(Entity(DEFAULT), {Limit.FETCH: 2.0})])
     user, *aliases = (one.removeprefix("User:") for one in spellings(orders()))
     assert book.meter(Limit.FETCH, user, "", aliases).limit == 1.0
 

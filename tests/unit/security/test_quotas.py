@@ -7,7 +7,7 @@ import random
 import pytest
 
 from strandline_broker.security import quotas
-from strandline_broker.security.quotas import DEFAULT, Entity, Limit, Meter, Quota, QuotaBook
+from strandline_broker.security.quotas import DEFAULT, Entity, Limit, Meter, Quota, QuotaRegistry
 
 PRECEDENCE = [
     Entity("alice", "shop"),
@@ -21,8 +21,8 @@ PRECEDENCE = [
 ]
 
 
-def book(*limits: tuple[Entity, float], limit: Limit = Limit.PRODUCE) -> QuotaBook:
-    return QuotaBook(Quota(entity, {limit: value}) for entity, value in limits)
+def book(*limits: tuple[Entity, float], limit: Limit = Limit.PRODUCE) -> QuotaRegistry:
+    return QuotaRegistry(Quota(entity, {limit: value}) for entity, value in limits)
 
 
 def meter(rate: float) -> Meter:

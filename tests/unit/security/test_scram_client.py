@@ -14,7 +14,7 @@ from strandline_broker.security.scram import (
     ClientKeys,
     ScramClient,
     ScramExchange,
-    ScramRefused,
+    ScramRejected,
     derive_client_keys,
 )
 from strandline_broker.security.users import ScramMechanism
@@ -75,7 +75,7 @@ def test_another_password_is_refused_by_both(mechanism: ScramMechanism) -> None:
     right.challenged(challenge.token)
     success = server.step(right.final(derive_client_keys(mechanism, "geheim", salt, iterations)))
     assert isinstance(success, Success)
-    with pytest.raises(ScramRefused, match="does not know the secret"):
+    with pytest.raises(ScramRejected, match="does not know the secret"):
         client.verify(success.token)
 
 
@@ -105,7 +105,7 @@ def test_two_logins_have_different_nonces() -> None:
 def test_challenges_that_are_refused(challenge: bytes, why: str) -> None:
     client = ScramClient(SHA_256, "user", FixedNonce(NONCE), max_iterations=20_000)
     client.first()
-    with pytest.raises(ScramRefused, match=why):
+    with pytest.raises(ScramRejected, match=why):
         client.challenged(challenge)
 
 
@@ -131,13 +131,13 @@ def test_extensions_of_the_server_are_ignored_but_signed() -> None:
 def test_a_server_without_proof_is_refused(final: bytes, why: str) -> None:
     client, keys = challenged()
     client.final(keys)
-    with pytest.raises(ScramRefused, match=why):
+    with pytest.raises(ScramRejected, match=why):
         client.verify(final)
 
 
 def test_a_proof_before_the_question_is_refused() -> None:
     client, _ = challenged()
-    with pytest.raises(ScramRefused):
+    with pytest.raises(ScramRejected):
         client.verify(b"v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4=")
 
 
@@ -145,11 +145,11 @@ def test_a_proof_before_the_question_is_refused() -> None:
 def test_whatever_a_server_sends_is_refused(token: bytes) -> None:
     client, keys = challenged()
     client.final(keys)
-    with pytest.raises(ScramRefused):
+    with pytest.raises(ScramRejected):
         client.verify(token)
     client = ScramClient(SHA_256, "user", FixedNonce(NONCE))
     client.first()
-    with pytest.raises(ScramRefused):
+    with pytest.raises(ScramRejected):
         client.challenged(token)
 
 

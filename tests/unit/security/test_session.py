@@ -7,7 +7,7 @@ from tests.harness.security.support import ScramClient, users
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.security.exchange import MECHANISMS, Check
-from strandline_broker.security.session import SaslSession, SessionState, TokenAnswer, new_exchange
+from strandline_broker.security.session import SaslSession, SessionState, TokenResult, new_exchange
 from strandline_broker.security.users import ScramMechanism
 
 KNOWN = users(alice="secret", bob="secret")
@@ -22,19 +22,19 @@ def session(max_reauth_ms: int = 0) -> SaslSession:
 
 def plain(
     machine: SaslSession, name: str = "alice", password: str = "secret", *, now: float = 0.0
-) -> TokenAnswer:
+) -> TokenResult:
     check = machine.token(f"\0{name}\0{password}".encode(), now=now)
     assert isinstance(check, Check)
     return machine.checked(check.run(), now=now)
 
 
-def scram(machine: SaslSession, name: str, password: str, *, now: float = 0.0) -> TokenAnswer:
+def scram(machine: SaslSession, name: str, password: str, *, now: float = 0.0) -> TokenResult:
     client = ScramClient(ScramMechanism.SHA_512, name, password)
     challenge = machine.token(client.first(), now=now)
-    assert isinstance(challenge, TokenAnswer)
+    assert isinstance(challenge, TokenResult)
     assert (challenge.error, challenge.closing, challenge.session_lifetime_ms) == (ErrorCode.NONE, None, 0)
     answer = machine.token(client.final(challenge.token), now=now)
-    assert isinstance(answer, TokenAnswer)
+    assert isinstance(answer, TokenResult)
     return answer
 
 
@@ -85,7 +85,7 @@ def test_failures_have_kafkas_neutral_text() -> None:
 def test_tokens_without_handshake_and_two_handshakes() -> None:
     machine = session()
     answer = machine.token(b"\0alice\0secret", now=0.0)
-    assert isinstance(answer, TokenAnswer)
+    assert isinstance(answer, TokenResult)
     assert answer.error is ErrorCode.ILLEGAL_SASL_STATE
     assert answer.closing is not None
     machine = session()
@@ -102,7 +102,7 @@ def test_without_an_end_of_sessions_nobody_authenticates_twice() -> None:
     again = machine.handshake("PLAIN", version=1, now=5.0)
     assert (again.error, again.closing) == (ErrorCode.ILLEGAL_SASL_STATE, None)
     token = machine.token(b"\0alice\0secret", now=5.0)
-    assert isinstance(token, TokenAnswer)
+    assert isinstance(token, TokenResult)
     assert (token.error, token.closing) == (ErrorCode.ILLEGAL_SASL_STATE, None)
     assert machine.state is SessionState.AUTHENTICATED
 
@@ -140,7 +140,7 @@ def test_authenticating_again_as_somebody_else_or_otherwise() -> None:
     machine = authenticated()
     assert machine.handshake("SCRAM-SHA-512", version=1, now=5.0).error is ErrorCode.NONE
     token = machine.token(b"n,,n=alice,r=abc", now=5.0)
-    assert isinstance(token, TokenAnswer)
+    assert isinstance(token, TokenResult)
     assert token.error is ErrorCode.SASL_AUTHENTICATION_FAILED
     assert "re-authentication of mechanism 'PLAIN'" in str(token.message)
     machine = authenticated("SCRAM-SHA-512")

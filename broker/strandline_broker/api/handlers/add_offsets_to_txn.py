@@ -12,7 +12,7 @@ from typing import Any
 
 from strandline_broker.api.authorization import READ_GROUP, WRITE_TRANSACTIONAL_ID
 from strandline_broker.api.context import BrokerApi, Request
-from strandline_broker.api.transactions import known_code
+from strandline_broker.api.transactions import error_for_version
 from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.machine import ProducerEpoch, TxnPartition
@@ -41,4 +41,4 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     code = await broker.transactions.add_partitions(
         body.transactional_id, producer, [partition], client_version=0
     )
-    return error_only(known_code(code, request.version, _FIRST_WITH_FENCED))
+    return error_only(error_for_version(code, request.version, _FIRST_WITH_FENCED))

@@ -17,7 +17,7 @@ from strandline_broker.api.authorization import CLUSTER_ACTION, WRITE_TOPIC, WRI
 from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.api.groups import has_partition
 from strandline_broker.api.topics import is_internal
-from strandline_broker.api.transactions import known_code, partition_named
+from strandline_broker.api.transactions import error_for_version, partition_named
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.machine import ProducerEpoch, TxnPartition
 from strandline_broker.txn.shard import error_only
@@ -52,7 +52,7 @@ async def _add_for_client(broker: BrokerApi, request: Request) -> Mapping[str, A
     def answer(code_of: _CodeOf) -> Mapping[str, Any]:
         return {"results_by_topic_v3_and_below": _rows(topics, code_of)}
 
-    refusal = broker.access.refusal(request.connection, WRITE_TRANSACTIONAL_ID, transactional_id)
+    refusal = broker.access.denial(request.connection, WRITE_TRANSACTIONAL_ID, transactional_id)
     if refusal is None and not transactional_id:
         refusal = KafkaError(ErrorCode.INVALID_REQUEST)
     if refusal is not None:
@@ -68,7 +68,7 @@ async def _add_for_client(broker: BrokerApi, request: Request) -> Mapping[str, A
         for index in topic.partitions
     ]
     added = await broker.transactions.add_partitions(transactional_id, producer, partitions, client_version=0)
-    known = known_code(added, request.version, _FIRST_WITH_FENCED)
+    known = error_for_version(added, request.version, _FIRST_WITH_FENCED)
     return answer(lambda *_: known)
 
 
@@ -77,9 +77,9 @@ def _refused_partitions(
 ) -> dict[tuple[str, int], ErrorCode]:
     refused: dict[tuple[str, int], ErrorCode] = {}
     for topic in topics:
-        hidden = broker.access.refusal(request.connection, WRITE_TOPIC, topic.name)
+        denial = broker.access.denial(request.connection, WRITE_TOPIC, topic.name)
         for index in topic.partitions:
-            if hidden is not None or is_internal(topic.name):
+            if denial is not None or is_internal(topic.name):
                 refused[topic.name, index] = ErrorCode.TOPIC_AUTHORIZATION_FAILED
             elif not has_partition(broker.view, topic.name, index):
                 refused[topic.name, index] = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION

@@ -24,7 +24,7 @@ from strandline_broker.api.changes import (
     DecidePartition,
     change_partitions,
     current_topic,
-    find_room,
+    find_capacity,
     write_topic,
 )
 from strandline_broker.api.context import BrokerApi, Request
@@ -37,7 +37,7 @@ from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.wire.apis import ApiKey
 
 # The requested replicas by partition index. None cancels a reassignment.
-Wishes = Mapping[int, Sequence[int] | None]
+ReplicaTargets = Mapping[int, Sequence[int] | None]
 Results = dict[int, KafkaError | None]
 
 KEY = ApiKey.ALTER_PARTITION_REASSIGNMENTS
@@ -51,7 +51,7 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     """Set or cancel a target for each partition."""
     body = request.body
     may_change_factor = getattr(body, "allow_replication_factor_change", True)
-    refusal = broker.access.refusal(request.connection, ALTER_CLUSTER)
+    refusal = broker.access.denial(request.connection, ALTER_CLUSTER)
     if refusal is not None:
         return {
             "allow_replication_factor_change": may_change_factor,
@@ -62,9 +62,9 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     rows = []
     for topic in body.topics:
         await asyncio.sleep(0)  # yield to other connections between topics
-        wishes = {wish.partition_index: wish.replicas for wish in topic.partitions}
-        results = await _change(broker, topic.name, wishes, may_change_factor=may_change_factor)
-        rows.append({"name": topic.name, "partitions": [_row(n, results[n]) for n in wishes]})
+        items = {item.partition_index: item.replicas for item in topic.partitions}
+        results = await _change(broker, topic.name, items, may_change_factor=may_change_factor)
+        rows.append({"name": topic.name, "partitions": [_row(n, results[n]) for n in items]})
     return {
         "allow_replication_factor_change": may_change_factor,
         "error_code": ErrorCode.NONE,
@@ -73,13 +73,13 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     }
 
 
-async def _change(broker: BrokerApi, name: str, wishes: Wishes, *, may_change_factor: bool) -> Results:
+async def _change(broker: BrokerApi, name: str, items: ReplicaTargets, *, may_change_factor: bool) -> Results:
     unknown = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
     topic = broker.view.topic_by_name(name)
     if topic is None:
-        return dict.fromkeys(wishes, KafkaError(unknown, f"Unable to find a topic named {name}."))
-    results = {number: _refusal(broker, topic, number, target) for number, target in wishes.items()}
-    accepted = {number: target for number, target in wishes.items() if results[number] is None}
+        return dict.fromkeys(items, KafkaError(unknown, f"Unable to find a topic named {name}."))
+    results = {number: _refusal(broker, topic, number, target) for number, target in items.items()}
+    accepted = {number: target for number, target in items.items() if results[number] is None}
     if not may_change_factor:
         results |= _factor_changes(topic, accepted)
         accepted = {number: target for number, target in accepted.items() if results[number] is None}
@@ -145,10 +145,10 @@ def _count(state: PartitionState) -> int:
     return len(transitions.target_of(state))
 
 
-def _resized(topic: TopicView, wishes: Wishes) -> dict[int, tuple[int, int]]:
+def _resized(topic: TopicView, items: ReplicaTargets) -> dict[int, tuple[int, int]]:
     """Return the old and the new number of replicas of each partition for which they differ."""
     found = {}
-    for number, target in wishes.items():
+    for number, target in items.items():
         state = topic.partition(number)
         assert state is not None, "`_refusal` found it"
         count = len(transitions.original_replicas(state) if target is None else target)
@@ -157,23 +157,23 @@ def _resized(topic: TopicView, wishes: Wishes) -> dict[int, tuple[int, int]]:
     return found
 
 
-def _factor_changes(topic: TopicView, wishes: Wishes) -> Results:
+def _factor_changes(topic: TopicView, items: ReplicaTargets) -> Results:
     """Return the errors for a request that forbids replication factor changes. As in Kafka, it may always cancel."""
     return {
         number: KafkaError(
             ErrorCode.INVALID_REPLICATION_FACTOR, f"The replication factor is changed from {old} to {new}"
         )
-        for number, (old, new) in _resized(topic, wishes).items()
-        if wishes[number] is not None
+        for number, (old, new) in _resized(topic, items).items()
+        if items[number] is not None
     }
 
 
-async def _prepare_factor(broker: BrokerApi, topic: TopicView, wishes: Wishes) -> int | None:
+async def _prepare_factor(broker: BrokerApi, topic: TopicView, items: ReplicaTargets) -> int | None:
     """Check the changes in the number of replicas, and return the `spec.replicas` that they override, if any.
 
     Raises KafkaError if these changes are not allowed.
     """
-    resized = _resized(topic, wishes)
+    resized = _resized(topic, items)
     if not resized:
         return None
     if topics.is_internal(topic.topic_name):
@@ -181,9 +181,9 @@ async def _prepare_factor(broker: BrokerApi, topic: TopicView, wishes: Wishes) -
             ErrorCode.POLICY_VIOLATION,
             f"The number of replicas of {topic.topic_name} is the Cluster's (offsets.topic.replication.factor).",
         )
-    more = sum(new - old for number, (old, new) in resized.items() if wishes[number] is not None)
+    more = sum(new - old for number, (old, new) in resized.items() if items[number] is not None)
     if more > 0:
-        topics.check_room_for_replicas(await find_room(broker, topic.partition_count), more)
+        topics.reserve_replica_capacity(await find_capacity(broker, topic.partition_count), more)
     found = await current_topic(broker, topic)
     if broker.view.format_version >= _FORMAT_WITH_OVERRIDES:
         if found.declares_replicas:

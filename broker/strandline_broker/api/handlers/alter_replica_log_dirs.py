@@ -23,7 +23,7 @@ KEY = ApiKey.ALTER_REPLICA_LOG_DIRS
 
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     """Return a result for each named replica. If a replica is named twice, the later directory determines it."""
-    refusal = broker.access.refusal(request.connection, ALTER_CLUSTER)
+    refusal = broker.access.denial(request.connection, ALTER_CLUSTER)
     directories = {directory.path: directory for directory in await broker.describe_log_dirs()}
     answers: defaultdict[str, dict[int, ErrorCode]] = defaultdict(dict)
     for wanted in request.body.dirs:

@@ -57,9 +57,9 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     body = request.body
     asked = Counter((change.name, change.mechanism) for change in (*body.deletions, *body.upsertions))
     names = dict.fromkeys(name for name, _ in asked)
-    lacking = broker.access.refusal(request.connection, ALTER_CLUSTER)
-    if lacking is not None:
-        return {"results": [_result(name, lacking) for name in names]}
+    denial = broker.access.denial(request.connection, ALTER_CLUSTER)
+    if denial is not None:
+        return {"results": [_result(name, denial) for name in names]}
     refusals: dict[str, KafkaError] = {}
     changes: _Changes = {}
     for change in (*body.deletions, *body.upsertions):

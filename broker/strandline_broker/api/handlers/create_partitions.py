@@ -18,7 +18,7 @@ from typing import Any
 
 from strandline_broker.api import topics
 from strandline_broker.api.authorization import ALTER_TOPIC
-from strandline_broker.api.changes import check_topic, find_room, wait_until_done, write_topic
+from strandline_broker.api.changes import check_topic, find_capacity, wait_until_done, write_topic
 from strandline_broker.api.client_quotas import FIRST_STRICT_VERSION
 from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.api.topics import check_room
@@ -33,7 +33,7 @@ KEY = ApiKey.CREATE_PARTITIONS
 
 MAX_TOPICS = 5_000
 """Most topics that one request may change."""
-_AT_ONCE = 16
+_MAX_CONCURRENCY = 16
 
 
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
@@ -41,66 +41,68 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     body = request.body
     timeout_s = min(max(request.timeout_ms, 0), broker.config.request_timeout_max_ms) / 1000
     deadline = asyncio.get_running_loop().time() + timeout_s
-    times_asked = Counter(wish.name for wish in body.topics)
+    occurrences = Counter(item.name for item in body.topics)
     if len(body.topics) > MAX_TOPICS:
         excess = KafkaError(
             ErrorCode.POLICY_VIOLATION, f"At most {MAX_TOPICS} topics can be changed with one request."
         )
-        return {"results": [_result(name, excess) for name in times_asked]}
+        return {"results": [_result(name, excess) for name in occurrences]}
     duplicate = KafkaError(ErrorCode.INVALID_REQUEST, "Duplicate topic name.")
-    rows = [_result(name, duplicate) for name, times in times_asked.items() if times > 1]
+    rows = [_result(name, duplicate) for name, times in occurrences.items() if times > 1]
     allowed = []
-    for wish in body.topics:
-        if times_asked[wish.name] == 1:
-            refusal = broker.access.refusal(request.connection, ALTER_TOPIC, wish.name)
+    for item in body.topics:
+        if occurrences[item.name] == 1:
+            refusal = broker.access.denial(request.connection, ALTER_TOPIC, item.name)
             if refusal is None:
-                allowed.append(wish)
+                allowed.append(item)
             else:
-                rows.append(_result(wish.name, refusal))
+                rows.append(_result(item.name, refusal))
     if not allowed:
         return {"results": rows}
-    gate = asyncio.Semaphore(_AT_ONCE)
-    room = await find_room(broker, sum(max(wish.count, 0) for wish in allowed))
+    gate = asyncio.Semaphore(_MAX_CONCURRENCY)
+    room = await find_capacity(broker, sum(max(item.count, 0) for item in allowed))
 
-    async def one(wish: Any) -> dict[str, Any]:
+    async def one(item: Any) -> dict[str, Any]:
         async with gate:
             await asyncio.sleep(0)  # yield to other connections between topics
             try:
-                await _grow(broker, request, wish, room, deadline)
+                await _grow(broker, request, item, room, deadline)
             except KafkaError as refusal:
-                return _result(wish.name, refusal)
-            return _result(wish.name, KafkaError(ErrorCode.NONE))
+                return _result(item.name, refusal)
+            return _result(item.name, KafkaError(ErrorCode.NONE))
 
-    rows += await asyncio.gather(*(one(wish) for wish in allowed))
-    return {"results": rows, "throttle_time": broker.quotas.pause_after(request.connection)}
+    rows += await asyncio.gather(*(one(item) for item in allowed))
+    return {"results": rows, "throttle_time": broker.quotas.apply_mutation_throttle(request.connection)}
 
 
 async def _grow(
-    broker: BrokerApi, request: Request, wish: Any, room: PartitionCapacity, deadline: float
+    broker: BrokerApi, request: Request, item: Any, room: PartitionCapacity, deadline: float
 ) -> None:
     assignments = None
-    if wish.assignments is not None:
-        assignments = [tuple(assignment.broker_ids) for assignment in wish.assignments]
-    topic = topics.check_partition_count(broker.view, wish.name, wish.count, assignments)
+    if item.assignments is not None:
+        assignments = [tuple(assignment.broker_ids) for assignment in item.assignments]
+    topic = topics.check_partition_count(broker.view, item.name, item.count, assignments)
     first = topic.partition(0)
     assert first is not None, "a topic has partitions"
-    check_room(room, wish.count - topic.partition_count, len(first.replicas))
+    check_room(room, item.count - topic.partition_count, len(first.replicas))
 
     def decide(found: Topic) -> list[Operation]:
-        return topics.operations(found, topic, wish.count, assignments)
+        return topics.operations(found, topic, item.count, assignments)
 
     if request.body.validate_only:
         await check_topic(broker, topic, decide)
         return
-    added = wish.count - topic.partition_count
-    broker.quotas.mutate(request.connection, added, strict=request.version >= FIRST_STRICT_VERSION[KEY])
+    added = item.count - topic.partition_count
+    broker.quotas.record_mutation(
+        request.connection, added, strict=request.version >= FIRST_STRICT_VERSION[KEY]
+    )
     written = await write_topic(broker, topic, decide)
     await wait_until_done(
         broker,
         written.topic,
-        lambda: _are_led(broker.view.topic_by_id(topic.topic_id), range(topic.partition_count, wish.count)),
+        lambda: _are_led(broker.view.topic_by_id(topic.topic_id), range(topic.partition_count, item.count)),
         deadline,
-        f"Topic '{wish.name}' is growing: not every partition has a leader yet.",
+        f"Topic '{item.name}' is growing: not every partition has a leader yet.",
     )
 
 

@@ -23,7 +23,7 @@ from strandline_broker.api.authorization import (
     DESCRIBE_TOPIC,
     DESCRIBE_TOPIC_CONFIGS,
 )
-from strandline_broker.api.changes import create_topic, find_room
+from strandline_broker.api.changes import create_topic, find_capacity
 from strandline_broker.api.client_quotas import FIRST_STRICT_VERSION
 from strandline_broker.api.configs import topic_entries
 from strandline_broker.api.context import BrokerApi, Request
@@ -36,7 +36,7 @@ KEY = ApiKey.CREATE_TOPICS
 
 MAX_TOPICS = 5_000
 """Most topics that one request may create. Kafka's limit of 10,000 metadata records allows about as many."""
-_AT_ONCE = 16
+_MAX_CONCURRENCY = 16
 
 
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
@@ -47,37 +47,39 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         excess = KafkaError(
             ErrorCode.POLICY_VIOLATION, f"At most {MAX_TOPICS} topics can be created with one request."
         )
-        return {"topics": [_refused(name, excess) for name in {topic.name for topic in request.body.topics}]}
-    times_asked = Counter(topic.name for topic in request.body.topics)
+        return {
+            "topics": [_error_row(name, excess) for name in {topic.name for topic in request.body.topics}]
+        }
+    occurrences = Counter(topic.name for topic in request.body.topics)
     rows = [
-        _refused(name, KafkaError(ErrorCode.INVALID_REQUEST, "Duplicate topic name."))
-        for name, times in times_asked.items()
+        _error_row(name, KafkaError(ErrorCode.INVALID_REQUEST, "Duplicate topic name."))
+        for name, times in occurrences.items()
         if times > 1
     ]
     access, connection = broker.access, request.connection
     creates_all = access.may(connection, CREATE_ON_CLUSTER)
     allowed = []
-    for wish in request.body.topics:
-        if times_asked[wish.name] == 1:
-            refusal = None if creates_all else access.refusal(connection, CREATE_TOPIC, wish.name)
+    for item in request.body.topics:
+        if occurrences[item.name] == 1:
+            refusal = None if creates_all else access.denial(connection, CREATE_TOPIC, item.name)
             if refusal is None:
-                allowed.append(wish)
+                allowed.append(item)
             else:
-                rows.append(_refused(wish.name, refusal))
+                rows.append(_error_row(item.name, refusal))
     if allowed:
-        gate = asyncio.Semaphore(_AT_ONCE)
-        sizes = (max(wish.num_partitions, len(wish.assignments), 1) for wish in allowed)
-        room = await find_room(broker, sum(sizes))
+        gate = asyncio.Semaphore(_MAX_CONCURRENCY)
+        sizes = (max(item.num_partitions, len(item.assignments), 1) for item in allowed)
+        room = await find_capacity(broker, sum(sizes))
         rows += await asyncio.gather(
-            *(_create(broker, request, wish, room, gate, deadline) for wish in allowed)
+            *(_create(broker, request, item, room, gate, deadline) for item in allowed)
         )
-    return {"topics": rows, "throttle_time": broker.quotas.pause_after(request.connection)}
+    return {"topics": rows, "throttle_time": broker.quotas.apply_mutation_throttle(request.connection)}
 
 
 async def _create(
     broker: BrokerApi,
     request: Request,
-    wish: Any,
+    item: Any,
     room: PartitionCapacity,
     gate: asyncio.Semaphore,
     deadline: float,
@@ -85,16 +87,16 @@ async def _create(
     try:
         async with gate:
             await asyncio.sleep(0)  # yield to other connections between topics
-            plan = _plan(broker, request, wish)
+            plan = _plan(broker, request, item)
             check_room(room, plan.partitions, plan.replicas)
         topic_id = None
         if not request.body.validate_only:
-            broker.quotas.mutate(
+            broker.quotas.record_mutation(
                 request.connection, plan.partitions, strict=request.version >= FIRST_STRICT_VERSION[KEY]
             )
             topic_id = (await create_topic(broker, plan, deadline, gate)).topic_id
     except KafkaError as refusal:
-        return _refused(wish.name, refusal)
+        return _error_row(item.name, refusal)
     made = {"name": plan.name, "topic_id": topic_id, "error_code": ErrorCode.NONE, "error_message": None}
     if not broker.access.may(request.connection, DESCRIBE_TOPIC_CONFIGS, plan.name):
         return {**made, "topic_config_error_code": ErrorCode.TOPIC_AUTHORIZATION_FAILED, "configs": []}
@@ -115,9 +117,9 @@ async def _create(
     }
 
 
-def _plan(broker: BrokerApi, request: Request, wish: Any) -> NewTopic:
+def _plan(broker: BrokerApi, request: Request, item: Any) -> NewTopic:
     assignments: dict[int, tuple[int, ...]] = {}
-    for assignment in wish.assignments:
+    for assignment in item.assignments:
         if assignment.partition_index in assignments:
             raise KafkaError(
                 ErrorCode.INVALID_REPLICA_ASSIGNMENT,
@@ -127,16 +129,16 @@ def _plan(broker: BrokerApi, request: Request, wish: Any) -> NewTopic:
     return plan_topic(
         broker.view,
         broker.config,
-        wish.name,
-        partitions=wish.num_partitions,
-        replicas=wish.replication_factor,
-        configs=((config.name, config.value) for config in wish.configs),
+        item.name,
+        partitions=item.num_partitions,
+        replicas=item.replication_factor,
+        configs=((config.name, config.value) for config in item.configs),
         assignments=assignments,
         is_shown=lambda name: broker.access.may(request.connection, DESCRIBE_TOPIC, name),
     )
 
 
-def _refused(name: str, refusal: KafkaError) -> dict[str, Any]:
+def _error_row(name: str, refusal: KafkaError) -> dict[str, Any]:
     return {
         "name": name,
         "topic_id": None,

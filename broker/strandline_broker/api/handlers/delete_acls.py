@@ -32,22 +32,22 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         check_enabled(broker)
         topics.check_rules(broker.view)
     except KafkaError as refusal:
-        return {"filter_results": [_refused(refusal)] * len(filters)}
-    wanted = [_read(wish) for wish in filters]
+        return {"filter_results": [_error_row(refusal)] * len(filters)}
+    wanted = [_read(item) for item in filters]
     owners: dict[AclRule, set[str]] = {}
     for part in broker.view.access_rules() or ():
         for rule in part.rules:
             owners.setdefault(rule, set()).add(part.managed_by)
     found = [
-        [rule for rule in sorted(owners) if wish.matches(rule)] if isinstance(wish, AclFilter) else []
-        for wish in wanted
+        [rule for rule in sorted(owners) if item.matches(rule)] if isinstance(item, AclFilter) else []
+        for item in wanted
     ]
     ours = {rule for rules in found for rule in rules if CREATED_BY_KAFKA_ADMIN in owners[rule]}
     if ours:
         try:
             await delete_rules(broker, ours)
         except KafkaError as refusal:
-            return {"filter_results": [_refused(refusal)] * len(filters)}
+            return {"filter_results": [_error_row(refusal)] * len(filters)}
     return {
         "filter_results": [
             {
@@ -55,16 +55,16 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
                 "error_message": None,
                 "matching_acls": [_row(rule, owners[rule]) for rule in rules],
             }
-            if isinstance(wish, AclFilter)
-            else _refused(wish)
-            for wish, rules in zip(wanted, found, strict=True)
+            if isinstance(item, AclFilter)
+            else _error_row(item)
+            for item, rules in zip(wanted, found, strict=True)
         ]
     }
 
 
-def _read(wish: Any) -> AclFilter | KafkaError:
+def _read(item: Any) -> AclFilter | KafkaError:
     try:
-        return filter_of(wish)
+        return filter_of(item)
     except KafkaError as refusal:
         return refusal
 
@@ -85,5 +85,5 @@ def _row(rule: AclRule, owners: set[str]) -> dict[str, Any]:
     }
 
 
-def _refused(refusal: KafkaError) -> dict[str, Any]:
+def _error_row(refusal: KafkaError) -> dict[str, Any]:
     return {"error_code": refusal.code, "error_message": refusal.message or None, "matching_acls": []}

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from strandline_broker.api import topics
 from strandline_broker.api.authorization import DELETE_GROUP
 from strandline_broker.api.context import BrokerApi, Request
-from strandline_broker.api.groups import Gathering, PendingGroupRequest
+from strandline_broker.api.groups import PendingGroupRequest, ResponseCollector
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.wire.apis import ApiKey
 
@@ -30,11 +30,11 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest | Mapping
     """Delete groups that have no members."""
     refused, group_ids = [], []
     for group_id in dict.fromkeys(request.body.groups_names):
-        hidden = broker.access.refusal(request.connection, DELETE_GROUP, group_id)
-        if hidden is None:
+        denial = broker.access.denial(request.connection, DELETE_GROUP, group_id)
+        if denial is None:
             group_ids.append(group_id)
         else:
-            refused.append(_result(group_id, hidden.code))
+            refused.append(_result(group_id, denial.code))
     try:
         topics.check_admin(broker.view, "delete groups")
     except KafkaError as refusal:
@@ -42,7 +42,7 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest | Mapping
     ticket = PendingGroupRequest(
         request, lambda code: {"results": [*(_result(group_id, code) for group_id in group_ids), *refused]}
     )
-    gathering = Gathering(ticket, len(group_ids), lambda results: {"results": [*results, *refused]})
+    gathering = ResponseCollector(ticket, len(group_ids), lambda results: {"results": [*results, *refused]})
     for index, group_id in enumerate(group_ids):
         part = gathering.ticket(index, _refusal(group_id))
         broker.groups.run(group_id, part, _deletion(group_id, part))

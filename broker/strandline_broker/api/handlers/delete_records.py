@@ -26,16 +26,16 @@ KEY = ApiKey.DELETE_RECORDS
 
 _HIGH_WATERMARK = -1
 _NO_LOW_WATERMARK = -1
-_LEAST_PATIENCE_MS = 1000
+_MIN_TIMEOUT_MS = 1000
 
 
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     """Advance log start offsets and return the low watermarks."""
     timeout_ms = min(request.timeout_ms, broker.config.request_timeout_max_ms)
-    timeout_s = max(timeout_ms, _LEAST_PATIENCE_MS) / 1000
+    timeout_s = max(timeout_ms, _MIN_TIMEOUT_MS) / 1000
     rows = []
     for topic in request.body.topics:
-        refusal = broker.access.refusal(request.connection, DELETE_TOPIC, topic.name)
+        refusal = broker.access.denial(request.connection, DELETE_TOPIC, topic.name)
         if refusal is not None:
             partitions = [_row(part, _NO_LOW_WATERMARK, refusal.code) for part in topic.partitions]
             rows.append({"name": topic.name, "partitions": partitions})

@@ -32,10 +32,10 @@ KEY = ApiKey.DELETE_TOPICS
 
 MAX_TOPICS = 5_000
 """Most topics that one request may delete."""
-_AT_ONCE = 16
+_MAX_CONCURRENCY = 16
 
 
-class _Wish(NamedTuple):
+class _TopicRef(NamedTuple):
     name: str | None
     topic_id: UUID | None
 
@@ -44,90 +44,90 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     """Delete each topic independently."""
     timeout_s = min(max(request.timeout_ms, 0), broker.config.request_timeout_max_ms) / 1000
     deadline = asyncio.get_running_loop().time() + timeout_s
-    gate = asyncio.Semaphore(_AT_ONCE)
+    gate = asyncio.Semaphore(_MAX_CONCURRENCY)
 
-    async def one(wish: _Wish) -> dict[str, Any]:
+    async def one(item: _TopicRef) -> dict[str, Any]:
         async with gate:
-            return await _delete(broker, request, wish, wish.name in unserved, deadline)
+            return await _delete(broker, request, item, item.name in unserved, deadline)
 
     rows: list[dict[str, Any]] = []
-    wished = _wishes(request)
-    if len(wished) > MAX_TOPICS:
+    requested = _requested_topics(request)
+    if len(requested) > MAX_TOPICS:
         excess = KafkaError(
             ErrorCode.POLICY_VIOLATION, f"At most {MAX_TOPICS} topics can be deleted with one request."
         )
-        return {"responses": [_refused(wish, excess) for wish in dict.fromkeys(wished)]}
-    wishes = _without_duplicates(broker, request.connection, wished, rows)
-    unserved = await _unserved(broker, wishes)
-    rows += await asyncio.gather(*(one(wish) for wish in wishes))
-    return {"responses": rows, "throttle_time": broker.quotas.pause_after(request.connection)}
+        return {"responses": [_error_row(item, excess) for item in dict.fromkeys(requested)]}
+    items = _without_duplicates(broker, request.connection, requested, rows)
+    unserved = await _unserved(broker, items)
+    rows += await asyncio.gather(*(one(item) for item in items))
+    return {"responses": rows, "throttle_time": broker.quotas.apply_mutation_throttle(request.connection)}
 
 
-def _wishes(request: Request) -> list[_Wish]:
+def _requested_topics(request: Request) -> list[_TopicRef]:
     if request.version < 6:
-        return [_Wish(name, None) for name in request.body.topic_names]
-    return [_Wish(topic.name, topic.topic_id) for topic in request.body.topics]
+        return [_TopicRef(name, None) for name in request.body.topic_names]
+    return [_TopicRef(topic.name, topic.topic_id) for topic in request.body.topics]
 
 
 def _without_duplicates(
-    broker: BrokerApi, connection: Connection, wishes: list[_Wish], rows: list[dict[str, Any]]
-) -> list[_Wish]:
+    broker: BrokerApi, connection: Connection, items: list[_TopicRef], rows: list[dict[str, Any]]
+) -> list[_TopicRef]:
     """Return the distinct, valid and authorized topics, and append error rows for the others to `rows`."""
-    times = Counter(wishes)
-    kept: dict[UUID | str, _Wish] = {}
-    for wish, count in times.items():
-        if (wish.name is None) == (wish.topic_id is None):
+    times = Counter(items)
+    kept: dict[UUID | str, _TopicRef] = {}
+    for item, count in times.items():
+        if (item.name is None) == (item.topic_id is None):
             why = (
                 "Neither topic name nor id were specified."
-                if wish.name is None
+                if item.name is None
                 else "You may not specify both topic name and topic id."
             )
-            rows += [_refused(wish, KafkaError(ErrorCode.INVALID_REQUEST, why))] * count
+            rows += [_error_row(item, KafkaError(ErrorCode.INVALID_REQUEST, why))] * count
             continue
         if count > 1:
-            why = "Duplicate topic name." if wish.name is not None else "Duplicate topic id."
-            rows.append(_refused(wish, KafkaError(ErrorCode.INVALID_REQUEST, why)))
+            why = "Duplicate topic name." if item.name is not None else "Duplicate topic id."
+            rows.append(_error_row(item, KafkaError(ErrorCode.INVALID_REQUEST, why)))
             continue
-        refused = _unauthorized(broker, connection, wish)
+        refused = _unauthorized(broker, connection, item)
         if refused is not None:
             rows.append(refused)
             continue
-        topic = broker.view.topic_by_name(wish.name) if wish.name is not None else None
-        key: UUID | str = wish.topic_id or (topic.topic_id if topic is not None else wish.name or "")
+        topic = broker.view.topic_by_name(item.name) if item.name is not None else None
+        key: UUID | str = item.topic_id or (topic.topic_id if topic is not None else item.name or "")
         if key in kept:
             why = "The provided topic name maps to an ID that was already supplied."
-            rows.append(_refused(wish, KafkaError(ErrorCode.INVALID_REQUEST, why)))
+            rows.append(_error_row(item, KafkaError(ErrorCode.INVALID_REQUEST, why)))
             continue
-        kept[key] = wish
+        kept[key] = item
     return list(kept.values())
 
 
-def _unauthorized(broker: BrokerApi, connection: Connection, wish: _Wish) -> dict[str, Any] | None:
+def _unauthorized(broker: BrokerApi, connection: Connection, item: _TopicRef) -> dict[str, Any] | None:
     """Return the error row if the client may not delete the topic. Return None if it may, or if the id is unknown."""
     access, view = broker.access, broker.view
-    topic = view.topic_by_id(wish.topic_id) if wish.topic_id is not None else None
-    name = topic.topic_name if topic is not None else wish.name
+    topic = view.topic_by_id(item.topic_id) if item.topic_id is not None else None
+    name = topic.topic_name if topic is not None else item.name
     if name is None or access.may(connection, DELETE_ON_CLUSTER):
         return None
-    refusal = access.refusal(connection, DELETE_TOPIC, name)
+    refusal = access.denial(connection, DELETE_TOPIC, name)
     if refusal is None:
         return None
     if not access.may(connection, DESCRIBE_TOPIC, name):
-        return _refused(
-            wish, refusal
+        return _error_row(
+            item, refusal
         )  # echo the request, to reveal neither the topic's name nor its existence
     if view.topic_by_name(name) is None:
         refusal = _not_hosted(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
-    return _refused(_Wish(name, wish.topic_id), refusal)
+    return _error_row(_TopicRef(name, item.topic_id), refusal)
 
 
 def _not_hosted(code: ErrorCode) -> KafkaError:
     return KafkaError(code, "This server does not host this topic.")
 
 
-async def _unserved(broker: BrokerApi, wishes: list[_Wish]) -> set[str]:
+async def _unserved(broker: BrokerApi, items: list[_TopicRef]) -> set[str]:
     """Return the names that have a Topic object but no partitions. Lists the Topic objects at most once."""
-    unknown = {wish.name for wish in wishes if wish.name and broker.view.topic_by_name(wish.name) is None}
+    unknown = {item.name for item in items if item.name and broker.view.topic_by_name(item.name) is None}
     if not unknown:
         return set()
     try:
@@ -138,37 +138,37 @@ async def _unserved(broker: BrokerApi, wishes: list[_Wish]) -> set[str]:
 
 
 async def _delete(
-    broker: BrokerApi, request: Request, wish: _Wish, is_unserved: bool, deadline: float
+    broker: BrokerApi, request: Request, item: _TopicRef, is_unserved: bool, deadline: float
 ) -> dict[str, Any]:
-    if wish.topic_id is not None:
-        topic = broker.view.topic_by_id(wish.topic_id)
+    if item.topic_id is not None:
+        topic = broker.view.topic_by_id(item.topic_id)
         unknown = ErrorCode.UNKNOWN_TOPIC_ID
     else:
-        topic = broker.view.topic_by_name(wish.name or "")
+        topic = broker.view.topic_by_name(item.name or "")
         unknown = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
     if topic is None:
-        if not is_unserved or wish.name is None:
-            return _refused(wish, _not_hosted(unknown))
+        if not is_unserved or item.name is None:
+            return _error_row(item, _not_hosted(unknown))
         try:
-            await delete_unserved_topic(broker, wish.name)
+            await delete_unserved_topic(broker, item.name)
         except KafkaError as refusal:
-            return _refused(wish, refusal)
-        return _refused(wish, KafkaError(ErrorCode.NONE))
-    found = _Wish(topic.topic_name, topic.topic_id)
+            return _error_row(item, refusal)
+        return _error_row(item, KafkaError(ErrorCode.NONE))
+    found = _TopicRef(topic.topic_name, topic.topic_id)
     try:
-        broker.quotas.mutate(
+        broker.quotas.record_mutation(
             request.connection, topic.partition_count, strict=request.version >= FIRST_STRICT_VERSION[KEY]
         )
         await delete_topic(broker, topic, deadline)
     except KafkaError as refusal:
-        return _refused(found, refusal)
-    return _refused(found, KafkaError(ErrorCode.NONE))
+        return _error_row(found, refusal)
+    return _error_row(found, KafkaError(ErrorCode.NONE))
 
 
-def _refused(wish: _Wish, refusal: KafkaError) -> dict[str, Any]:
+def _error_row(item: _TopicRef, refusal: KafkaError) -> dict[str, Any]:
     return {
-        "name": wish.name,
-        "topic_id": wish.topic_id,
+        "name": item.name,
+        "topic_id": item.topic_id,
         "error_code": refusal.code,
         "error_message": refusal.message or None,
     }

@@ -61,24 +61,24 @@ def check_enabled(broker: BrokerApi) -> None:
         )
 
 
-def filter_of(wish: Any) -> AclFilter:
+def filter_of(item: Any) -> AclFilter:
     """Parse a filter of DescribeAcls or DeleteAcls. Raises KafkaError(INVALID_REQUEST) for unknown enum values."""
     numbers = (
-        (wish.resource_type_filter, {ANY, *ResourceType}),
-        (wish.pattern_type_filter, {ANY, MATCH, *PatternType}),
-        (wish.operation, {ANY, *Operation}),
-        (wish.permission_type, {ANY, *Permission}),
+        (item.resource_type_filter, {ANY, *ResourceType}),
+        (item.pattern_type_filter, {ANY, MATCH, *PatternType}),
+        (item.operation, {ANY, *Operation}),
+        (item.permission_type, {ANY, *Permission}),
     )
     if any(number not in known for number, known in numbers):
         raise KafkaError(ErrorCode.INVALID_REQUEST, "The filter contains an unknown enum value.")
     return AclFilter(
-        wish.resource_type_filter,
-        wish.resource_name_filter,
-        wish.pattern_type_filter,
-        wish.principal_filter,
-        normal_host(wish.host_filter) if wish.host_filter is not None else None,
-        wish.operation,
-        wish.permission_type,
+        item.resource_type_filter,
+        item.resource_name_filter,
+        item.pattern_type_filter,
+        item.principal_filter,
+        normal_host(item.host_filter) if item.host_filter is not None else None,
+        item.operation,
+        item.permission_type,
     )
 
 

@@ -70,7 +70,11 @@ def _read_filter(components: Iterable[Any]) -> _Filter:
             )
         # An exact match on the empty name must match nothing, although `DEFAULT` is also the empty string.
         wanted[kind] = (
-            (match or _NOBODY) if match_type == _EXACT else DEFAULT if match_type == _DEFAULT else None
+            (match or _MATCHES_NOTHING)
+            if match_type == _EXACT
+            else DEFAULT
+            if match_type == _DEFAULT
+            else None
         )
     if IP in wanted and len(wanted) > 1:
         raise KafkaError(
@@ -88,4 +92,4 @@ def _matches(entity: Mapping[str, str], wanted: _Filter, *, strict: bool) -> boo
 
 
 _TYPES: Final = (USER, CLIENT_ID, IP)
-_NOBODY: Final = "\0"
+_MATCHES_NOTHING: Final = "\0"

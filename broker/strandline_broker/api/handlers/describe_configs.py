@@ -13,13 +13,13 @@ from collections.abc import Awaitable, Iterable, Mapping
 from typing import Any
 
 from strandline_broker.api import topics
-from strandline_broker.api.answer_rows import in_rows
+from strandline_broker.api.answer_rows import encode_limited_rows
 from strandline_broker.api.configs import (
     ConfigEntry,
     ResourceType,
+    authorize_config,
     broker_entries,
     check_broker_name,
-    check_right,
     default_broker_entries,
     group_entries,
     inherited_entries,
@@ -53,18 +53,18 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable
             ErrorCode.POLICY_VIOLATION,
             f"One request may describe at most {MAX_OTHER_RESOURCES} resources other than topics, not {others}.",
         )
-        return {"results": [_refused(resource, excess) for resource in resources.values()]}
-    return in_rows(
+        return {"results": [_error_row(resource, excess) for resource in resources.values()]}
+    return encode_limited_rows(
         request,
         "results",
         resources.values(),
         describe=_Describer(broker, request).describe,
-        refuse=_refused,
+        refuse=_error_row,
         whole=lambda rows: {"results": rows},
     )
 
 
-def _refused(resource: Any, refusal: KafkaError) -> dict[str, Any]:
+def _error_row(resource: Any, refusal: KafkaError) -> dict[str, Any]:
     return {
         "error_code": refusal.code,
         "error_message": refusal.message or None,
@@ -90,13 +90,13 @@ class _Describer:
         """Return the result for one resource."""
         try:
             kind, name = resource.resource_type, resource.resource_name
-            check_right(self._broker, self._connection, kind, name, alter=False)
+            authorize_config(self._broker, self._connection, kind, name, alter=False)
             # As in Kafka, an empty list of keys also selects all keys.
             keys = frozenset(resource.configuration_keys or ())
             rows = self._rows(kind, name)
             configs = [row for row in rows if not keys or row["name"] in keys]
         except KafkaError as refusal:
-            return _refused(resource, refusal)
+            return _error_row(resource, refusal)
         return {
             "error_code": ErrorCode.NONE,
             "error_message": None,

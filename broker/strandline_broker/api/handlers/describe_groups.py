@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Mapping
 from typing import Any
 
-from strandline_broker.api.answer_rows import in_rows
+from strandline_broker.api.answer_rows import encode_limited_rows
 from strandline_broker.api.authorization import DESCRIBE_GROUP, NOT_REQUESTED
 from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.errors import ErrorCode, KafkaError
@@ -24,12 +24,12 @@ KEY = ApiKey.DESCRIBE_GROUPS
 def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable[Mapping[str, Any]]:
     """Return the state and members of each distinct group."""
     wanted = getattr(request.body, "include_authorized_operations", False)
-    return in_rows(
+    return encode_limited_rows(
         request,
         "groups",
         dict.fromkeys(request.body.groups),
         describe=lambda group_id: _describe(broker, request, group_id, show_operations=wanted),
-        refuse=_refused,
+        refuse=_error_row,
         whole=lambda rows: {"groups": rows},
     )
 
@@ -42,7 +42,7 @@ def _describe(
         access.check(connection, DESCRIBE_GROUP, group_id)
         group = broker.groups.shard(group_id).describe_group(group_id, request.version)
     except KafkaError as error:
-        return _refused(group_id, error)
+        return _error_row(group_id, error)
     if group["error_code"] is ErrorCode.NONE:
         allowed = (
             access.operations(connection, ResourceType.GROUP, group_id) if show_operations else NOT_REQUESTED
@@ -51,7 +51,7 @@ def _describe(
     return group
 
 
-def _refused(group_id: str, error: KafkaError) -> Mapping[str, Any]:
+def _error_row(group_id: str, error: KafkaError) -> Mapping[str, Any]:
     return {
         "error_code": error.code,
         "error_message": error.message or None,

@@ -21,7 +21,7 @@ KEY = ApiKey.DESCRIBE_LOG_DIRS
 
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     """Describe this broker's log directory with the requested partitions, or with all of them."""
-    refusal = broker.access.refusal(request.connection, DESCRIBE_CLUSTER)
+    refusal = broker.access.denial(request.connection, DESCRIBE_CLUSTER)
     if refusal is not None:
         return {"error_code": refusal.code, "results": []}
     topics = request.body.topics

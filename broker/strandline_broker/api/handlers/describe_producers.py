@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Mapping
 from typing import Any
 
-from strandline_broker.api.answer_rows import in_rows
+from strandline_broker.api.answer_rows import encode_limited_rows
 from strandline_broker.api.authorization import READ_TOPIC
 from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.api.topics import check_name
@@ -21,22 +21,22 @@ KEY = ApiKey.DESCRIBE_PRODUCERS
 
 def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable[Mapping[str, Any]]:
     """Return the state of each partition's idempotent and transactional producers."""
-    wishes = dict.fromkeys(
+    items = dict.fromkeys(
         (topic.name, index) for topic in request.body.topics for index in topic.partition_indexes
     )
 
     def by_topic(rows: list[EncodedRow]) -> Mapping[str, Any]:
         topics: dict[str, list[EncodedRow]] = {topic.name: [] for topic in request.body.topics}
-        for (name, _), row in zip(wishes, rows, strict=True):
+        for (name, _), row in zip(items, rows, strict=True):
             topics[name].append(row)
         return {"topics": [{"name": name, "partitions": partitions} for name, partitions in topics.items()]}
 
-    return in_rows(
+    return encode_limited_rows(
         request,
         "topics.partitions",
-        wishes,
-        describe=lambda wish: _describe(broker, request, *wish),
-        refuse=lambda wish, refusal: _row(wish[1], [], refusal),
+        items,
+        describe=lambda item: _describe(broker, request, *item),
+        refuse=lambda item, refusal: _row(item[1], [], refusal),
         whole=by_topic,
     )
 

@@ -35,12 +35,12 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     named = {topic.name for topic in body.topics}
     if cursor is not None and (cursor.partition_index < 0 or (named and cursor.topic_name not in named)):
         # This API has no top-level error code, so each topic gets the error, as in Kafka.
-        return {"topics": [_refused(name, ErrorCode.INVALID_REQUEST) for name in sorted(named)]}
+        return {"topics": [_error_row(name, ErrorCode.INVALID_REQUEST) for name in sorted(named)]}
     first_topic, first_partition = (
         (cursor.topic_name, cursor.partition_index) if cursor is not None else ("", 0)
     )
     reachable = {address.broker_id for address in live_brokers(broker.view, request.connection.listener.name)}
-    silent = broker.view.stale_brokers()
+    stale = broker.view.stale_brokers()
     left = max(min(MAX_PARTITIONS, body.response_partition_limit), 1)
     rows: list[dict[str, Any]] = []
     access, connection = broker.access, request.connection
@@ -48,14 +48,14 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     for name in sorted(name for name in shown if name >= first_topic):
         if left == 0:
             return {"topics": rows, "next_cursor": {"topic_name": name, "partition_index": 0}}
-        hidden = access.refusal(connection, DESCRIBE_TOPIC, name)
-        if hidden is not None:
-            rows.append(_refused(name, hidden.code))
+        denial = access.denial(connection, DESCRIBE_TOPIC, name)
+        if denial is not None:
+            rows.append(_error_row(name, denial.code))
             continue
         topic = broker.view.topic_by_name(name)
         if topic is None:
             if named:
-                rows.append(_refused(name, _why_unknown(name)))
+                rows.append(_error_row(name, _why_unknown(name)))
             continue
         first = first_partition if name == first_topic else 0
         end = min(first + left, topic.partition_count)
@@ -66,7 +66,7 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
                 "name": name,
                 "topic_id": topic.topic_id,
                 "is_internal": topics.is_internal(name),
-                "partitions": list(_partitions(states, reachable, silent)),
+                "partitions": list(_partitions(states, reachable, stale)),
                 "topic_authorized_operations": access.operations(connection, ResourceType.TOPIC, name),
             }
         )
@@ -77,7 +77,7 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
 
 
 def _partitions(
-    states: Iterator[tuple[int, PartitionState | None]], reachable: set[int], silent: frozenset[int]
+    states: Iterator[tuple[int, PartitionState | None]], reachable: set[int], stale: frozenset[int]
 ) -> Iterator[dict[str, Any]]:
     for number, state in states:
         assert state is not None, "the number is one of the topic's"
@@ -90,7 +90,7 @@ def _partitions(
             "isr_nodes": state.isr_ids,
             "eligible_leader_replicas": [ref.broker_id for ref in state.elr],
             "last_known_elr": [],
-            "offline_replicas": offline_replicas(state, reachable, silent),
+            "offline_replicas": offline_replicas(state, reachable, stale),
         }
 
 
@@ -100,7 +100,7 @@ def _why_unknown(name: str) -> ErrorCode:
     return ErrorCode.INVALID_TOPIC_EXCEPTION
 
 
-def _refused(name: str, error: ErrorCode) -> dict[str, Any]:
+def _error_row(name: str, error: ErrorCode) -> dict[str, Any]:
     return {
         "error_code": error,
         "name": name,

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Mapping
 from functools import partial
 from typing import Any
 
-from strandline_broker.api.answer_rows import in_rows
+from strandline_broker.api.answer_rows import encode_limited_rows
 from strandline_broker.api.authorization import DESCRIBE_TOPIC, DESCRIBE_TRANSACTIONAL_ID
 from strandline_broker.api.context import BrokerApi, Request
 from strandline_broker.errors import ErrorCode, KafkaError
@@ -22,12 +22,12 @@ KEY = ApiKey.DESCRIBE_TRANSACTIONS
 
 def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable[Mapping[str, Any]]:
     """Return the state of each distinct transactional id."""
-    return in_rows(
+    return encode_limited_rows(
         request,
         "transaction_states",
         dict.fromkeys(request.body.transactional_ids),
         describe=lambda transactional_id: _describe(broker, request, transactional_id),
-        refuse=_refused,
+        refuse=_error_row,
         whole=lambda rows: {"transaction_states": rows},
     )
 
@@ -42,7 +42,7 @@ def _describe(broker: BrokerApi, request: Request, transactional_id: str) -> Map
             transactional_id, partial(_name_of, broker, request)
         )
     except KafkaError as error:
-        return _refused(transactional_id, error)
+        return _error_row(transactional_id, error)
     shown = [topic for topic in row["topics"] if access.may(connection, DESCRIBE_TOPIC, topic["topic"])]
     return {**row, "topics": shown}
 
@@ -53,7 +53,7 @@ def _name_of(broker: BrokerApi, request: Request, partition: TxnPartition) -> st
     return None if broker.view.is_deleted(partition.topic_id) else partition.topic
 
 
-def _refused(transactional_id: str, error: KafkaError) -> Mapping[str, Any]:
+def _error_row(transactional_id: str, error: KafkaError) -> Mapping[str, Any]:
     return {
         "error_code": error.code,
         "transactional_id": transactional_id,

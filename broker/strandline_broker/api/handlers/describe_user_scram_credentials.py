@@ -26,9 +26,9 @@ KEY = ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS
 
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     """Return the SCRAM mechanisms of the named users, or of all users."""
-    lacking = broker.access.refusal(request.connection, DESCRIBE_CLUSTER)
-    if lacking is not None:
-        return {"error_code": lacking.code, "error_message": lacking.message, "results": []}
+    denial = broker.access.denial(request.connection, DESCRIBE_CLUSTER)
+    if denial is not None:
+        return {"error_code": denial.code, "error_message": denial.message, "results": []}
     try:
         data = await read_credentials(broker.store, broker.view.cluster_name)
     except Unavailable as error:

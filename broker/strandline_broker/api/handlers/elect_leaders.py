@@ -27,7 +27,7 @@ from strandline_broker.wire.apis import ApiKey
 
 KEY = ApiKey.ELECT_LEADERS
 
-_PATIENCE_S = 5.0
+_MAX_WAIT_S = 5.0
 """Longest wait for an unclean election."""
 
 
@@ -41,7 +41,7 @@ class ElectionType(IntEnum):
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     """Elect leaders for the named partitions, or for all that need one."""
     body = request.body
-    unauthorized = broker.access.refusal(request.connection, ALTER_CLUSTER)
+    unauthorized = broker.access.denial(request.connection, ALTER_CLUSTER)
     if unauthorized is not None:
         named_rows = [
             _row(entry.topic, dict.fromkeys(entry.partitions, unauthorized))
@@ -61,7 +61,7 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     if refusal is not None:
         rows = [_row(name, dict.fromkeys(numbers, refusal)) for name, numbers in named.items()]
         return {"error_code": refusal.code, "replica_election_results": rows}
-    timeout_s = min(max(request.timeout_ms, 0) / 1000, _PATIENCE_S)
+    timeout_s = min(max(request.timeout_ms, 0) / 1000, _MAX_WAIT_S)
     rows = []
     for name, numbers in named.items():
         await asyncio.sleep(0)  # yield to other connections between topics

@@ -15,7 +15,7 @@ from typing import Any
 
 from strandline_broker.api.authorization import WRITE_TRANSACTIONAL_ID
 from strandline_broker.api.context import BrokerApi, Request
-from strandline_broker.api.transactions import known_code
+from strandline_broker.api.transactions import error_for_version
 from strandline_broker.coordinator.tickets import AwaitedTicket
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.machine import ProducerEpoch
@@ -50,4 +50,7 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         end.transactional_id, ticket, lambda shard, now_ms: shard.end_transaction(ticket, end, new_id, now_ms)
     )
     answer = await ticket
-    return {**answer, "error_code": known_code(answer["error_code"], request.version, _FIRST_WITH_FENCED)}
+    return {
+        **answer,
+        "error_code": error_for_version(answer["error_code"], request.version, _FIRST_WITH_FENCED),
+    }

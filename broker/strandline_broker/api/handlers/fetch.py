@@ -48,7 +48,7 @@ if TYPE_CHECKING:
     from strandline_broker.wire.apis import RequestHeader
     from strandline_broker.wire.fetch import FetchRequest
 
-_NO_REFUSALS: Mapping[TopicKey, KafkaError] = {}
+_NO_ERRORS: Mapping[TopicKey, KafkaError] = {}
 _ROW_START = 4
 _ROW_RECORDS = 7
 _FIRST_WITH_RACK = 11
@@ -155,11 +155,11 @@ class FetchHandler:
             return encode_fetch_response(
                 version, header.correlation_id, int(ErrorCode.CLUSTER_AUTHORIZATION_FAILED), 0, []
             )
-        if request.session_epoch <= 0 and self._is_early(connection, header, request):
+        if request.session_epoch <= 0 and self._hold_if_early(connection, header, request):
             return HOLD
         if (
             self._quotas.on_fetch
-            and (most := self._quotas.most_fetched(connection, request.max_bytes)) < request.max_bytes
+            and (most := self._quotas.cap_fetch_bytes(connection, request.max_bytes)) < request.max_bytes
         ):
             request.max_bytes, request.min_bytes = most, min(request.min_bytes, most)
         try:
@@ -169,10 +169,10 @@ class FetchHandler:
         except KafkaError as error:
             return encode_fetch_response(version, header.correlation_id, int(error.code), 0, [])
         reads: list[RemoteRead] = []
-        topics, byte_count, must_answer = self._read(connection, request, session, targets, version, reads)
+        topics, byte_count, must_respond = self._read(connection, request, session, targets, version, reads)
         if (
             byte_count >= request.min_bytes
-            or must_answer
+            or must_respond
             or request.max_wait_ms <= 0
             or not targets
             or len(self._parked) >= self._max_parked
@@ -214,7 +214,7 @@ class FetchHandler:
                 session = None
         return encode_rows(self._view, connection, version, correlation_id, session, topics, throttle_ms)
 
-    def _is_early(self, connection: Connection, header: RequestHeader, request: FetchRequest) -> bool:
+    def _hold_if_early(self, connection: Connection, header: RequestHeader, request: FetchRequest) -> bool:
         """Hold the request if none of its partitions is here yet, and return whether it is held.
 
         An unauthorized client does not wait, because the delay would reveal that the topic is being created.
@@ -224,7 +224,7 @@ class FetchHandler:
                 if self._replicas.find(key, part[0]) is not None:
                     return False
         keys = [key for key, _ in request.topics]
-        if self._access.is_on and self._access.refused_topics(connection, READ_TOPIC, keys):
+        if self._access.is_on and self._access.denied_topics(connection, READ_TOPIC, keys):
             return False
         asked = [(key, part[0]) for key, parts in request.topics for part in parts]
         return self._held.hold(connection, header.correlation_id, asked, request.max_wait_ms / 1000)
@@ -242,21 +242,23 @@ class FetchHandler:
                 partition.wait_for_stable(operation)
             else:
                 partition.fetch_waiters[operation] = None
-        operation.timer = self._loop.call_later(operation.request.max_wait_ms / 1000, self._answer, operation)
+        operation.timer = self._loop.call_later(
+            operation.request.max_wait_ms / 1000, self._respond, operation
+        )
         return operation
 
     def ready(self, operation: FetchOperation) -> None:
         """Schedule the response for the next loop iteration, when the whole produce burst has been written."""
         if not self._ready:
-            self._loop.call_soon(self._answer_ready)
+            self._loop.call_soon(self._respond_to_ready)
         self._ready.append(operation)
 
-    def _answer_ready(self) -> None:
+    def _respond_to_ready(self) -> None:
         ready, self._ready = self._ready, []
         for operation in ready:
-            self._answer(operation)
+            self._respond(operation)
 
-    def _answer(self, operation: FetchOperation) -> None:
+    def _respond(self, operation: FetchOperation) -> None:
         if self._parked.get(operation.connection) is not operation:
             return
         self._unpark(operation)
@@ -301,37 +303,37 @@ class FetchHandler:
 
     # -- reading -------------------------------------------------------------------------------------------------------
 
-    def _refusals(
+    def _denied_topics(
         self, connection: Connection, session: FetchSession | None, targets: list[FetchTarget]
     ) -> Mapping[TopicKey, KafkaError]:
         """Return the topics that the client may not read. A whole session is checked again when its permissions change."""
-        rights = None
+        permissions = None
         if session is not None:
-            rights = self._access.rights(connection)
-            if rights is None or session.readable_by is rights:
-                return _NO_REFUSALS
+            permissions = self._access.permissions(connection)
+            if permissions is None or session.readable_by is permissions:
+                return _NO_ERRORS
         keys = [target.key for target in targets]
-        refusals = self._access.refused_topics(connection, READ_TOPIC, keys)
+        denials = self._access.denied_topics(connection, READ_TOPIC, keys)
         # Cache the result only if all topics exist, because an unknown id may later belong to a forbidden topic.
-        if session is not None and rights is not None and rights.readable.issuperset(keys):
-            session.readable_by = rights
-        return refusals
+        if session is not None and permissions is not None and permissions.readable.issuperset(keys):
+            session.readable_by = permissions
+        return denials
 
-    def _without(
+    def _authorized_targets(
         self,
-        refusals: Mapping[TopicKey, KafkaError],
+        denials: Mapping[TopicKey, KafkaError],
         targets: list[FetchTarget],
         topics: dict[TopicKey, list[Row]],
     ) -> list[FetchTarget]:
         """Return the authorized targets, and add error rows for the others to `topics`."""
         allowed = []
         for target in targets:
-            if target.key not in refusals:
+            if target.key not in denials:
                 allowed.append(target)
                 continue
-            row = error_row(self._replicas, target, refusals[target.key], None)
+            row = error_row(self._replicas, target, denials[target.key], None)
             topics.setdefault(target.key, []).append(row)
-            target.told_high_watermark = -1
+            target.sent_high_watermark = -1
         return allowed
 
     def _read(
@@ -351,11 +353,11 @@ class FetchHandler:
         """
         left = min(request.max_bytes, self._max_bytes)
         topics: dict[TopicKey, list[Row]] = {}
-        by_key, byte_count, must_answer = self._replicas.by_key, 0, False
+        by_key, byte_count, must_respond = self._replicas.by_key, 0, False
         incremental = session is not None and request.session_epoch > 0
         committed = request.isolation_level == _READ_COMMITTED
-        if self._access.is_on and (refusals := self._refusals(connection, session, targets)):
-            targets, must_answer = self._without(refusals, targets, topics), True
+        if self._access.is_on and (denials := self._denied_topics(connection, session, targets)):
+            targets, must_respond = self._authorized_targets(denials, targets, topics), True
         for target in targets:
             topic = by_key.get(target.key)
             partition = topic.partitions.get(target.index) if topic is not None else None
@@ -366,39 +368,39 @@ class FetchHandler:
                     raise self._replicas.why_absent(target.key, target.index)
                 other = self._check(partition, target, request.rack_id, version)
                 if other >= 0:
-                    must_answer = True
-                    topics.setdefault(target.key, []).append(_go_to(partition, target, other))
+                    must_respond = True
+                    topics.setdefault(target.key, []).append(_redirect_row(partition, target, other))
                     continue
                 high_watermark, tier, offset = partition.high_watermark, partition.tier, target.fetch_offset
                 start_offset = partition.log.start_offset if tier is None else tier.readable_from
                 if target.last_fetched_epoch >= 0:
                     diverging = partition.diverging_epoch(target.last_fetched_epoch, offset)
                     if diverging is not None:
-                        must_answer = True
-                        topics.setdefault(target.key, []).append(_parted(partition, target, diverging))
+                        must_respond = True
+                        topics.setdefault(target.key, []).append(_diverging_row(partition, target, diverging))
                         continue
                 end = partition.last_stable_offset if committed else high_watermark
                 if offset != end or (tier is not None and tier.holds(offset)):
                     room = (left, byte_count == 0)
                     records, aborted = self._records(partition, target, request, reads, room, final=final)
             except KafkaError as error:
-                must_answer = True
+                must_respond = True
                 topics.setdefault(target.key, []).append(self._error_row(target, error, partition))
-                target.told_high_watermark = -1
+                target.sent_high_watermark = -1
                 continue
-            told = (target.told_high_watermark, target.told_start_offset)
+            sent = (target.sent_high_watermark, target.sent_start_offset)
             if records is not NO_RECORDS:
                 size = len(records)
                 left, byte_count = left - size, byte_count + size
                 partition.bytes_out += size
-            elif incremental and told == (high_watermark, start_offset):
+            elif incremental and sent == (high_watermark, start_offset):
                 continue  # the last stable offset changes only together with these offsets
             if not committed:
                 end = partition.last_stable_offset
             topics.setdefault(target.key, []).append(
                 (target.index, 0, high_watermark, end, start_offset, aborted, NO_REPLICA, records)
             )
-        return topics, byte_count, must_answer
+        return topics, byte_count, must_respond
 
     def _error_row(self, target: FetchTarget, error: KafkaError, partition: Partition | None) -> Row:
         """Return an error row. OFFSET_OUT_OF_RANGE reports the first readable offset, which clients may reset to."""
@@ -482,7 +484,7 @@ class FetchHandler:
         if partition.is_leader:
             partition.check_leader(target.current_leader_epoch)
             return (
-                self._nearer_replica(partition, rack, target.fetch_offset)
+                self._preferred_read_replica(partition, rack, target.fetch_offset)
                 if self._rack_aware and rack
                 else -1
             )
@@ -496,7 +498,7 @@ class FetchHandler:
             else -1
         )
 
-    def _nearer_replica(self, partition: Partition, rack: str, offset: int) -> int:
+    def _preferred_read_replica(self, partition: Partition, rack: str, offset: int) -> int:
         """Return an in-sync follower in the consumer's rack that has `offset`, or -1 to use the leader.
 
         Like Kafka's `RackAwareReplicaSelector`, this prefers the follower with the highest log end offset.
@@ -524,7 +526,7 @@ class FetchHandler:
         return best
 
 
-def _go_to(partition: Partition, target: FetchTarget, replica: int) -> Row:
+def _redirect_row(partition: Partition, target: FetchTarget, replica: int) -> Row:
     """Return the row that redirects a consumer to a preferred read replica (KIP-392)."""
     high_watermark, stable_offset = partition.high_watermark, partition.last_stable_offset
     return (
@@ -532,7 +534,7 @@ def _go_to(partition: Partition, target: FetchTarget, replica: int) -> Row:
     )  # fmt: skip
 
 
-def _parted(partition: Partition, target: FetchTarget, diverging: tuple[int, int]) -> Row:
+def _diverging_row(partition: Partition, target: FetchTarget, diverging: tuple[int, int]) -> Row:
     """Return the row that tells a consumer where its position diverges from this log (KIP-595)."""
     high_watermark, stable_offset = partition.high_watermark, partition.last_stable_offset
     return (

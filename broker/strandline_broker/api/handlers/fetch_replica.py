@@ -4,16 +4,16 @@ Unlike a consumer fetch (`fetch.py`), a replica fetch reads up to the log end, a
 progress, which advances the high watermark. The logs are compared first, and the offset of a diverging follower is ignored
 (design section 3.4).
 
-*Waiting.* An idle fetch waits for the follower's `max_wait_ms`. It waits only `NEWS_MS` if the follower has not received
-the latest high watermark, or is not yet fetching all the partitions that it should replicate from this broker. Both then
-resolve quickly even if nothing is written.
+*Waiting.* An idle fetch waits for the follower's `max_wait_ms`. It waits only `HIGH_WATERMARK_DELAY_MS` if the follower has
+not received the latest high watermark, or is not yet fetching all the partitions that it should replicate from this broker.
+Both then resolve quickly even if nothing is written.
 
 *Partitions to scan.* A follower keeps one fetch open for all its partitions on this broker, and most of them are idle most
 of the time. Each partition therefore notifies the `ReplicaFeed` of each follower connection when it has new records, a new
 high watermark or a new role. A fetch scans only the partitions that the request names, that have changed, or that have not
-caught up. This is only an optimization: a full scan runs every `WHOLE_INTERVAL_S`, or less often for many partitions. It
-finds changes that send no notification (a new log start offset, a reopened partition) and refreshes the time at which the
-follower was last caught up. A feed has at most one entry per partition of its session.
+caught up. This is only an optimization: a full scan runs every `FULL_SCAN_INTERVAL_S`, or less often for many partitions.
+It finds changes that send no notification (a new log start offset, a reopened partition) and refreshes the time at which
+the follower was last caught up. A feed has at most one entry per partition of its session.
 """
 
 from __future__ import annotations
@@ -49,10 +49,10 @@ class ReplicaFeed:
     """Tracks the partitions that have changes for one follower. Implements `replica.partition.ReplicaWaiter`."""
 
     __slots__ = (
-        "_outside_at",
+        "_full_scan_at",
+        "_joining_scan_at",
         "_replicas",
         "_watched",
-        "_whole_at",
         "held_back",
         "news",
         "outside",
@@ -63,7 +63,7 @@ class ReplicaFeed:
     def __init__(self, replicas: ReplicaManager) -> None:
         self._replicas = replicas
         self._watched: dict[TargetKey, Partition] = {}
-        self._whole_at = self._outside_at = float("-inf")
+        self._full_scan_at = self._joining_scan_at = float("-inf")
         self.session: FetchSession | None = None
         self.parked: ReplicaFetchOperation | None = None
         """The follower's parked fetch, if any."""
@@ -72,7 +72,7 @@ class ReplicaFeed:
         self.news: dict[TargetKey, None] = {}
         """Partitions with changes or records to send, oldest first."""
         self.outside: dict[TargetKey, None] = {}
-        """Partitions whose ISR the follower may join. Every fetch scans them, unless there are over `MANY_OUTSIDE`."""
+        """Partitions whose ISR the follower may join. Every fetch scans them, unless there are over `MANY_JOINING`."""
 
     # -- notifications from partitions ---------------------------------------------------------------------------------
 
@@ -80,13 +80,13 @@ class ReplicaFeed:
         """Wake the parked fetch, because a partition has new records or a new role."""
         self.news[key] = None
         if self.parked is not None and key not in self.held_back:
-            self.parked.answer_soon()
+            self.parked.respond_soon()
 
     def high_watermark_moved(self, key: TargetKey) -> None:
         """Shorten the parked fetch's wait. Records that arrive in the meantime deliver the high watermark sooner."""
         self.news[key] = None
         if self.parked is not None:
-            self.parked.answer_within_news_ms()
+            self.parked.shorten_wait()
 
     # -- selecting the partitions to scan ------------------------------------------------------------------------------
 
@@ -96,23 +96,23 @@ class ReplicaFeed:
         session: FetchSession | None,
         targets: Collection[FetchTarget],
         now: float,
-        whole_interval_s: float,
+        full_scan_interval_s: float,
     ) -> Collection[FetchTarget]:
         """Return the partitions that a newly arrived fetch must scan, out of all its `targets`."""
         if (
             session is None
             or session is not self.session
             or request.session_epoch <= 0
-            or now - self._whole_at >= whole_interval_s
+            or now - self._full_scan_at >= full_scan_interval_s
         ):
             self.session = session
-            self._whole_at = self._outside_at = now
+            self._full_scan_at = self._joining_scan_at = now
             self.outside.clear()
             self._watch_all(targets)
             return targets
         keys = dict(self.news)
-        if len(self.outside) <= MANY_OUTSIDE or now - self._outside_at >= OUTSIDE_INTERVAL_S:
-            self._outside_at = now
+        if len(self.outside) <= MANY_JOINING or now - self._joining_scan_at >= JOINING_SCAN_INTERVAL_S:
+            self._joining_scan_at = now
             keys |= self.outside
         for topic, entries in request.topics:
             for entry in entries:
@@ -133,7 +133,7 @@ class ReplicaFeed:
         # A partition may still send notifications after the follower has removed it from the session.
         return [targets[key] for key in keys if key in targets]
 
-    def counted(self, key: TargetKey, *, may_join: bool) -> None:
+    def set_joining(self, key: TargetKey, *, may_join: bool) -> None:
         """Record whether the next fetch must scan this partition even if it is unchanged."""
         if may_join:
             self.outside[key] = None
@@ -170,16 +170,16 @@ class ReplicaFeed:
         self.outside.clear()
 
 
-NEWS_MS = 50
+HIGH_WATERMARK_DELAY_MS = 50
 """Longest delay before a follower receives a high watermark that advanced without new records."""
-WHOLE_INTERVAL_S = 0.25
+FULL_SCAN_INTERVAL_S = 0.25
 """Shortest interval between full scans."""
-LOOK_PAUSE_S = 0.002
+SCAN_INTERVAL_PER_PARTITION_S = 0.002
 """Interval between full scans per partition, which keeps the scans at about 1% of the leader's time."""
-WHOLE_INTERVAL_MAX_S = 7.5
-MANY_OUTSIDE = 100
-OUTSIDE_INTERVAL_S = 0.5
-"""Interval between scans of more than `MANY_OUTSIDE` partitions whose ISR a follower may join.
+FULL_SCAN_INTERVAL_MAX_S = 7.5
+MANY_JOINING = 100
+JOINING_SCAN_INTERVAL_S = 0.5
+"""Interval between scans of more than `MANY_JOINING` partitions whose ISR a follower may join.
 
 A restarted broker rejoins thousands of ISRs while it fetches continuously. This is well below `leadership.JOIN_WITHIN_S`.
 """
@@ -223,33 +223,33 @@ class ReplicaFetchOperation(Pending):
         self.targets = targets
         self.is_ready = False
         self.short = False
-        """Whether the wait has already been shortened to `NEWS_MS`."""
+        """Whether the wait has already been shortened to `HIGH_WATERMARK_DELAY_MS`."""
         self.timer: asyncio.TimerHandle | None = None
 
-    def answer_soon(self) -> None:
+    def respond_soon(self) -> None:
         """Schedule the response for the next loop iteration."""
         if not self.is_ready:
             self.is_ready = True
             self._handler.ready(self)
 
-    def answer_within_news_ms(self) -> None:
-        """Schedule the response within `NEWS_MS`."""
+    def shorten_wait(self) -> None:
+        """Schedule the response within `HIGH_WATERMARK_DELAY_MS`."""
         if not self.short:
             self.short = True
             self._handler.hurry(self)
 
 
-class _Reading:
+class _ReadResult:
     """The partial result of one fetch."""
 
-    __slots__ = ("byte_count", "held_back", "left", "must_answer", "topics")
+    __slots__ = ("byte_count", "held_back", "left", "must_respond", "topics")
 
     def __init__(self, left: int) -> None:
         self.left = left
         """Record bytes that still fit in the response."""
         self.byte_count = 0
         self.topics: dict[TopicKey, list[Row]] = {}
-        self.must_answer = False
+        self.must_respond = False
         """Whether an error or a diverging log requires an immediate response."""
         self.held_back: dict[tuple[TopicKey, int], float] = {}
         """The remaining delay in seconds of each throttled partition."""
@@ -273,9 +273,9 @@ class ReplicaFetchHandler:
         max_bytes: int,
         may_join: Callable[[Iterable[TargetKey]], None],
         limit: CopyLimit | None = None,
-        whole_interval_max_s: float = WHOLE_INTERVAL_MAX_S,
+        full_scan_interval_max_s: float = FULL_SCAN_INTERVAL_MAX_S,
     ) -> None:
-        """`whole_interval_max_s` caps the time between full scans, so that an idle follower does not appear to lag."""
+        """`full_scan_interval_max_s` caps the time between full scans, so that an idle follower does not appear to lag."""
         self._replicas = replicas
         self._view = view
         self._sessions = sessions
@@ -284,8 +284,8 @@ class ReplicaFetchHandler:
         self._max_bytes = max_bytes
         self._may_join = may_join
         self._limit = limit
-        self._whole_interval_s = min(WHOLE_INTERVAL_S, whole_interval_max_s)
-        self._whole_interval_max_s = whole_interval_max_s
+        self._full_scan_interval_s = min(FULL_SCAN_INTERVAL_S, full_scan_interval_max_s)
+        self._full_scan_interval_max_s = full_scan_interval_max_s
         self._feeds: dict[Connection, ReplicaFeed] = {}
         self._ready: list[ReplicaFetchOperation] = []
 
@@ -302,11 +302,13 @@ class ReplicaFetchHandler:
         feed = self._feeds.get(connection)
         if feed is None:
             feed = self._feeds[connection] = ReplicaFeed(self._replicas)
-        whole_interval_s = max(self._whole_interval_s, len(targets) * LOOK_PAUSE_S)
-        due = feed.due(request, session, targets, now, min(whole_interval_s, self._whole_interval_max_s))
+        full_scan_interval_s = max(self._full_scan_interval_s, len(targets) * SCAN_INTERVAL_PER_PARTITION_S)
+        due = feed.due(
+            request, session, targets, now, min(full_scan_interval_s, self._full_scan_interval_max_s)
+        )
         reading = self._read(feed, request, session, due, arrived=True)
         topics, held_back = reading.topics, reading.held_back
-        if reading.byte_count or reading.must_answer or request.max_wait_ms <= 0 or not targets:
+        if reading.byte_count or reading.must_respond or request.max_wait_ms <= 0 or not targets:
             return encode_rows(self._view, connection, version, correlation_id, session, topics)
         for topic, rows in topics.items():
             for row in rows:
@@ -315,9 +317,11 @@ class ReplicaFetchHandler:
         operation.short = bool(topics) or self._lacks_targets(operation)
         feed.parked = operation
         feed.held_back = held_back
-        wait_ms = min(request.max_wait_ms, NEWS_MS) if operation.short else request.max_wait_ms
+        wait_ms = (
+            min(request.max_wait_ms, HIGH_WATERMARK_DELAY_MS) if operation.short else request.max_wait_ms
+        )
         wait_s = min(wait_ms / 1000, *held_back.values()) if held_back else wait_ms / 1000
-        operation.timer = self._loop.call_later(wait_s, self._answer, operation)
+        operation.timer = self._loop.call_later(wait_s, self._respond, operation)
         return operation
 
     def roles_changed(self) -> None:
@@ -327,7 +331,7 @@ class ReplicaFetchHandler:
         """
         for feed in self._feeds.values():
             if feed.parked is not None and self._lacks_targets(feed.parked):
-                feed.parked.answer_within_news_ms()
+                feed.parked.shorten_wait()
 
     def _lacks_targets(self, operation: ReplicaFetchOperation) -> bool:
         """Return whether the fetch lacks partitions that the follower should replicate from this broker."""
@@ -336,23 +340,23 @@ class ReplicaFetchHandler:
     def ready(self, operation: ReplicaFetchOperation) -> None:
         """Schedule the response for the next loop iteration, when the whole produce burst has been written."""
         if not self._ready:
-            self._loop.call_soon(self._answer_ready)
+            self._loop.call_soon(self._respond_to_ready)
         self._ready.append(operation)
 
     def hurry(self, operation: ReplicaFetchOperation) -> None:
-        """Shorten the fetch's remaining wait to at most `NEWS_MS`."""
+        """Shorten the fetch's remaining wait to at most `HIGH_WATERMARK_DELAY_MS`."""
         assert operation.timer is not None
-        at = self._loop.time() + NEWS_MS / 1000
+        at = self._loop.time() + HIGH_WATERMARK_DELAY_MS / 1000
         if operation.timer.when() > at:
             operation.timer.cancel()
-            operation.timer = self._loop.call_at(at, self._answer, operation)
+            operation.timer = self._loop.call_at(at, self._respond, operation)
 
-    def _answer_ready(self) -> None:
+    def _respond_to_ready(self) -> None:
         ready, self._ready = self._ready, []
         for operation in ready:
-            self._answer(operation)
+            self._respond(operation)
 
-    def _answer(self, operation: ReplicaFetchOperation) -> None:
+    def _respond(self, operation: ReplicaFetchOperation) -> None:
         feed = operation.feed
         if feed.parked is not operation:
             return
@@ -393,12 +397,12 @@ class ReplicaFetchHandler:
         targets: Collection[FetchTarget],
         *,
         arrived: bool,
-    ) -> _Reading:
+    ) -> _ReadResult:
         """Read each target, and keep those with unsent records in the feed.
 
         `arrived` is True only for the first read of a fetch, so that the follower's progress is recorded once.
         """
-        reading = _Reading(min(request.max_bytes, self._max_bytes))
+        reading = _ReadResult(min(request.max_bytes, self._max_bytes))
         incremental = session is not None and request.session_epoch > 0
         now = self._clock.monotonic()
         news = feed.news
@@ -410,21 +414,21 @@ class ReplicaFetchHandler:
             try:
                 if partition is None:
                     raise self._replicas.why_absent(target.key, target.index)
-                diverging = self._compare(partition, target, request.replica_id)
+                diverging = self._check_divergence(partition, target, request.replica_id)
                 if diverging is not None:
-                    reading.must_answer = True
-                    reading.add(target, _parted(partition, target, diverging))
+                    reading.must_respond = True
+                    reading.add(target, _diverging_row(partition, target, diverging))
                     continue
                 if arrived:
-                    may_join = _count(partition, request, target, now)
-                    feed.counted(key, may_join=may_join)
+                    may_join = _record_progress(partition, request, target, now)
+                    feed.set_joining(key, may_join=may_join)
                     if may_join:
                         joining.append(key)
                 found = self._records(reading, partition, target, request.replica_id, now)
             except KafkaError as error:
-                reading.must_answer = True
+                reading.must_respond = True
                 reading.add(target, error_row(self._replicas, target, error, partition))
-                target.told_high_watermark = -1
+                target.sent_high_watermark = -1
                 continue
             row = _row(partition, target, found, self._clock, incremental=incremental)
             if row is not None:
@@ -437,7 +441,7 @@ class ReplicaFetchHandler:
         return reading
 
     def _records(
-        self, reading: _Reading, partition: Partition, target: FetchTarget, replica_id: int, now: float
+        self, reading: _ReadResult, partition: Partition, target: FetchTarget, replica_id: int, now: float
     ) -> FileSlice | None:
         """Return the records that the follower lacks, within the size limits and the throttle. Raises KafkaError."""
         if target.fetch_offset == partition.log.end_offset:
@@ -471,7 +475,9 @@ class ReplicaFetchHandler:
         return limit.wait_s(partition, replica_id, now)
 
     @staticmethod
-    def _compare(partition: Partition, target: FetchTarget, replica_id: int) -> tuple[int, int] | None:
+    def _check_divergence(
+        partition: Partition, target: FetchTarget, replica_id: int
+    ) -> tuple[int, int] | None:
         """Return the epoch and end offset at which the follower's log diverges from the leader's, or None.
 
         Raises KafkaError if this broker is not the leader, the leader epoch is wrong or missing, or the offset is not in
@@ -497,7 +503,7 @@ class ReplicaFetchHandler:
         return None
 
 
-def _count(partition: Partition, request: FetchRequest, target: FetchTarget, now: float) -> bool:
+def _record_progress(partition: Partition, request: FetchRequest, target: FetchTarget, now: float) -> bool:
     """Record the follower's progress, and return whether it may be ready to join the ISR. Raises KafkaError."""
     may_change_isr = partition.follower_fetched(
         request.replica_id, request.replica_epoch, target.fetch_offset, target.log_start_offset, now
@@ -514,7 +520,7 @@ def _row(
     high_watermark, start_offset = partition.high_watermark, partition.log_start_offset
     tier = _tier_news(partition, target, clock)
     offsets = partition.log.compaction.offsets
-    sends_offsets = offsets is not target.told_compaction or (
+    sends_offsets = offsets is not target.sent_compaction or (
         found is not None and target.fetch_offset < offsets.compacted_below
     )
     row = (
@@ -529,8 +535,8 @@ def _row(
     )
     if tier is not None or sends_offsets:
         return (*row, None, None, None, tier, offsets if sends_offsets else None)
-    told = (target.told_high_watermark, target.told_start_offset)
-    return row if found is not None or not incremental or told != (high_watermark, start_offset) else None
+    sent = (target.sent_high_watermark, target.sent_start_offset)
+    return row if found is not None or not incremental or sent != (high_watermark, start_offset) else None
 
 
 def _tier_news(partition: Partition, target: FetchTarget, clock: Clock) -> TierNews | None:
@@ -539,12 +545,12 @@ def _tier_news(partition: Partition, target: FetchTarget, clock: Clock) -> TierN
     if tier is None:
         return None
     times = partition.log.append_times
-    if tier.tiered_through == target.told_tiered_through and times.newest_offset == target.told_age_offset:
+    if tier.tiered_through == target.sent_tiered_through and times.newest_offset == target.sent_age_offset:
         return None
     return tier.news._replace(ages=times.ages(clock.now_ms()))
 
 
-def _parted(partition: Partition, target: FetchTarget, diverging: tuple[int, int]) -> Row:
+def _diverging_row(partition: Partition, target: FetchTarget, diverging: tuple[int, int]) -> Row:
     """Return the row that tells a follower where its log diverges from the leader's."""
     high_watermark, start_offset = partition.high_watermark, partition.log_start_offset
     return (

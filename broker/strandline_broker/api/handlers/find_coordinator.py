@@ -24,10 +24,10 @@ from strandline_broker.wire.apis import ApiKey
 KEY = ApiKey.FIND_COORDINATOR
 
 _GROUP, _TRANSACTION, _SHARE = 0, 1, 2
-_RIGHTS = {_GROUP: DESCRIBE_GROUP, _TRANSACTION: DESCRIBE_TRANSACTIONAL_ID, _SHARE: CLUSTER_ACTION}
+_PERMISSIONS = {_GROUP: DESCRIBE_GROUP, _TRANSACTION: DESCRIBE_TRANSACTIONAL_ID, _SHARE: CLUSTER_ACTION}
 _FIRST_WITH_KEYS = 4
 _FIRST_WITH_SHARE = 6
-_NOBODY = BrokerAddress(-1, "", -1, None)
+_NO_BROKER = BrokerAddress(-1, "", -1, None)
 
 
 def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
@@ -40,7 +40,7 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
 
 
 def _entry(broker: BrokerApi, request: Request, key: str) -> dict[str, Any]:
-    error, message, found = ErrorCode.NONE, "", _NOBODY
+    error, message, found = ErrorCode.NONE, "", _NO_BROKER
     try:
         found = _find(broker, request, key)
     except KafkaError as refusal:
@@ -61,8 +61,8 @@ def _find(broker: BrokerApi, request: Request, key: str) -> BrokerAddress:
     ):
         # The client does not use the group and cannot avoid this request, so the denial is not logged or counted.
         raise KafkaError(ErrorCode.GROUP_AUTHORIZATION_FAILED)
-    if key_type in _RIGHTS:
-        broker.access.check(request.connection, _RIGHTS[key_type], key)
+    if key_type in _PERMISSIONS:
+        broker.access.check(request.connection, _PERMISSIONS[key_type], key)
     if key_type == _SHARE and request.version >= _FIRST_WITH_SHARE:
         raise KafkaError(ErrorCode.INVALID_REQUEST, "share groups are not supported yet")
     if key_type not in (_GROUP, _TRANSACTION):

@@ -25,7 +25,7 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
     """Keep a member's session alive, and notify the member of a rebalance."""
     body = request.body
     ticket = PendingGroupRequest(request, _refusal)
-    refused = broker.access.refusal(request.connection, READ_GROUP, body.group_id)
+    refused = broker.access.denial(request.connection, READ_GROUP, body.group_id)
     if refused is not None or not body.group_id:
         ticket.refuse(refused.code if refused is not None else ErrorCode.INVALID_GROUP_ID)
         return ticket

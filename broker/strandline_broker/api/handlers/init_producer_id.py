@@ -13,7 +13,7 @@ from typing import Any
 
 from strandline_broker.api.authorization import IDEMPOTENT_WRITE, WRITE_TOPIC, WRITE_TRANSACTIONAL_ID
 from strandline_broker.api.context import BrokerApi, Request
-from strandline_broker.api.transactions import known_code
+from strandline_broker.api.transactions import error_for_version
 from strandline_broker.coordinator.tickets import AwaitedTicket
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.machine import ProducerEpoch
@@ -29,7 +29,7 @@ _FIRST_WITH_FENCED = 4
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     """Allocate a producer id. A known transactional id keeps its producer id and gets the next epoch."""
     try:
-        _check_rights(broker, request)
+        _authorize(broker, request)
         expected = _expected(request.body)
         if request.body.transactional_id is not None:
             return await _initialise(broker, request, expected)
@@ -39,15 +39,15 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     return {"error_code": ErrorCode.NONE, "producer_id": producer_id, "producer_epoch": 0}
 
 
-def _check_rights(broker: BrokerApi, request: Request) -> None:
+def _authorize(broker: BrokerApi, request: Request) -> None:
     """Authorize the request. As in Kafka, Write on any topic implies IdempotentWrite (KIP-679)."""
     access, connection = broker.access, request.connection
     transactional_id = request.body.transactional_id
     if transactional_id is not None:
         access.check(connection, WRITE_TRANSACTIONAL_ID, transactional_id)
         return
-    rights = access.rights(connection)
-    if rights is not None and not rights.may_some(WRITE_TOPIC):
+    permissions = access.permissions(connection)
+    if permissions is not None and not permissions.may_any(WRITE_TOPIC):
         access.check(connection, IDEMPOTENT_WRITE)
 
 
@@ -72,4 +72,7 @@ async def _initialise(
         transactional_id, ticket, lambda shard, now_ms: shard.init_producer_id(ticket, init, new_id, now_ms)
     )
     answer = await ticket
-    return {**answer, "error_code": known_code(answer["error_code"], request.version, _FIRST_WITH_FENCED)}
+    return {
+        **answer,
+        "error_code": error_for_version(answer["error_code"], request.version, _FIRST_WITH_FENCED),
+    }

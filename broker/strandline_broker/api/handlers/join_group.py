@@ -31,7 +31,7 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
         return requests.for_join_version(requests.join_error(body.member_id, code), request.version)
 
     ticket = PendingGroupRequest(request, refusal)
-    refused = broker.access.refusal(request.connection, READ_GROUP, body.group_id)
+    refused = broker.access.denial(request.connection, READ_GROUP, body.group_id)
     if refused is not None or not body.group_id:
         ticket.refuse(refused.code if refused is not None else ErrorCode.INVALID_GROUP_ID)
         return ticket

@@ -33,7 +33,7 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
             for member in body.members
         )
     leave = LeaveRequest(body.group_id, members, request.version)
-    refused = broker.access.refusal(request.connection, READ_GROUP, leave.group_id)
+    refused = broker.access.denial(request.connection, READ_GROUP, leave.group_id)
     if refused is not None:
         ticket.refuse(refused.code)
     elif not leave.group_id:

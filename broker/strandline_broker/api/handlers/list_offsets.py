@@ -54,7 +54,7 @@ _READ_COMMITTED = 1
 _NOT_FOUND: OffsetAt = (-1, -1, -1)
 
 # How often a request names each partition.
-_Asked = Counter[tuple[str, int]]
+_Occurrences = Counter[tuple[str, int]]
 
 
 def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable[Mapping[str, Any]]:
@@ -63,22 +63,24 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable
     if request.connection.listener.internal and any(
         part.timestamp <= COUNT_FROM for topic in topics for part in topic.partitions
     ):
-        return _count_and_answer(broker, request)
-    asked = Counter((topic.name, part.partition_index) for topic in topics for part in topic.partitions)
+        return _count_records(broker, request)
+    occurrences = Counter((topic.name, part.partition_index) for topic in topics for part in topic.partitions)
     if any(_reads_records(part.timestamp) for topic in topics for part in topic.partitions):
-        return _read_and_answer(broker, request, asked)
+        return _look_up_in_records(broker, request, occurrences)
     return {
         "topics": [
             {
                 "name": topic.name,
-                "partitions": [_row(broker, request, topic.name, part, asked) for part in topic.partitions],
+                "partitions": [
+                    _row(broker, request, topic.name, part, occurrences) for part in topic.partitions
+                ],
             }
             for topic in topics
         ]
     }
 
 
-async def _count_and_answer(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
+async def _count_records(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     """Count records for a group coordinator, which may name a partition once for each committed offset."""
     max_batches = batch_limit(sum(len(topic.partitions) for topic in request.body.topics))
     topics = []
@@ -92,7 +94,7 @@ async def _count_and_answer(broker: BrokerApi, request: Request) -> Mapping[str,
                 found = (records, end, partition.leader_epoch)
             except KafkaError as failure:
                 error = failure.code
-            rows.append(_answer(request, part, found, error))
+            rows.append(_result_row(request, part, found, error))
             await asyncio.sleep(0)
         topics.append({"name": topic.name, "partitions": rows})
     return {"topics": topics}
@@ -102,7 +104,9 @@ def _reads_records(timestamp: int) -> bool:
     return timestamp >= 0 or timestamp == MAX_TIMESTAMP
 
 
-async def _read_and_answer(broker: BrokerApi, request: Request, asked: _Asked) -> Mapping[str, Any]:
+async def _look_up_in_records(
+    broker: BrokerApi, request: Request, occurrences: _Occurrences
+) -> Mapping[str, Any]:
     """Look up offsets that require reading records, yielding to the event loop between partitions.
 
     A lookup can take a millisecond, and a request can have thousands. Lookups in the bucket run concurrently.
@@ -115,7 +119,7 @@ async def _read_and_answer(broker: BrokerApi, request: Request, asked: _Asked) -
         for topic in request.body.topics:
             tasks = []
             for part in topic.partitions:
-                row = _row_read(broker, request, topic.name, part, asked, in_bucket, timeout_s)
+                row = _row_read(broker, request, topic.name, part, occurrences, in_bucket, timeout_s)
                 tasks.append(group.create_task(row))
                 await asyncio.sleep(0)
             answer.append((topic.name, tasks))
@@ -129,15 +133,15 @@ async def _row_read(
     request: Request,
     topic: str,
     part: Any,
-    asked: _Asked,
+    occurrences: _Occurrences,
     in_bucket: asyncio.Semaphore,
     timeout_s: float,
 ) -> dict[str, Any]:
     if not _reads_records(part.timestamp):
-        return _row(broker, request, topic, part, asked)
+        return _row(broker, request, topic, part, occurrences)
     found, error = _NOT_FOUND, ErrorCode.NONE
     try:
-        partition = _partition(broker, request, topic, part, asked)
+        partition = _partition(broker, request, topic, part, occurrences)
         end = _visible_end(partition, request)
         async with asyncio.timeout(timeout_s), in_bucket:
             at = (
@@ -154,30 +158,34 @@ async def _row_read(
         error = refusal.code
     except TimeoutError:
         error = ErrorCode.REQUEST_TIMED_OUT
-    return _answer(request, part, found, error)
+    return _result_row(request, part, found, error)
 
 
-def _row(broker: BrokerApi, request: Request, topic: str, part: Any, asked: _Asked) -> dict[str, Any]:
+def _row(
+    broker: BrokerApi, request: Request, topic: str, part: Any, occurrences: _Occurrences
+) -> dict[str, Any]:
     found, error = _NOT_FOUND, ErrorCode.NONE
     try:
-        partition = _partition(broker, request, topic, part, asked)
+        partition = _partition(broker, request, topic, part, occurrences)
         found = _look_up(partition, part.timestamp, _visible_end(partition, request))
     except KafkaError as refusal:
         error = refusal.code
-    return _answer(request, part, found, error)
+    return _result_row(request, part, found, error)
 
 
-def _partition(broker: BrokerApi, request: Request, topic: str, part: Any, asked: _Asked) -> PartitionHandle:
+def _partition(
+    broker: BrokerApi, request: Request, topic: str, part: Any, occurrences: _Occurrences
+) -> PartitionHandle:
     """Authorize and validate one partition of the request, and return its handle. Raises KafkaError."""
     broker.access.check(request.connection, DESCRIBE_TOPIC, topic)
-    if asked[topic, part.partition_index] > 1:
+    if occurrences[topic, part.partition_index] > 1:
         raise KafkaError(ErrorCode.INVALID_REQUEST, "the request names a partition twice")
     if part.timestamp < 0 and _MIN_VERSION.get(part.timestamp, 1 << 15) > request.version:
         raise KafkaError(ErrorCode.UNSUPPORTED_VERSION, f"timestamp {part.timestamp} in v{request.version}")
     return broker.partition(topic, part.partition_index, getattr(part, "current_leader_epoch", -1))
 
 
-def _answer(request: Request, part: Any, found: OffsetAt, error: ErrorCode) -> dict[str, Any]:
+def _result_row(request: Request, part: Any, found: OffsetAt, error: ErrorCode) -> dict[str, Any]:
     if error is ErrorCode.OFFSET_NOT_AVAILABLE and request.version < 5:
         error = ErrorCode.LEADER_NOT_AVAILABLE
     return {

@@ -20,7 +20,7 @@ KEY = ApiKey.LIST_PARTITION_REASSIGNMENTS
 
 def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     """List the ongoing reassignments of the named partitions, or of all partitions."""
-    refusal = broker.access.refusal(request.connection, DESCRIBE_CLUSTER)
+    refusal = broker.access.denial(request.connection, DESCRIBE_CLUSTER)
     if refusal is not None:
         return {"error_code": refusal.code, "error_message": refusal.message, "topics": []}
     wanted = request.body.topics

@@ -29,7 +29,7 @@ from uuid import UUID
 
 from strandline_broker.api.authorization import CREATE_ON_CLUSTER, CREATE_TOPIC, DESCRIBE_TOPIC, NOT_REQUESTED
 from strandline_broker.api.brokers import controller_id, is_live, live_brokers, offline_replicas
-from strandline_broker.api.changes import create_topic, refusal_of
+from strandline_broker.api.changes import create_topic, rejection_of
 from strandline_broker.api.context import BrokerApi
 from strandline_broker.api.topics import (
     NewTopic,
@@ -38,7 +38,7 @@ from strandline_broker.api.topics import (
     is_internal,
     is_valid,
     plan_topic,
-    room_of,
+    remaining_capacity,
 )
 from strandline_broker.cluster.cluster_settings import (
     AUTO_CREATE_TOPICS,
@@ -76,10 +76,10 @@ def describe_topic(
     version: int,
     listener: str,
     own_id: int = -1,
-    silent: frozenset[int] = frozenset(),
+    stale: frozenset[int] = frozenset(),
     authorized_operations: int,
 ) -> MetadataTopic:
-    """Return a topic with its partitions, leaders and replicas. See `offline_replicas` for `silent`."""
+    """Return a topic with its partitions, leaders and replicas. See `offline_replicas` for `stale`."""
     live = {broker_id for broker_id, lease in view.leases.items() if is_live(lease) or broker_id == own_id}
     reachable = {broker_id for broker_id in live if listener in view.leases[broker_id].listeners}
     return MetadataTopic(
@@ -87,7 +87,7 @@ def describe_topic(
         topic.topic_name,
         topic.topic_id.bytes,
         is_internal(topic.topic_name),
-        [_partition(index, state, live, reachable, silent, version) for index, state in topic.partitions()],
+        [_partition(index, state, live, reachable, stale, version) for index, state in topic.partitions()],
         authorized_operations,
     )
 
@@ -97,12 +97,12 @@ def _partition(
     state: PartitionState,
     live: set[int],
     reachable: set[int],
-    silent: frozenset[int],
+    stale: frozenset[int],
     version: int,
 ) -> MetadataPartition:
     replicas: Sequence[int] = state.replicas
     isr: Sequence[int] = state.isr_ids
-    offline = offline_replicas(state, reachable, silent)
+    offline = offline_replicas(state, reachable, stale)
     error = ErrorCode.NONE
     leader = state.leader
     if leader not in reachable:
@@ -122,9 +122,9 @@ def _partition(
 logger = logging.getLogger(__name__)
 _MAX_IN_FLIGHT = 100
 _TIMEOUT_S = 30.0
-_MAX_REFUSED = 1_000
+_MAX_REJECTED = 1_000
 # Time for which a rejection is cached. The next request after that checks the Topic again.
-_REFUSED_S = 5.0
+_REJECTION_TTL_S = 5.0
 
 
 def is_enabled(broker: BrokerApi) -> bool:
@@ -143,78 +143,78 @@ class AutoCreation:
 
     def __init__(self, broker: BrokerApi) -> None:
         self._broker = broker
-        self._under_way: dict[str, tuple[asyncio.Task[None], NewTopic]] = {}
+        self._in_flight: dict[str, tuple[asyncio.Task[None], NewTopic]] = {}
         # Expiry of each cached rejection in loop time, oldest first.
-        self._refused: dict[str, float] = {}
+        self._rejected_until: dict[str, float] = {}
         self._room: tuple[int, PartitionCapacity] | None = None
 
     def start(self, name: str) -> ErrorCode:
         """Start creating a topic if possible, and return the error code that Metadata reports for it now."""
         meanwhile = ErrorCode.LEADER_NOT_AVAILABLE  # the client retries
-        if name in self._refused:
+        if name in self._rejected_until:
             meanwhile = ErrorCode.INVALID_TOPIC_EXCEPTION
-            if asyncio.get_running_loop().time() < self._refused[name]:
+            if asyncio.get_running_loop().time() < self._rejected_until[name]:
                 return meanwhile
-        if name in self._under_way or len(self._under_way) >= _MAX_IN_FLIGHT:
+        if name in self._in_flight or len(self._in_flight) >= _MAX_IN_FLIGHT:
             return meanwhile
         try:
             plan = plan_topic(self._broker.view, self._broker.config, name)
-            check_room(self._newest_room(), plan.partitions, plan.replicas)
-        except KafkaError as refusal:
-            if refusal.code in (ErrorCode.INVALID_TOPIC_EXCEPTION, ErrorCode.INVALID_REPLICATION_FACTOR):
-                return refusal.code
+            check_room(self._remaining_capacity(), plan.partitions, plan.replicas)
+        except KafkaError as rejection:
+            if rejection.code in (ErrorCode.INVALID_TOPIC_EXCEPTION, ErrorCode.INVALID_REPLICATION_FACTOR):
+                return rejection.code
             return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
         task = asyncio.get_running_loop().create_task(self._create(plan), name=f"auto-create {name}")
-        self._under_way[name] = task, plan
-        task.add_done_callback(lambda _: self._under_way.pop(name, None))
+        self._in_flight[name] = task, plan
+        task.add_done_callback(lambda _: self._in_flight.pop(name, None))
         return meanwhile
 
-    def _newest_room(self) -> PartitionCapacity:
+    def _remaining_capacity(self) -> PartitionCapacity:
         """Return the remaining partition capacity, after the topics that are being created."""
         view = self._broker.view
         if self._room is None or self._room[0] != view.version:
-            room = room_of(view)
-            for _, plan in self._under_way.values():
+            room = remaining_capacity(view)
+            for _, plan in self._in_flight.values():
                 if view.topic_by_name(plan.name) is None:
                     room.count(plan.partitions, plan.replicas)
             self._room = view.version, room
         return self._room[1]
 
     async def _create(self, plan: NewTopic) -> None:
-        known = plan.name in self._refused
-        refusal = (await self._refusal_of_existing(plan.name) if known else None) or await self._try(plan)
-        self._refused.pop(plan.name, None)
-        if refusal is None:
+        known = plan.name in self._rejected_until
+        rejection = (await self._existing_rejection(plan.name) if known else None) or await self._try(plan)
+        self._rejected_until.pop(plan.name, None)
+        if rejection is None:
             return
         if not known:
-            logger.warning("topic %s cannot be served: %s", plan.name, refusal)
-        if refusal.code is not ErrorCode.REQUEST_TIMED_OUT:
-            while len(self._refused) >= _MAX_REFUSED:
-                del self._refused[next(iter(self._refused))]
-            self._refused[plan.name] = asyncio.get_running_loop().time() + _REFUSED_S
+            logger.warning("topic %s cannot be served: %s", plan.name, rejection)
+        if rejection.code is not ErrorCode.REQUEST_TIMED_OUT:
+            while len(self._rejected_until) >= _MAX_REJECTED:
+                del self._rejected_until[next(iter(self._rejected_until))]
+            self._rejected_until[plan.name] = asyncio.get_running_loop().time() + _REJECTION_TTL_S
 
     async def _try(self, plan: NewTopic) -> KafkaError | None:
         """Create a topic, and return the error if that fails."""
         try:
             await create_topic(self._broker, plan, asyncio.get_running_loop().time() + _TIMEOUT_S)
-        except KafkaError as refusal:
-            if refusal.code is ErrorCode.TOPIC_ALREADY_EXISTS:
-                return await self._refusal_of_existing(plan.name)
-            return refusal
+        except KafkaError as rejection:
+            if rejection.code is ErrorCode.TOPIC_ALREADY_EXISTS:
+                return await self._existing_rejection(plan.name)
+            return rejection
         logger.info("auto-created topic %s with %d partition(s)", plan.name, plan.partitions)
         return None
 
-    async def _refusal_of_existing(self, name: str) -> KafkaError | None:
+    async def _existing_rejection(self, name: str) -> KafkaError | None:
         """Return the operator's rejection of an existing Topic object, or None."""
         try:
             topic = await find_topic(self._broker.store, self._broker.view.cluster_name, name)
         except StoreError:
             return None
-        return refusal_of(topic) if topic is not None else None
+        return rejection_of(topic) if topic is not None else None
 
     def close(self) -> None:
         """Stop waiting for new topics. Topic objects that were already written remain."""
-        for task, _ in self._under_way.values():
+        for task, _ in self._in_flight.values():
             task.cancel()
 
 
@@ -229,12 +229,12 @@ _MAX_CREATIONS = 100
 class _Cache:
     """Encoded bytes for one combination of version, listener and flags."""
 
-    __slots__ = ("brokers", "controller_id", "everything", "silent", "topics")
+    __slots__ = ("brokers", "controller_id", "everything", "stale", "topics")
 
-    def __init__(self, brokers: list[MetadataBroker], controller: int, silent: frozenset[int]) -> None:
+    def __init__(self, brokers: list[MetadataBroker], controller: int, stale: frozenset[int]) -> None:
         self.brokers = brokers
         self.controller_id = controller
-        self.silent = silent
+        self.stale = stale
         # By topic name, then by the authorized operations field.
         self.topics: dict[str, dict[int, bytes]] = {}
         # The complete "all topics" response for unrestricted clients.
@@ -255,38 +255,40 @@ class MetadataHandler:
         self._auto_creation = AutoCreation(broker)
         self._caches: dict[tuple[int, str, bool, bool], _Cache] = {}
         self._view_version = -1
-        self._silent: frozenset[int] = frozenset()
+        self._stale: frozenset[int] = frozenset()
 
     def handle(self, connection: Connection, header: RequestHeader, frame: memoryview) -> bytes:
         """Handle one request. Raises DecodeError."""
         request = decode_metadata(frame, header.body_offset, header.api_version)
-        answer = _Answer(self._broker, header.api_version, connection, request)
-        cache = self._cache(answer)
+        builder = _ResponseBuilder(self._broker, header.api_version, connection, request)
+        cache = self._cache(builder)
         if request.topics is None:
             names = self._broker.view.topics
-            if answer.rights is not None:
-                topics = [answer.topic(cache, name) for name in sorted(names) if answer.shows(name)]
-                return with_correlation_id(answer.encode(cache, topics), header.correlation_id)
+            if builder.permissions is not None:
+                topics = [builder.topic(cache, name) for name in sorted(names) if builder.shows(name)]
+                return with_correlation_id(builder.encode(cache, topics), header.correlation_id)
             if cache.everything is None:
-                cache.everything = answer.encode(cache, [answer.topic(cache, name) for name in sorted(names)])
+                cache.everything = builder.encode(
+                    cache, [builder.topic(cache, name) for name in sorted(names)]
+                )
             return with_correlation_id(cache.everything, header.correlation_id)
-        topics = answer.asked_for(cache, request.topics, self._auto_creation)
-        return with_correlation_id(answer.encode(cache, topics), header.correlation_id)
+        topics = builder.requested_topics(cache, request.topics, self._auto_creation)
+        return with_correlation_id(builder.encode(cache, topics), header.correlation_id)
 
-    def _cache(self, answer: _Answer) -> _Cache:
+    def _cache(self, builder: _ResponseBuilder) -> _Cache:
         view = self._broker.view
-        silent = view.stale_brokers()
-        if silent != self._silent or len(self._caches) >= _MAX_CACHES:
+        stale = view.stale_brokers()
+        if stale != self._stale or len(self._caches) >= _MAX_CACHES:
             self._caches.clear()
         elif view.version != self._view_version:
             self._forget(view.changed_since(self._view_version))
-        self._view_version, self._silent = view.version, silent
-        cache = self._caches.get(answer.key)
+        self._view_version, self._stale = view.version, stale
+        cache = self._caches.get(builder.key)
         if cache is None:
             own_id = self._broker.config.broker_id
-            brokers = [MetadataBroker(*address) for address in live_brokers(view, answer.listener, own_id)]
-            controller = controller_id(view, answer.listener, own_id)
-            cache = self._caches[answer.key] = _Cache(brokers, controller, silent)
+            brokers = [MetadataBroker(*address) for address in live_brokers(view, builder.listener, own_id)]
+            controller = controller_id(view, builder.listener, own_id)
+            cache = self._caches[builder.key] = _Cache(brokers, controller, stale)
         return cache
 
     def _forget(self, changes: Sequence[Changed] | None) -> None:
@@ -303,7 +305,7 @@ class MetadataHandler:
         self._auto_creation.close()
 
 
-class _Answer:
+class _ResponseBuilder:
     """Builds the response to one request."""
 
     __slots__ = (
@@ -312,8 +314,8 @@ class _Answer:
         "connection",
         "key",
         "listener",
+        "permissions",
         "request",
-        "rights",
         "version",
     )
 
@@ -326,7 +328,7 @@ class _Answer:
         self.version = version
         self.listener = connection.listener.name
         self.request = request
-        self.rights = broker.access.rights(connection)
+        self.permissions = broker.access.permissions(connection)
         self.key = (
             version,
             self.listener,
@@ -351,7 +353,7 @@ class _Answer:
 
     def shows(self, name: str) -> bool:
         """Return whether the client may describe a topic."""
-        return self.rights is None or self.rights.may(DESCRIBE_TOPIC, name)
+        return self.permissions is None or self.permissions.may(DESCRIBE_TOPIC, name)
 
     def topic(self, cache: _Cache, name: str) -> bytes:
         """Return the bytes of a topic that exists."""
@@ -366,38 +368,38 @@ class _Answer:
                 version=self.version,
                 listener=self.listener,
                 own_id=self.broker.config.broker_id,
-                silent=cache.silent,
+                stale=cache.stale,
                 authorized_operations=allowed,
             )
             encoded = known[allowed] = encode_topic(self.version, described)
         return encoded
 
-    def asked_for(
-        self, cache: _Cache, wishes: list[tuple[bytes, str | None]], auto_creation: AutoCreation
+    def requested_topics(
+        self, cache: _Cache, items: list[tuple[bytes, str | None]], auto_creation: AutoCreation
     ) -> list[bytes]:
         """Return the encoded topics for a request that names specific topics."""
-        ids = dict.fromkeys(topic_id for topic_id, _ in wishes if topic_id != NO_UUID)
-        if self.version < _FIRST_BY_ID and (ids or any(name is None for _, name in wishes)):
-            return [self._missing(ErrorCode.INVALID_REQUEST, name, NO_UUID) for _, name in wishes]
+        ids = dict.fromkeys(topic_id for topic_id, _ in items if topic_id != NO_UUID)
+        if self.version < _FIRST_BY_ID and (ids or any(name is None for _, name in items)):
+            return [self._missing(ErrorCode.INVALID_REQUEST, name, NO_UUID) for _, name in items]
         if ids:
             # As in Kafka, names are ignored if the request has any topic id.
             return [self._by_id(cache, topic_id) for topic_id in ids]
-        names = dict.fromkeys(name for _, name in wishes if name is not None)
+        names = dict.fromkeys(name for _, name in items if name is not None)
         return [self._by_name(cache, name, auto_creation) for name in names]
 
     def _by_id(self, cache: _Cache, topic_id: bytes) -> bytes:
         topic = self.broker.view.topic_by_id(UUID(bytes=topic_id))
         if topic is None:
             return self._missing(ErrorCode.UNKNOWN_TOPIC_ID, None, topic_id)
-        hidden = self.broker.access.refusal(self.connection, DESCRIBE_TOPIC, topic.topic_name)
-        if hidden is not None:
-            return self._missing(hidden.code, None, topic_id)
+        denial = self.broker.access.denial(self.connection, DESCRIBE_TOPIC, topic.topic_name)
+        if denial is not None:
+            return self._missing(denial.code, None, topic_id)
         return self.topic(cache, topic.topic_name)
 
     def _by_name(self, cache: _Cache, name: str, auto_creation: AutoCreation) -> bytes:
-        hidden = self.broker.access.refusal(self.connection, DESCRIBE_TOPIC, name)
-        if hidden is not None:
-            return self._missing(hidden.code, name, NO_UUID)
+        denial = self.broker.access.denial(self.connection, DESCRIBE_TOPIC, name)
+        if denial is not None:
+            return self._missing(denial.code, name, NO_UUID)
         if self.broker.view.topic_by_name(name) is not None:
             return self.topic(cache, name)
         if not is_valid(name):
@@ -411,9 +413,9 @@ class _Answer:
     def _create(self, name: str, auto_creation: AutoCreation) -> ErrorCode:
         access = self.broker.access
         if not access.may(self.connection, CREATE_ON_CLUSTER):
-            refusal = access.refusal(self.connection, CREATE_TOPIC, name)
-            if refusal is not None:
-                return refusal.code
+            rejection = access.denial(self.connection, CREATE_TOPIC, name)
+            if rejection is not None:
+                return rejection.code
         self._creations_tried += 1
         return (
             auto_creation.start(name)

@@ -26,10 +26,10 @@ KEY = ApiKey.OFFSET_COMMIT
 def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
     """Commit the offsets of existing partitions, and return an error code for each partition."""
     body = request.body
-    of_group = broker.access.refusal(request.connection, READ_GROUP, body.group_id)
-    if of_group is not None:
-        return _refuse_all(request, of_group.code)
-    topics, refused = _sort(broker, request)
+    group_denial = broker.access.denial(request.connection, READ_GROUP, body.group_id)
+    if group_denial is not None:
+        return _reject_all(request, group_denial.code)
+    topics, refused = _split_topics(broker, request)
     commit = CommitRequest(
         group_id=body.group_id,
         topics=topics,
@@ -56,18 +56,18 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
     return ticket
 
 
-def _refuse_all(request: Request, code: ErrorCode) -> PendingGroupRequest:
+def _reject_all(request: Request, code: ErrorCode) -> PendingGroupRequest:
     """Return `code` for every requested partition, whether or not it exists."""
     rows = []
     for topic in request.body.topics:
         partitions = [groups.error_row(part.partition_index, code) for part in topic.partitions]
-        rows.append(groups.refused_topic(topic, getattr(topic, "name", ""), partitions))
+        rows.append(groups.rejected_topic(topic, getattr(topic, "name", ""), partitions))
     ticket = PendingGroupRequest(request, lambda _: {"topics": rows})
     ticket.refuse(code)
     return ticket
 
 
-def _sort(broker: BrokerApi, request: Request) -> tuple[tuple[TopicCommit, ...], list[groups.Row]]:
+def _split_topics(broker: BrokerApi, request: Request) -> tuple[tuple[TopicCommit, ...], list[groups.Row]]:
     """Return the topics to commit, and the error entries of unknown or unauthorized partitions."""
     view = broker.view
     wanted: list[TopicCommit] = []
@@ -77,10 +77,10 @@ def _sort(broker: BrokerApi, request: Request) -> tuple[tuple[TopicCommit, ...],
         known = view.topic_by_name(name) if name is not None else None
         # Store the topic id in every request version, so that a recreated topic does not inherit the offset.
         topic_id = known.topic_id if known is not None else groups.id_of(topic)
-        hidden = broker.access.refusal(request.connection, READ_TOPIC, name) if name is not None else None
-        if hidden is not None:
-            rows = [groups.error_row(part.partition_index, hidden.code) for part in topic.partitions]
-            refused.append(groups.refused_topic(topic, getattr(topic, "name", ""), rows))
+        denial = broker.access.denial(request.connection, READ_TOPIC, name) if name is not None else None
+        if denial is not None:
+            rows = [groups.error_row(part.partition_index, denial.code) for part in topic.partitions]
+            refused.append(groups.rejected_topic(topic, getattr(topic, "name", ""), rows))
             continue
         missing: list[groups.Row] = []
         found: list[PartitionCommit] = []

@@ -23,18 +23,18 @@ KEY = ApiKey.OFFSET_DELETE
 def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
     """Delete a group's offsets, except for topics that its members subscribe to."""
     connection = request.connection
-    of_group = broker.access.refusal(connection, DELETE_GROUP, request.body.group_id)
-    if of_group is not None:
+    group_denial = broker.access.denial(connection, DELETE_GROUP, request.body.group_id)
+    if group_denial is not None:
         ticket = PendingGroupRequest(request, requests.delete_offsets_error)
-        ticket.refuse(of_group.code)
+        ticket.refuse(group_denial.code)
         return ticket
     wanted: list[TopicPartitions] = []
     refused: list[groups.Row] = []
     for topic in request.body.topics:
-        hidden = broker.access.refusal(connection, READ_TOPIC, topic.name)
-        if hidden is not None:
-            rows = [groups.error_row(part.partition_index, hidden.code) for part in topic.partitions]
-            refused.append(groups.refused_topic(topic, topic.name, rows))
+        denial = broker.access.denial(connection, READ_TOPIC, topic.name)
+        if denial is not None:
+            rows = [groups.error_row(part.partition_index, denial.code) for part in topic.partitions]
+            refused.append(groups.rejected_topic(topic, topic.name, rows))
             continue
         indexes = [part.partition_index for part in topic.partitions]
         known = [index for index in indexes if groups.has_partition(broker.view, topic.name, index)]
@@ -43,7 +43,7 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
             wanted.append(TopicPartitions(topic.name, tuple(known)))
         if missing:
             rows = [groups.error_row(index, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION) for index in missing]
-            refused.append(groups.refused_topic(topic, topic.name, rows))
+            refused.append(groups.rejected_topic(topic, topic.name, rows))
     merge = groups.merge_topics(refused)
 
     def finish(body: Mapping[str, Any]) -> Mapping[str, Any]:

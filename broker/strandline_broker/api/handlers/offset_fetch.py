@@ -13,10 +13,10 @@ from collections.abc import Awaitable, Mapping
 from typing import Any
 from uuid import UUID
 
-from strandline_broker.api.answer_rows import in_rows
+from strandline_broker.api.answer_rows import encode_limited_rows
 from strandline_broker.api.authorization import DESCRIBE_GROUP, DESCRIBE_TOPIC
 from strandline_broker.api.context import BrokerApi, Request
-from strandline_broker.api.groups import ZERO_UUID, id_of, name_of, refused_topic
+from strandline_broker.api.groups import ZERO_UUID, id_of, name_of, rejected_topic
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.group.requests import FetchOffsetsRequest, TopicPartitions
 from strandline_broker.wire.apis import ApiKey
@@ -38,7 +38,7 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable
         groups: dict[str, Any] = {}
         for group in body.groups:
             groups.setdefault(group.group_id, group)
-        return in_rows(
+        return encode_limited_rows(
             request,
             "groups",
             groups.values(),
@@ -49,7 +49,7 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable
     group = _group(broker, request, body, stable=stable)
     if request.version < _FIRST_WITH_ERROR and group["error_code"] is not ErrorCode.NONE:
         code = group["error_code"]
-        return {"topics": [_without_id(_refused(topic, topic.name, code)) for topic in body.topics]}
+        return {"topics": [_without_id(_error_row(topic, topic.name, code)) for topic in body.topics]}
     return {"topics": [_without_id(topic) for topic in group["topics"]], "error_code": group["error_code"]}
 
 
@@ -59,7 +59,7 @@ def _without_id(topic: Row) -> Row:
 
 
 def _group(broker: BrokerApi, request: Request, group: Any, *, stable: bool) -> Mapping[str, Any]:
-    refusal = broker.access.refusal(request.connection, DESCRIBE_GROUP, group.group_id)
+    refusal = broker.access.denial(request.connection, DESCRIBE_GROUP, group.group_id)
     if refusal is not None:
         return _refused_group(group.group_id, refusal)
     # Deduplicate the requested partitions.
@@ -68,9 +68,9 @@ def _group(broker: BrokerApi, request: Request, group: Any, *, stable: bool) -> 
     for topic in group.topics or ():
         name = name_of(broker.view, topic)
         if name is None:
-            refused.append(_refused(topic, "", ErrorCode.UNKNOWN_TOPIC_ID))
-        elif hidden := broker.access.refusal(request.connection, DESCRIBE_TOPIC, name):
-            refused.append(_refused(topic, getattr(topic, "name", ""), hidden.code))
+            refused.append(_error_row(topic, "", ErrorCode.UNKNOWN_TOPIC_ID))
+        elif denial := broker.access.denial(request.connection, DESCRIBE_TOPIC, name):
+            refused.append(_error_row(topic, getattr(topic, "name", ""), denial.code))
         else:
             partitions = wanted.setdefault((name, id_of(topic)), {})
             partitions.update(dict.fromkeys(topic.partition_indexes))
@@ -113,7 +113,7 @@ def _with_ids(broker: BrokerApi, topics: list[Row]) -> list[Row]:
     return shown
 
 
-def _refused(topic: Any, name: str, code: ErrorCode) -> Row:
+def _error_row(topic: Any, name: str, code: ErrorCode) -> Row:
     rows = [
         {
             "partition_index": index,
@@ -124,4 +124,4 @@ def _refused(topic: Any, name: str, code: ErrorCode) -> Row:
         }
         for index in topic.partition_indexes
     ]
-    return refused_topic(topic, name, rows)
+    return rejected_topic(topic, name, rows)

@@ -32,7 +32,7 @@ from uuid import UUID
 
 from strandline_broker.api.authorization import WRITE_TOPIC, WRITE_TRANSACTIONAL_ID
 from strandline_broker.api.brokers import leader_endpoints
-from strandline_broker.api.transactions import ask_patiently
+from strandline_broker.api.transactions import retry_while_concurrent
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import LimitReached, RateLimitedLog
 from strandline_broker.log.inside import in_thread
@@ -72,16 +72,16 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-_NO_REFUSALS: Mapping[str | bytes, KafkaError] = {}
+_NO_ERRORS: Mapping[str | bytes, KafkaError] = {}
 MAX_LATE_BYTES = 64 << 20
 """Most bytes of deferred batches, across all clients, that await record validation or transaction verification."""
-FIRST_THAT_ADDS = 12
+FIRST_WITH_IMPLICIT_ADD = 12
 """First version in which the broker adds partitions to transactions."""
 _FIRST_WITH_ABORTABLE = 11
 _INTERNAL = "only the cluster writes to its internal topics"
 _ACKS = frozenset((-1, 0, 1))
 _PRODUCER = struct.Struct(">qhi").unpack_from
-_TRY_AGAIN = frozenset(
+_RETRIABLE_ERRORS = frozenset(
     (
         ErrorCode.CONCURRENT_TRANSACTIONS,
         ErrorCode.NETWORK_EXCEPTION,
@@ -129,14 +129,14 @@ class ProduceOperation(Pending):
         """Count a finished partition, and send the response after the last one."""
         self.unsettled -= 1
         if self.unsettled == 0:
-            self._answer()
+            self._respond()
 
     def wait_in(self, waiting: dict[ProduceOperation, None]) -> None:
         """Register this operation in `waiting`, which is checked for timeouts."""
         self._waiting = waiting
         waiting[self] = None
 
-    def _answer(self) -> None:
+    def _respond(self) -> None:
         if self._waiting is not None:
             self._waiting.pop(self, None)
         if self.acks == 0:
@@ -149,7 +149,7 @@ class ProduceOperation(Pending):
             )
 
 
-class _LateBatch:
+class _DeferredBatch:
     """A batch that is staged after its burst.
 
     `config` is set if a thread must validate the records against that topic configuration. `verification` is set if the
@@ -207,7 +207,7 @@ class ProduceHandler:
         self._burst_operations: list[ProduceOperation] = []
         self._waiting: dict[ProduceOperation, None] = {}
         self._log = RateLimitedLog(logger, clock.monotonic)
-        self._late_bytes = 0
+        self._deferred_bytes = 0
         self._late: set[asyncio.Task[None]] = set()
 
     def handle(self, connection: Connection, header: RequestHeader, frame: memoryview) -> Pending | None:
@@ -215,9 +215,9 @@ class ProduceHandler:
         request = decode_produce(frame, header.body_offset, header.api_version)
         acks = request.acks
         timeout_s = min(max(request.timeout_ms, 0), self._max_timeout_ms) / 1000
-        refusals = _NO_REFUSALS
+        refusals = _NO_ERRORS
         transactional = request.transactional_id is not None
-        may_write = not self._access.is_on or self._access.is_known_to_write(connection, request.topics)
+        may_write = not self._access.is_on or self._access.has_cached_write_access(connection, request.topics)
         if not may_write or transactional or acks not in _ACKS:
             refusals = self._refusals(connection, request)
         not_led = self._not_led(request.topics, refusals)
@@ -225,7 +225,7 @@ class ProduceHandler:
             return HOLD
         deadline, now_ms = self._clock.monotonic() + timeout_s, self._clock.now_ms()
         operation = ProduceOperation(header.api_version, header.correlation_id, acks, deadline)
-        late: list[_LateBatch] = []
+        late: list[_DeferredBatch] = []
         refused, pressure = False, self._pressure
         if pressure.level is not Pressure.FREE or self._quotas.on_produce:
             if self._quotas.on_produce and self._quotas.holds(connection, Limit.PRODUCE):
@@ -268,7 +268,7 @@ class ProduceHandler:
                     refused = True
                     self._refuse(row, error, partition)
                     if error.code is ErrorCode.NOT_LEADER_OR_FOLLOWER:
-                        self._name_leader(connection, operation, row, key)
+                        self._add_leader_hint(connection, operation, row, key)
                     continue
                 operation.unsettled += 1
                 operation.partitions.append(partition)
@@ -284,7 +284,7 @@ class ProduceHandler:
         keys = [key for key, _ in request.topics]
         refusal = None
         if request.transactional_id is not None:
-            refusal = self._access.refusal(connection, WRITE_TRANSACTIONAL_ID, request.transactional_id)
+            refusal = self._access.denial(connection, WRITE_TRANSACTIONAL_ID, request.transactional_id)
             if refusal is None and self._gate is None:
                 refusal = KafkaError(
                     ErrorCode.UNSUPPORTED_FOR_MESSAGE_FORMAT,
@@ -296,13 +296,13 @@ class ProduceHandler:
             )
         if refusal is not None:
             return dict.fromkeys(keys, refusal)
-        return self._access.refused_topics(connection, WRITE_TOPIC, keys) if self._access.is_on else {}
+        return self._access.denied_topics(connection, WRITE_TOPIC, keys) if self._access.is_on else {}
 
     def _staged(
         self,
         connection: Connection,
         operation: ProduceOperation,
-        late: list[_LateBatch],
+        late: list[_DeferredBatch],
         transactional_id: str | None,
     ) -> Pending | None:
         """Start staging any deferred batches, and return the pending response. With acks=0 there is usually none."""
@@ -310,7 +310,7 @@ class ProduceHandler:
             operation.mute = True
             operation.unsettled += len(late)
             task = asyncio.get_running_loop().create_task(
-                self._stage_late(connection, operation, late, transactional_id)
+                self._stage_deferred(connection, operation, late, transactional_id)
             )
             self._late.add(task)
             task.add_done_callback(self._late.discard)
@@ -346,39 +346,39 @@ class ProduceHandler:
         records: memoryview,
         config: LogConfig | None,
         verification: Verification | None,
-    ) -> _LateBatch:
+    ) -> _DeferredBatch:
         """Copy a batch for later staging. Raises the retriable KafkaError(REQUEST_TIMED_OUT) if too many bytes wait."""
         size = len(records)
-        if self._late_bytes and self._late_bytes + size > MAX_LATE_BYTES:
+        if self._deferred_bytes and self._deferred_bytes + size > MAX_LATE_BYTES:
             raise LimitReached(
                 "batches_to_look_into",
                 ErrorCode.REQUEST_TIMED_OUT,
                 "too many batches are waiting for record validation or transaction verification; try again",
             )
-        self._late_bytes += size
-        return _LateBatch(partition, key, row, memoryview(bytearray(records)), config, verification)
+        self._deferred_bytes += size
+        return _DeferredBatch(partition, key, row, memoryview(bytearray(records)), config, verification)
 
-    async def _stage_late(
+    async def _stage_deferred(
         self,
         connection: Connection,
         operation: ProduceOperation,
-        late: list[_LateBatch],
+        late: list[_DeferredBatch],
         transactional_id: str | None,
     ) -> None:
         """Verify, stage and write the deferred batches of a request in order."""
         refused: Mapping[Partition, KafkaError] = {}
         try:
             if transactional_id is not None:
-                refused = await self._ask_coordinator(operation, late, transactional_id)
+                refused = await self._verify_with_coordinator(operation, late, transactional_id)
             for batch in late:
                 try:
                     if batch.partition in refused:
                         raise refused[batch.partition]
-                    await self._look_and_stage(operation, batch)
+                    await self._validate_and_stage(operation, batch)
                 except KafkaError as error:
                     self._refuse(batch.row, error, batch.partition)
                     if error.code is ErrorCode.NOT_LEADER_OR_FOLLOWER:
-                        self._name_leader(connection, operation, batch.row, batch.key)
+                        self._add_leader_hint(connection, operation, batch.row, batch.key)
                     if operation.acks == 0:
                         connection.close("an acks=0 produce request was rejected")
                     operation.partition_done(batch.row)
@@ -387,10 +387,10 @@ class ProduceHandler:
             logger.exception("staging batches for %r failed", late[0].partition)
             connection.close("staging a batch failed")
         finally:
-            self._late_bytes -= sum(len(batch.batch) for batch in late)
+            self._deferred_bytes -= sum(len(batch.batch) for batch in late)
 
-    async def _ask_coordinator(
-        self, operation: ProduceOperation, late: list[_LateBatch], transactional_id: str
+    async def _verify_with_coordinator(
+        self, operation: ProduceOperation, late: list[_DeferredBatch], transactional_id: str
     ) -> Mapping[Partition, KafkaError]:
         """Verify new transactional partitions with the coordinator, and return the error for each that fails."""
         new = [batch for batch in late if batch.verification not in (None, IS_OPEN)]
@@ -402,7 +402,7 @@ class ProduceHandler:
             TxnPartition(one.topic, one.index, UUID(bytes=one.topic_id)): one
             for one in (batch.partition for batch in new)
         }
-        add, gate = operation.version >= FIRST_THAT_ADDS, self._gate
+        add, gate = operation.version >= FIRST_WITH_IMPLICIT_ADD, self._gate
 
         async def ask() -> Mapping[TxnPartition, ErrorCode]:
             for batch in new:
@@ -411,7 +411,7 @@ class ProduceHandler:
 
         try:
             async with asyncio.timeout(max(operation.deadline - self._clock.monotonic(), 0)):
-                outcome = await ask_patiently(ask)
+                outcome = await retry_while_concurrent(ask)
         except TimeoutError:
             outcome = {}
         refused = {}
@@ -426,7 +426,7 @@ class ProduceHandler:
                 )
         return refused
 
-    async def _look_and_stage(self, operation: ProduceOperation, late: _LateBatch) -> None:
+    async def _validate_and_stage(self, operation: ProduceOperation, late: _DeferredBatch) -> None:
         partition = late.partition
         while True:
             now_ms = self._clock.now_ms()
@@ -460,7 +460,7 @@ class ProduceHandler:
                 f"rejected a batch for {partition.topic}-{partition.index}: {error}",
             )
 
-    def _name_leader(
+    def _add_leader_hint(
         self, connection: Connection, operation: ProduceOperation, row: list[object], key: str | bytes
     ) -> None:
         """Add the current leader to the row and its address to the response (KIP-951)."""
@@ -497,7 +497,7 @@ class ProduceHandler:
         assert connection is not None, "called only for a tracked burst"
         pause_s = self._pressure.pause_s(byte_count, self._clock.monotonic())
         if self._quotas.on_produce:
-            pause_s = max(pause_s, self._quotas.produced(connection, byte_count))
+            pause_s = max(pause_s, self._quotas.record_produce(connection, byte_count))
         if pause_s > 0:
             connection.throttle(pause_s)
         return ceil(1000 * pause_s)
@@ -523,12 +523,12 @@ def _verify(partition: Partition, records: memoryview, version: int) -> Verifica
         raise KafkaError(
             ErrorCode.INVALID_RECORD, f"sequence {sequence} from producer {producer_id} in a transaction"
         )
-    return partition.verify(producer_id, epoch, sequence, bumps_epoch=version >= FIRST_THAT_ADDS)
+    return partition.verify(producer_id, epoch, sequence, bumps_epoch=version >= FIRST_WITH_IMPLICIT_ADD)
 
 
 def _transaction_error(code: ErrorCode, version: int) -> KafkaError:
     """Translate a coordinator's error code for a producer, as Kafka's `handleProduceAppend` does."""
-    if code in _TRY_AGAIN:
+    if code in _RETRIABLE_ERRORS:
         # Producers retry this error without refreshing their metadata.
         return KafkaError(
             ErrorCode.NOT_ENOUGH_REPLICAS,

@@ -34,7 +34,7 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
         assignments=tuple((entry.member_id, entry.assignment) for entry in body.assignments),
         api_version=request.version,
     )
-    refused = broker.access.refusal(request.connection, READ_GROUP, sync.group_id)
+    refused = broker.access.denial(request.connection, READ_GROUP, sync.group_id)
     if refused is not None:
         ticket.refuse(refused.code)
     elif not sync.group_id:

@@ -14,7 +14,7 @@ from typing import Any
 from strandline_broker.api import groups
 from strandline_broker.api.authorization import READ_GROUP, READ_TOPIC, WRITE_TRANSACTIONAL_ID
 from strandline_broker.api.context import BrokerApi, Request
-from strandline_broker.api.transactions import ask_patiently
+from strandline_broker.api.transactions import retry_while_concurrent
 from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_broker.coordinator.tickets import AwaitedTicket
 from strandline_broker.errors import ErrorCode, KafkaError
@@ -27,9 +27,9 @@ from strandline_broker.wire.apis import ApiKey
 KEY = ApiKey.TXN_OFFSET_COMMIT
 
 _FIRST_WITH_ABORTABLE = 4
-_FIRST_THAT_ADDS = 5
+_FIRST_WITH_IMPLICIT_ADD = 5
 # Errors of the transaction coordinator that clients would attribute to the group coordinator.
-_OF_THE_OTHER = (
+_TXN_COORDINATOR_ERRORS = (
     ErrorCode.NOT_COORDINATOR,
     ErrorCode.COORDINATOR_NOT_AVAILABLE,
     ErrorCode.UNKNOWN_SERVER_ERROR,
@@ -45,8 +45,8 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         if not body.group_id:
             raise KafkaError(ErrorCode.INVALID_GROUP_ID)
     except KafkaError as refusal:
-        return _refuse_all(request, refusal.code)
-    topics, refused = _sort(broker, request)
+        return _reject_all(request, refusal.code)
+    topics, refused = _split_topics(broker, request)
     answer: Mapping[str, Any] = {"topics": []}
     if topics:
         commit = CommitRequest(
@@ -87,7 +87,7 @@ async def _commit(broker: BrokerApi, request: Request, commit: CommitRequest) ->
 async def _verify(broker: BrokerApi, request: Request, producer: ProducerEpoch) -> Verification:
     """Verify that the group's partition is in the transaction, adding it from v5 on. Raises KafkaError."""
     group_id, version = request.body.group_id, request.version
-    adds = version >= _FIRST_THAT_ADDS
+    adds = version >= _FIRST_WITH_IMPLICIT_ADD
     partition = TxnPartition(CONSUMER_OFFSETS, broker.groups.partition_of(group_id))
     verification = IS_OPEN
 
@@ -98,8 +98,8 @@ async def _verify(broker: BrokerApi, request: Request, producer: ProducerEpoch) 
             return {partition: ErrorCode.NONE}
         return await broker.gate.admit(request.body.transactional_id, *producer, (partition,), add=adds)
 
-    code = (await ask_patiently(ask))[partition]
-    if code in _OF_THE_OTHER:
+    code = (await retry_while_concurrent(ask))[partition]
+    if code in _TXN_COORDINATOR_ERRORS:
         code = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
     if code is ErrorCode.TRANSACTION_ABORTABLE and version < _FIRST_WITH_ABORTABLE:
         code = ErrorCode.INVALID_TXN_STATE
@@ -110,7 +110,7 @@ async def _verify(broker: BrokerApi, request: Request, producer: ProducerEpoch) 
     return verification
 
 
-def _refuse_all(request: Request, code: ErrorCode) -> Mapping[str, Any]:
+def _reject_all(request: Request, code: ErrorCode) -> Mapping[str, Any]:
     """Return `code` for every requested partition, whether or not it exists."""
     return {
         "topics": [
@@ -123,19 +123,19 @@ def _refuse_all(request: Request, code: ErrorCode) -> Mapping[str, Any]:
     }
 
 
-def _sort(broker: BrokerApi, request: Request) -> tuple[tuple[TopicCommit, ...], list[groups.Row]]:
+def _split_topics(broker: BrokerApi, request: Request) -> tuple[tuple[TopicCommit, ...], list[groups.Row]]:
     """Return the topics to commit, and the error entries of unknown or unauthorized partitions."""
     wanted: list[TopicCommit] = []
     refused: list[groups.Row] = []
     for topic in request.body.topics:
         known = broker.view.topic_by_name(topic.name)
-        hidden = broker.access.refusal(request.connection, READ_TOPIC, topic.name)
+        denial = broker.access.denial(request.connection, READ_TOPIC, topic.name)
         found: list[PartitionCommit] = []
         missing: list[groups.Row] = []
         for part in topic.partitions:
             index = part.partition_index
-            if hidden is not None:
-                missing.append(groups.error_row(index, hidden.code))
+            if denial is not None:
+                missing.append(groups.error_row(index, denial.code))
             elif known is None or known.partition(index) is None:
                 missing.append(groups.error_row(index, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION))
             else:

@@ -64,7 +64,7 @@ def _refusal(broker: BrokerApi, request: Request) -> KafkaError | None:
     if connection.listener.internal:
         return None
     if not access.may(connection, ALTER_CLUSTER):
-        refusal = access.refusal(connection, CLUSTER_ACTION)
+        refusal = access.denial(connection, CLUSTER_ACTION)
         if refusal is not None:
             return refusal
     try:
