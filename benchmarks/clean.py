@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
-from strandline_broker.log.cleaner import Cleaning, CleaningResult, candidate, run_here, sources_of
+from strandline_broker.log.cleaner import Cleaning, CleaningResult, candidate, run_inline, sources_of
 from strandline_broker.log.cleaner_worker import ChildWorker, InlineWorker, Job
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
@@ -92,7 +92,7 @@ def clean(log: Log, disk: LocalDisk, *, in_process: bool) -> tuple[CleaningResul
     )
     worker: ChildWorker | InlineWorker = InlineWorker(disk) if in_process else ChildWorker(disk)
     cpu, wall = time.process_time(), time.perf_counter()
-    outcome = run_here(Cleaning(log, job, worker))
+    outcome = run_inline(Cleaning(log, job, worker))
     cpu_s, wall_s = time.process_time() - cpu, time.perf_counter() - wall
     if isinstance(worker, ChildWorker):
         cpu_s += worker.cpu_s

@@ -40,14 +40,14 @@ class RateLimitedLog:
         if not self._logger.isEnabledFor(level):
             return
         now = self._now()
-        tokens, since, left_out = self._buckets.get(kind, (float(self._burst), now, 0))
+        tokens, since, suppressed = self._buckets.get(kind, (float(self._burst), now, 0))
         tokens = min(float(self._burst), tokens + (now - since) * self._lines_per_s)
         if tokens < 1:
-            self._buckets[kind] = (tokens, now, left_out + 1)
+            self._buckets[kind] = (tokens, now, suppressed + 1)
             return
         self._buckets[kind] = (tokens - 1, now, 0)
-        if left_out:
-            message = f"{message} ({left_out} more like this were not logged)"
+        if suppressed:
+            message = f"{message} ({suppressed} more like this were not logged)"
         self._logger.log(level, "%s", message, exc_info=error)
 
 

@@ -27,7 +27,7 @@ from strandline_broker.cluster.store import StoreError
 from strandline_broker.config.listeners import WILDCARD_HOSTS
 from strandline_broker.errors import IdentityError
 from strandline_broker.seams.clock import SystemClock
-from strandline_broker.seams.collector import collect_rarely
+from strandline_broker.seams.collector import raise_gc_threshold
 from strandline_broker.seams.local_disk import LocalDisk
 from strandline_broker.seams.local_network import LocalNetwork
 from strandline_broker.seams.randomness import system_random
@@ -54,7 +54,7 @@ def run(config: BrokerConfig) -> int:
     )
     warn_of_open_listeners(config)
     _keep_memory_mapped()
-    collect_rarely()
+    raise_gc_threshold()
     if not config.core_dumps:
         # A core dump would contain records, the inter-broker token and the bucket's credentials.
         resource.setrlimit(resource.RLIMIT_CORE, (0, resource.getrlimit(resource.RLIMIT_CORE)[1]))

@@ -22,7 +22,7 @@ from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from strandline_broker.cluster.backoff import Backoff
-from strandline_broker.log.flusher import SYNCS_AT_ONCE
+from strandline_broker.log.flusher import MAX_PARALLEL_SYNCS
 
 if TYPE_CHECKING:
     from strandline_broker.seams.threads import Threads
@@ -122,7 +122,7 @@ class DiskThreads:
 
     def __init__(self, loop: asyncio.AbstractEventLoop, threads: Threads) -> None:
         self._loop = loop
-        self.syncs = threads.pool("log-sync", SYNCS_AT_ONCE)
+        self.syncs = threads.pool("log-sync", MAX_PARALLEL_SYNCS)
         # One thread, because the log manager's blocking calls must not overlap.
         self.executor = threads.pool("disk")
         self.removals = threads.pool("disk-removals")

@@ -20,7 +20,7 @@ MAX_DEPTH: Final = 100
 MAX_ALIASED_NODES: Final = 1_000_000
 """Maximum nodes that all aliases together may expand to. A few lines of aliases can expand to billions of values."""
 
-_MARKS: Final = (
+_BYTE_ORDER_MARKS: Final = (
     (codecs.BOM_UTF8, "utf-8"),
     (codecs.BOM_UTF32_LE, "utf-32-le"),  # must precede UTF-16 LE, whose mark is a prefix of it
     (codecs.BOM_UTF32_BE, "utf-32-be"),
@@ -70,7 +70,7 @@ class TextError(ValueError):
 def decode(data: bytes) -> str:
     """Return the text of a file in UTF-8, UTF-16 or UTF-32, without byte-order marks. Raises TextError."""
     encoding = "utf-8"
-    for mark, name in _MARKS:
+    for mark, name in _BYTE_ORDER_MARKS:
         if data.startswith(mark):
             data, encoding = data.removeprefix(mark), name
             break
@@ -105,11 +105,11 @@ def load_documents(text: str, *, quote: bool = True) -> list[Any]:
 
     try:
         if re.search(f"[{_ODD}]", text):
-            _refuse_odd_spaces(text)
+            _reject_odd_spaces(text)
         _check_size(text)
         return list(yaml.load_all(text, _loader(quote)))
     except yaml.MarkedYAMLError as error:
-        raise _explained(text, error) from None
+        raise _explain(text, error) from None
     except yaml.YAMLError:
         found = _UNPRINTABLE.search(text)
         line = _line_at(text, found.start()) if found else 0
@@ -193,7 +193,7 @@ def _odd(match: re.Match[str]) -> str:
     return f"has a {_name_of(character)} where YAML needs a plain space or nothing; it may have been pasted from a web page"
 
 
-def _refuse_odd_spaces(text: str) -> None:
+def _reject_odd_spaces(text: str) -> None:
     """Reject a Unicode space at either end of an unquoted scalar or after `key:`, as it would become part of the value."""
     import yaml
 
@@ -269,7 +269,7 @@ def _loader(quote: bool) -> Any:
     return Loader
 
 
-def _explained(text: str, error: Any) -> TextError:
+def _explain(text: str, error: Any) -> TextError:
     """Explain a parser error, based on the line at which the parser stopped and the line before it."""
     mark = error.problem_mark or error.context_mark
     if mark is None:
@@ -296,5 +296,5 @@ def _explained(text: str, error: Any) -> TextError:
         and error.context_mark
     ):
         at = error.context_mark.line
-    meaning = next((said for start, said in _MEANINGS if problem.startswith(start)), "")
+    meaning = next((explanation for start, explanation in _MEANINGS if problem.startswith(start)), "")
     return TextError(meaning or f"is not valid YAML at column {mark.column + 1}", at + 1)

@@ -17,7 +17,7 @@ from tests.harness.log.support import NOW_MS
 from tests.harness.search import sample, seeds
 
 from strandline_broker.log.checkpoints import CLEANER_OFFSETS, read_offsets
-from strandline_broker.log.cleaner import run_here
+from strandline_broker.log.cleaner import run_inline
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
 from strandline_broker.log.manager import LogManager
@@ -83,7 +83,7 @@ class World:
     def clean(self, now_ms: int) -> None:
         """Clean as the cleaner does, with its checkpoint."""
         log = self.log
-        outcome = run_here(prepare(log, cleaned=self.logs.cleaned.get(KEY), now_ms=now_ms))
+        outcome = run_inline(prepare(log, cleaned=self.logs.cleaned.get(KEY), now_ms=now_ms))
         self.logs.note_cleaned(KEY, log, outcome.end_offset, log.sync_round)
 
     def check(self) -> None:
@@ -195,7 +195,7 @@ def _with_a_decided_swap(seed: int, nth: int) -> World:
     cleaning = prepare(world.log, now_ms=RETENTION_OVER_MS)
     world.disk.on_operation = hook
     with pytest.raises(PowerLoss):
-        run_here(cleaning)
+        run_inline(cleaning)
     world.disk = world.disk.crash(random.Random(seed))
     return world
 
@@ -235,7 +235,7 @@ def test_what_recovery_may_cut_is_never_what_was_cleaned(seed: int) -> None:
                     memoryview(keyed([(b"key-1", b"new")], base_offset=world.log.end_offset, epoch=1))
                 )
                 cleaning = prepare(world.log, now_ms=RETENTION_OVER_MS)
-                run_here(cleaning)
+                run_inline(cleaning)
                 world.log.truncate_to(end)
         except PowerLoss:
             pass

@@ -151,7 +151,7 @@ def _keep_the_clean_mark() -> ExitStack:
     def broken(manager: LogManager) -> bool:
         return manager._disk.exists(manager._path(manager_module.CLEAN_SHUTDOWN))
 
-    return _break(LogManager, "_take_clean_mark", broken)
+    return _break(LogManager, "_consume_clean_shutdown_marker", broken)
 
 
 def _mark_before_closing() -> ExitStack:

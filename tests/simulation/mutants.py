@@ -118,7 +118,7 @@ def _no_minimum() -> list[Patch]:
 
 
 def _no_sequences() -> list[Patch]:
-    return [(ProducerState, "judge", lambda self, *args: None)]
+    return [(ProducerState, "validate_batch", lambda self, *args: None)]
 
 
 def _coordinator_is_hasty() -> list[Patch]:

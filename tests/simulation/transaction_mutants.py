@@ -36,14 +36,14 @@ class TransactionMutant(Mutant):
 
 
 def _producers_are_not_fenced() -> list[Patch]:
-    judge = ProducerState.judge
+    judge = ProducerState.validate_batch
 
     def judge_any(self: ProducerState, producer_id: int, epoch: int, *rest: int) -> Any:
         entry = self.get(producer_id)
         return None if entry is not None and epoch < entry.epoch else judge(self, producer_id, epoch, *rest)
 
     return [
-        (ProducerState, "judge", judge_any),
+        (ProducerState, "validate_batch", judge_any),
         (Transaction, "check_producer", lambda self, producer: None),
         (Transaction, "_check_end", lambda self, producer: False),
     ]
@@ -59,14 +59,14 @@ def _time_out_keeps_the_epoch() -> list[Patch]:
 
 
 def _coordinator_epochs_do_not_matter() -> list[Patch]:
-    judge_marker = ProducerState.judge_marker
+    validate_marker = ProducerState.validate_marker
 
     def mutated(
         self: ProducerState, producer_id: int, epoch: int, coordinator_epoch: int, *rest: int
     ) -> None:
-        judge_marker(self, producer_id, epoch, 1 << 30, *rest)
+        validate_marker(self, producer_id, epoch, 1 << 30, *rest)
 
-    return [(ProducerState, "judge_marker", mutated)]
+    return [(ProducerState, "validate_marker", mutated)]
 
 
 def _marker_counts_before_it_is_committed() -> list[Patch]:

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from strandline_broker.net.connection import Connection
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.replica.partition import Partition
-    from strandline_broker.wire.fetch import CompactionOffsets, FetchRequest, TierNews
+    from strandline_broker.wire.fetch import CompactionOffsets, FetchRequest, TierUpdate
 
 NO_RECORDS = b""
 NO_REPLICA = -1
@@ -302,7 +302,7 @@ def _remember(session: FetchSession, topics: dict[TopicKey, list[Row]]) -> None:
 
 def _remember_tags(target: FetchTarget, row: Row) -> None:
     """Record the tagged fields that only followers receive."""
-    tier = cast("TierNews | None", row[_ROW_TIER])
+    tier = cast("TierUpdate | None", row[_ROW_TIER])
     if tier is not None:
         target.sent_tiered_through = tier.tiered_through
         target.sent_age_offset = tier.ages[-1].offset if tier.ages else -1

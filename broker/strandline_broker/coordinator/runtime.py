@@ -33,7 +33,7 @@ from strandline_broker.coordinator.slot import M, PendingBatch, Phase, Slot
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import RateLimitedLog
 from strandline_broker.replica.partition import Marker, Recovery
-from strandline_broker.seams.collector import collector_at_rest
+from strandline_broker.seams.collector import gc_disabled
 from strandline_broker.wire.batch import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, Record, build_batch
 
 if TYPE_CHECKING:
@@ -326,7 +326,7 @@ class CoordinatorRuntime(Generic[M]):
             if slot.phase is not Phase.LOADING:
                 continue
             try:
-                with collector_at_rest():
+                with gc_disabled():
                     await self._load(slot)
             except (KafkaError, OSError, ValueError) as error:
                 self._fail_load(slot, error)

@@ -186,9 +186,9 @@ class LogCleaner:
                 logger.exception("the log cleaner failed and will retry after its backoff")
                 cleaned = False
             if not cleaned and not self._stopping:
-                await self._pause()
+                await self._back_off()
 
-    async def _pause(self) -> None:
+    async def _back_off(self) -> None:
         try:
             async with asyncio.timeout(self.config.backoff_ms / 1000):
                 await self._wake.wait()
@@ -204,15 +204,15 @@ class LogCleaner:
 
     async def clean_once(self) -> bool:
         """Clean the dirtiest log that is due; return whether one was cleaned."""
-        found = await self._look()
+        found = await self._choose_log()
         if found is None or self._stopping:
             return False
         key, best = found
         return await self._clean(key, best)
 
-    async def _look(self) -> tuple[TopicPartition, Candidate] | None:
+    async def _choose_log(self) -> tuple[TopicPartition, Candidate] | None:
         now_ms = self._clock.now_ms()
-        self._forget_absent()
+        self._forget_closed_logs()
         candidates: dict[Log, tuple[TopicPartition, Candidate]] = {}
         for number, (key, log) in enumerate(self._logs.logs.copy().items(), 1):
             if number % _LOGS_PER_SLICE == 0:
@@ -232,7 +232,7 @@ class LogCleaner:
             return None
         return candidates[best.log]
 
-    def _forget_absent(self) -> None:
+    def _forget_closed_logs(self) -> None:
         open_logs = set(self._logs)
         for table in (self._uncleanable, self._retry_at_s):
             for log in table.keys() - open_logs:
@@ -256,10 +256,14 @@ class LogCleaner:
         started = self._clock.monotonic()
         try:
             limit = self._removal_limit_of(log)
-            self._current = cleaning = Cleaning(log, self._job(best, limit), worker, self._removal_limit_of)
+            self._current = cleaning = Cleaning(
+                log, self._build_job(best, limit), worker, self._removal_limit_of
+            )
             sync_round = log.sync_round
             outcome = await self._drive(cleaning)
-            await self._blocking(lambda: self._logs.note_cleaned(key, log, outcome.end_offset, sync_round))
+            await self._run_blocking(
+                lambda: self._logs.note_cleaned(key, log, outcome.end_offset, sync_round)
+            )
         except CleaningAborted:
             logger.info("%s: cleaning aborted", log.directory)
             self.metrics.aborted += 1
@@ -270,14 +274,14 @@ class LogCleaner:
         finally:
             self._current = None
             self.metrics.cpu_s += getattr(worker, "cpu_s", 0.0)
-            await self._blocking(worker.close)
+            await self._run_blocking(worker.close)
         self._note_success(best, outcome, self._clock.monotonic() - started)
         if outcome.removals_deferred and limit.follower_id >= 0:
             self._note_deferred(log, outcome, limit)
-        self._after(log)
+        self._resume_retention(log)
         return outcome.end_offset > best.first_dirty_offset
 
-    def _job(self, best: Candidate, limit: RemovalLimit) -> Job:
+    def _build_job(self, best: Candidate, limit: RemovalLimit) -> Job:
         log = best.log
         config = log.config
         return Job(
@@ -310,7 +314,7 @@ class LogCleaner:
             work = next(steps)
             while True:
                 try:
-                    result = await self._blocking(work)
+                    result = await self._run_blocking(work)
                 except Exception as error:  # noqa: BLE001 # rethrown inside the generator
                     work = steps.throw(error)
                 else:
@@ -320,7 +324,7 @@ class LogCleaner:
         finally:
             steps.close()
 
-    async def _blocking(self, work: Callable[[], object]) -> object:
+    async def _run_blocking(self, work: Callable[[], object]) -> object:
         return await asyncio.get_running_loop().run_in_executor(self._executor, work)
 
     # -- outcomes --------------------------------------------------------------------------------------------
@@ -380,7 +384,7 @@ class LogCleaner:
         )
         self._uncleanable[log] = str(error)
 
-    def _after(self, log: Log) -> None:
+    def _resume_retention(self, log: Log) -> None:
         """Apply the retention that the cleaning deferred, and request a sync of the renamed files."""
         if log.failed:
             return
@@ -427,8 +431,8 @@ def candidate(log: Log, cleaned_offset: int | None, stable_offset: int, now_ms: 
     first_index = log.segment_of(first_dirty)
     dirty = log.segments[first_index:-1]
     if config.min_compaction_lag_ms > 0:
-        youngest = now_ms - config.min_compaction_lag_ms
-        limit = min(limit, next((s.base_offset for s in dirty if s.max_timestamp > youngest), limit))
+        lag_cutoff_ms = now_ms - config.min_compaction_lag_ms
+        limit = min(limit, next((s.base_offset for s in dirty if s.max_timestamp > lag_cutoff_ms), limit))
     upper = log.segments[log.segment_of(limit)].base_offset
     return Candidate(
         log,
@@ -554,7 +558,7 @@ class Cleaning:
     def _is_aborted(self) -> bool:
         return self.aborted or bool(self.log.failed)
 
-    def _check(self) -> None:
+    def _raise_if_aborted(self) -> None:
         if self._is_aborted():
             raise CleaningAborted
 
@@ -592,12 +596,12 @@ class Cleaning:
             mapped: Mapped = yield self._build
             outcome = CleaningResult(mapped.end_offset, mapped.full, mapped.keys, mapped.bytes_read)
             for group in group_sources(self.job.sources, mapped.end_offset, log.config):
-                self._check()
+                self._raise_if_aborted()
                 cleaned: Cleaned = yield _call(self._write, group)
                 outcome.add(group, cleaned)
                 if cleaned.changed:
                     yield from self._swap(group, cleaned)
-            self._check()
+            self._raise_if_aborted()
             return outcome
         except Exception as error:
             if self.aborted:
@@ -633,7 +637,7 @@ class Cleaning:
             new.change_suffix(SWAP_SUFFIX)
             yield lambda: log.disk.sync_dir(log.directory)
             # If the log was closed, the next recovery completes the swap. After any other abort it is withdrawn.
-            self._check()
+            self._raise_if_aborted()
             if cleaned.removed_below:
                 # A follower may have begun to copy, or a coordinator to load, since the job was made.
                 if cleaned.removed_below > self.removal_limit_of(log).offset:
@@ -642,10 +646,10 @@ class Cleaning:
             self._pending = None
             index = log.segments.index(old[0])
             log.set_segments([*log.segments[:index], new, *log.segments[index + len(old) :]])
-            doomed: list[str] = []
+            retired_paths: list[str] = []
             for segment in old:
-                doomed.extend(segment.retire())
-            yield lambda: _sync_and_remove(log, doomed)
+                retired_paths.extend(segment.retire())
+            yield lambda: _sync_and_remove(log, retired_paths)
             # Truncation or deletion may have removed the new segment in the meantime.
             if new in log.segments and not log.failed:
                 new.change_suffix("")
@@ -662,9 +666,9 @@ def _call(function: Callable[[Group], Cleaned], group: Group) -> Work:
     return lambda: function(group)
 
 
-def _sync_and_remove(log: Log, doomed: list[str]) -> None:
+def _sync_and_remove(log: Log, retired_paths: list[str]) -> None:
     log.disk.sync_dir(log.directory)
-    _remove_all(log, doomed)
+    _remove_all(log, retired_paths)
 
 
 def _remove_all(log: Log, paths: list[str]) -> None:
@@ -675,7 +679,7 @@ def _remove_all(log: Log, paths: list[str]) -> None:
             logger.warning("cannot remove %s until the next start: %s", path, error)
 
 
-def run_here(cleaning: Cleaning) -> CleaningResult:
+def run_inline(cleaning: Cleaning) -> CleaningResult:
     """Run a whole cleaning on the calling thread, for tests and benchmarks."""
     steps = cleaning.steps()
     try:

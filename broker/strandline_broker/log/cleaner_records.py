@@ -36,7 +36,7 @@ from strandline_broker.wire.primitives import (
     read_varlong,
 )
 
-LONGEST_PLAIN_KEY: Final = 31
+MAX_PLAIN_KEY_BYTES: Final = 31
 """Longer keys are represented by a 32-byte digest, which therefore cannot collide with a plain key."""
 _DIGEST_BYTES: Final = 32
 
@@ -46,7 +46,7 @@ Run = tuple[int, int]
 
 def key_identity(key: bytes) -> bytes:
     """Return the form of a key that the offset map stores."""
-    return key if len(key) <= LONGEST_PLAIN_KEY else blake2b(key, digest_size=_DIGEST_BYTES).digest()
+    return key if len(key) <= MAX_PLAIN_KEY_BYTES else blake2b(key, digest_size=_DIGEST_BYTES).digest()
 
 
 def index_keys(
@@ -64,18 +64,18 @@ def index_keys(
     DecodeError for malformed records.
     """
     base_offset = header.base_offset
-    roomy = len(latest) + header.record_count <= max_keys
+    all_keys_fit = len(latest) + header.record_count <= max_keys
     try:
         for _ in range(header.record_count):
             byte = data[position]
             if byte < 0x80:
-                following = position + 1 + (byte >> 1)
+                record_end = position + 1 + (byte >> 1)
                 position += 2
             elif (high := data[position + 1]) < 0x80:
-                following = position + 2 + ((byte & 0x7F | high << 7) >> 1)
+                record_end = position + 2 + ((byte & 0x7F | high << 7) >> 1)
                 position += 3
             else:
-                following, position = _long_head(data, position)
+                record_end, position = _read_long_length(data, position)
             while data[position] >= 0x80:  # skip the timestamp
                 position += 1
             position += 1
@@ -95,16 +95,16 @@ def index_keys(
                 length = length >> 1 if not length & 1 else -1
             else:
                 length, position = read_varint(data, position)
-            if not position + length < following <= end:
+            if not position + length < record_end <= end:
                 raise _malformed(header, offset)
             if length >= 0 and offset >= start_offset:
                 key = data[position : position + length]
-                if length > LONGEST_PLAIN_KEY:
+                if length > MAX_PLAIN_KEY_BYTES:
                     key = blake2b(key, digest_size=_DIGEST_BYTES).digest()
-                if not roomy and len(latest) >= max_keys and key not in latest:
+                if not all_keys_fit and len(latest) >= max_keys and key not in latest:
                     return offset
                 latest[key] = offset
-            position = following
+            position = record_end
     except MALFORMED as error:
         raise DecodeError(f"malformed record in the batch at {base_offset}: {error}") from error
     return header.next_offset
@@ -160,13 +160,13 @@ def _select(
     for _ in range(header.record_count):
         byte = data[start := position]
         if byte < 0x80:
-            following = position + 1 + (byte >> 1)
+            record_end = position + 1 + (byte >> 1)
             position += 2
         elif (high := data[position + 1]) < 0x80:
-            following = position + 2 + ((byte & 0x7F | high << 7) >> 1)
+            record_end = position + 2 + ((byte & 0x7F | high << 7) >> 1)
             position += 3
         else:
-            following, position = _long_head(data, position)
+            record_end, position = _read_long_length(data, position)
         while data[position] >= 0x80:
             position += 1
         position += 1
@@ -187,22 +187,22 @@ def _select(
         else:
             length, position = read_varint(data, position)
         value = position + length if length > 0 else position
-        if not value < following <= end:
+        if not value < record_end <= end:
             raise _malformed(header, offset)
-        position = following
+        position = record_end
         if offset < mapped_end:
             if length < 0:
                 keyless += 1
-                stays = False
+                retained = False
             else:
                 key = data[value - length : value]
-                if length > LONGEST_PLAIN_KEY:
+                if length > MAX_PLAIN_KEY_BYTES:
                     key = blake2b(key, digest_size=_DIGEST_BYTES).digest()
-                stays = latest.get(key, -1) <= offset
-                if stays and data[value] == 1:  # a null value
-                    stays = not drop_tombstones
-                    tombstones += stays
-            if not stays:
+                retained = latest.get(key, -1) <= offset
+                if retained and data[value] == 1:  # a null value
+                    retained = not drop_tombstones
+                    tombstones += retained
+            if not retained:
                 if run_start >= 0:
                     runs.append((run_start, start))
                     run_start = -1
@@ -215,7 +215,7 @@ def _select(
     return Selection(runs, kept, tombstones > 0, keyless), position
 
 
-def _long_head(data: bytes, position: int) -> tuple[int, int]:
+def _read_long_length(data: bytes, position: int) -> tuple[int, int]:
     """Return the end and the timestamp position of a record whose length field is longer than two bytes."""
     size, position = read_varint(data, position)
     return position + size, position + 1
@@ -258,11 +258,11 @@ def _largest_delta(data: bytes, runs: list[Run]) -> int:
         while position < end:
             byte = data[position]
             if byte < 0x80:
-                following = position + 1 + (byte >> 1)
+                record_end = position + 1 + (byte >> 1)
                 position += 2
             else:
                 size, position = read_varint(data, position)
-                following = position + size
+                record_end = position + size
                 position += 1
             byte = data[position]
             if byte < 0x80:
@@ -273,7 +273,7 @@ def _largest_delta(data: bytes, runs: list[Run]) -> int:
                 delta, _ = read_varlong(data, position)
             if largest is None or delta > largest:
                 largest = delta
-            position = following
+            position = record_end
     assert largest is not None, "a batch without records has no largest timestamp"
     return largest
 
@@ -285,17 +285,17 @@ def _rebase(data: bytes, runs: list[Run], shift: int) -> tuple[bytes, int]:
     for position, end in runs:
         while position < end:
             size, position = read_varint(data, position)
-            following = position + size
+            record_end = position + size
             delta, rest = read_varlong(data, position + 1)
             delta += shift
             timestamp = encode_varint(delta)
-            parts.append(encode_uvarint(1 + len(timestamp) + following - rest << 1))
+            parts.append(encode_uvarint(1 + len(timestamp) + record_end - rest << 1))
             parts.append(data[position : position + 1])
             parts.append(timestamp)
-            parts.append(data[rest:following])
+            parts.append(data[rest:record_end])
             if largest is None or delta > largest:
                 largest = delta
-            position = following
+            position = record_end
     assert largest is not None, "a batch without records has no largest timestamp"
     return b"".join(parts), largest
 

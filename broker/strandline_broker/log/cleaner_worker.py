@@ -227,23 +227,23 @@ class CleaningAborted(Exception):  # noqa: N818 # a cancellation, not an error
     """The log was truncated, closed or deleted during the cleaning, or the broker is stopping."""
 
 
-class Outcomes:
+class TransactionTracker:
     """Tracks which batches belong to aborted transactions. The caller must pass all batches in offset order."""
 
-    __slots__ = ("_aborted", "_coming", "_with_batches")
+    __slots__ = ("_aborted", "_upcoming", "_with_batches")
 
     def __init__(self, aborted: Iterable[AbortedTransaction], start_offset: int) -> None:
         """`aborted` must include every aborted transaction that overlaps the batches from `start_offset` on."""
-        left = [one for one in aborted if one.last_offset >= start_offset]
+        left = [transaction for transaction in aborted if transaction.last_offset >= start_offset]
         # Sorted in reverse, so that `pop` returns the next transaction.
-        self._coming = sorted(left, key=lambda one: one.first_offset, reverse=True)
+        self._upcoming = sorted(left, key=lambda transaction: transaction.first_offset, reverse=True)
         self._aborted: dict[int, AbortedTransaction] = {}
         self._with_batches: set[int] = set()
 
     def _advance(self, offset: int) -> None:
-        while self._coming and self._coming[-1].first_offset <= offset:
-            one = self._coming.pop()
-            self._aborted[one.producer_id] = one
+        while self._upcoming and self._upcoming[-1].first_offset <= offset:
+            transaction = self._upcoming.pop()
+            self._aborted[transaction.producer_id] = transaction
 
     def is_aborted(self, header: BatchHeader) -> bool:
         """Return whether the next batch belongs to an aborted transaction."""
@@ -311,7 +311,7 @@ class InlineWorker:
         aborted = [*job.aborted_later]
         for source in job.sources:
             aborted += self._aborted_in(source)
-        self._outcomes = Outcomes(aborted, job.first_dirty_offset)
+        self._transactions = TransactionTracker(aborted, job.first_dirty_offset)
         bytes_read = 0
         full = False
         for source in job.sources:
@@ -325,7 +325,7 @@ class InlineWorker:
             if full:
                 break
             self._mapped_end = source.next_offset
-        self._outcomes = Outcomes(aborted, 0)  # now for `write`, which reads from the start
+        self._transactions = TransactionTracker(aborted, 0)  # now for `write`, which reads from the start
         return Mapped(self._mapped_end, bytes_read, len(self._latest), full)
 
     def _aborted_in(self, source: SourceSegment) -> list[AbortedTransaction]:
@@ -347,8 +347,8 @@ class InlineWorker:
                 continue
             end_offset = header.next_offset
             if header.is_control:
-                self._outcomes.end(header)
-            elif not self._outcomes.is_aborted(header):
+                self._transactions.end(header)
+            elif not self._transactions.is_aborted(header):
                 data, position, end = _records(source, chunk, start, header)
                 end_offset = index_keys(self._latest, max_keys, data, position, end, header, first_dirty)
             self._mapped_end = max(self._mapped_end, end_offset)
@@ -432,7 +432,7 @@ class InlineWorker:
         These are the first batch of a leader epoch and the last batch of the group, which makes the new segment end where
         the next one begins.
         """
-        is_aborted = self._outcomes.is_aborted(header)
+        is_aborted = self._transactions.is_aborted(header)
         if header.base_offset >= self._mapped_end:
             result.records_kept += header.record_count
             return batch, header.max_timestamp
@@ -476,7 +476,7 @@ class InlineWorker:
         keep: bool,
     ) -> tuple[memoryview | bytearray | None, int]:
         """Clean a control batch like `_clean_batch`. Index its aborted transaction in `segment` if that is still needed."""
-        had_batches, aborted = self._outcomes.end(header)
+        had_batches, aborted = self._transactions.end(header)
         now_ms = self._job.now_ms
         if had_batches or not header.is_transactional or header.base_offset >= self._mapped_end:
             if aborted is not None:
@@ -575,9 +575,12 @@ def _discard(segment: Segment, error: BaseException) -> None:
     """Remove the files of a failed replacement. A disk error is only logged."""
     try:
         segment.remove()
-    except OSError as worse:
+    except OSError as remove_error:
         logger.warning(
-            "cannot remove %s until the next start: %s (cleaning failed with %r)", segment.path, worse, error
+            "cannot remove %s until the next start: %s (cleaning failed with %r)",
+            segment.path,
+            remove_error,
+            error,
         )
 
 
@@ -609,7 +612,7 @@ class Throttle:
 
 _MODULE = "strandline_broker.log.cleaner_worker"
 _NICENESS = 19
-_END_TIMEOUT_S = 10.0
+_EXIT_TIMEOUT_S = 10.0
 
 
 class ChildWorker:
@@ -632,17 +635,17 @@ class ChildWorker:
             stdout=subprocess.PIPE,
             text=True,
         )
-        return Mapped(**self._ask({"build": asdict(job)}))
+        return Mapped(**self._request({"build": asdict(job)}))
 
     def write(self, group: Group) -> Cleaned:
         """Let the child write a replacement."""
         try:
-            return Cleaned(**self._ask({"write": [asdict(source) for source in group.sources]}))
+            return Cleaned(**self._request({"write": [asdict(source) for source in group.sources]}))
         except CleaningAborted:
             self._discard(group)
             raise
 
-    def _ask(self, request: dict[str, Any]) -> dict[str, Any]:
+    def _request(self, request: dict[str, Any]) -> dict[str, Any]:
         process = self._process
         assert process is not None, "build comes first"
         assert process.stdin is not None
@@ -662,11 +665,11 @@ class ChildWorker:
             if self._cancelled:
                 raise CleaningAborted
             raise ChildDied(f"the cleaner process exited with code {code}")
-        answer = json.loads(line)
-        self.cpu_s = answer["cpu_s"]
-        if "error" in answer:
-            raise _to_exception(answer)
-        result: dict[str, Any] = answer["result"]
+        response = json.loads(line)
+        self.cpu_s = response["cpu_s"]
+        if "error" in response:
+            raise _to_exception(response)
+        result: dict[str, Any] = response["result"]
         return result
 
     def _discard(self, group: Group) -> None:
@@ -694,7 +697,7 @@ class ChildWorker:
         except BrokenPipeError:
             pass  # the child has already exited
         try:
-            process.wait(_END_TIMEOUT_S)
+            process.wait(_EXIT_TIMEOUT_S)
         except subprocess.TimeoutExpired:
             process.kill()
             process.wait()
@@ -706,15 +709,15 @@ class ChildDied(OSError):  # noqa: N818 # named for the condition
     """The child exited without a response, for example because it ran out of memory. A later retry may succeed."""
 
 
-def _to_exception(answer: dict[str, Any]) -> Exception:
-    message = answer["message"]
-    match answer["error"]:
+def _to_exception(response: dict[str, Any]) -> Exception:
+    message = response["message"]
+    match response["error"]:
         case "corrupt":
-            return CorruptBatch(answer["path"], answer["position"], message)
+            return CorruptBatch(response["path"], response["position"], message)
         case "malformed":
             return DecodeError(message)
         case "disk":
-            return DiskError(answer["errno"], message, answer["path"])
+            return DiskError(response["errno"], message, response["path"])
         case _:
             return RuntimeError(message)
 
@@ -727,34 +730,34 @@ def main() -> None:
     _serve(sys.argv[1], int(sys.argv[2]), sys.stdin, sys.stdout)
 
 
-def _serve(root: str, parent: int, requests: TextIO, answers: TextIO) -> None:
+def _serve(root: str, parent: int, requests: TextIO, responses: TextIO) -> None:
     def check() -> None:
         if os.getppid() != parent:
             os._exit(1)  # the parent has died
 
     worker = InlineWorker(LocalDisk(root), check=check)
     for line in requests:
-        answer: dict[str, Any]
+        response: dict[str, Any]
         try:
-            answer = {"result": asdict(_answer(worker, json.loads(line)))}
+            response = {"result": asdict(_handle_request(worker, json.loads(line)))}
         except Exception as error:  # noqa: BLE001 # the parent raises it
-            answer = _to_answer(error)
-        answer["cpu_s"] = time.process_time()
-        answers.write(json.dumps(answer) + "\n")
-        answers.flush()
+            response = _to_error_response(error)
+        response["cpu_s"] = time.process_time()
+        responses.write(json.dumps(response) + "\n")
+        responses.flush()
 
 
-def _answer(worker: InlineWorker, request: dict[str, Any]) -> Mapped | Cleaned:
+def _handle_request(worker: InlineWorker, request: dict[str, Any]) -> Mapped | Cleaned:
     if "build" in request:
         job = request["build"]
         job["sources"] = tuple(SourceSegment(**source) for source in job["sources"])
-        job["aborted_later"] = tuple(AbortedTransaction(*one) for one in job["aborted_later"])
+        job["aborted_later"] = tuple(AbortedTransaction(*transaction) for transaction in job["aborted_later"])
         job["last_batches"] = {int(key): tuple(value) for key, value in job["last_batches"].items()}
         return worker.build(Job(**job))
     return worker.write(Group(tuple(SourceSegment(**source) for source in request["write"])))
 
 
-def _to_answer(error: Exception) -> dict[str, Any]:
+def _to_error_response(error: Exception) -> dict[str, Any]:
     if isinstance(error, CorruptBatch):
         return {
             "error": "corrupt",

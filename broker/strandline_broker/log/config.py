@@ -13,9 +13,9 @@ from strandline_broker.wire.compression import MAX_DECOMPRESSED_BYTES, Compressi
 
 LONG_MAX = (1 << 63) - 1
 _DAY_MS = 24 * 60 * 60 * 1000
-UNPACKED_BYTES_MIN = 32 << 20
-UNPACKED_PER_MESSAGE_BYTE = 16
-"""An inspected batch may decompress to this multiple of `max.message.bytes`, but at least to `UNPACKED_BYTES_MIN`."""
+MIN_DECOMPRESSED_LIMIT_BYTES = 32 << 20
+MAX_DECOMPRESSION_RATIO = 16
+"""An inspected batch may decompress to this multiple of `max.message.bytes`, or to the minimum above if that is larger."""
 BATCH_RECORDS_MIN = 250_000
 _BYTES_PER_RECORD = 5
 """A batch may hold one record per this many bytes of `max.message.bytes`, but at least `BATCH_RECORDS_MIN`.
@@ -64,7 +64,7 @@ class LogConfig:
     """The codec that batches must have on disk, or None to keep the producer's codec."""
     log_append_time: bool = field(init=False)
     """Whether the broker's clock sets the record timestamps."""
-    looks_inside: bool = field(init=False)
+    validates_records: bool = field(init=False)
     """Whether every record of a batch must be validated, not just the batch header."""
     max_batch_records: int = field(init=False)
     """Maximum records in a batch. It is limited because finding one record requires scanning the batch."""
@@ -83,16 +83,16 @@ class LogConfig:
         object.__setattr__(self, "codec", _CODECS[self.compression_type])
         object.__setattr__(self, "log_append_time", self.message_timestamp_type == "LogAppendTime")
         finite = self.message_timestamp_before_max_ms != LONG_MAX
-        object.__setattr__(self, "looks_inside", finite or "compact" in self.cleanup_policy)
+        object.__setattr__(self, "validates_records", finite or "compact" in self.cleanup_policy)
         records = max(BATCH_RECORDS_MIN, self.max_message_bytes // _BYTES_PER_RECORD)
         object.__setattr__(self, "max_batch_records", records)
         latest = self.max_compaction_lag_ms if self.compact and self.max_compaction_lag_ms > 0 else LONG_MAX
         object.__setattr__(self, "roll_ms", min(self.segment_ms, latest))
 
     @property
-    def max_unpacked_bytes(self) -> int:
+    def max_decompressed_bytes(self) -> int:
         """Maximum decompressed size of a batch that the broker inspects."""
-        wanted = max(UNPACKED_BYTES_MIN, self.max_message_bytes * UNPACKED_PER_MESSAGE_BYTE)
+        wanted = max(MIN_DECOMPRESSED_LIMIT_BYTES, self.max_message_bytes * MAX_DECOMPRESSION_RATIO)
         return max(self.max_message_bytes, min(wanted, MAX_DECOMPRESSED_BYTES))
 
     @property
@@ -141,7 +141,7 @@ def _is_true(text: str) -> bool:
     return text.lower() == "true"
 
 
-def _words(text: str) -> frozenset[str]:
+def _parse_set(text: str) -> frozenset[str]:
     return frozenset(part.strip() for part in text.split(",") if part.strip())
 
 
@@ -151,7 +151,7 @@ _BY_TYPE: dict[str, Callable[[str], Any]] = {
     "str": str,
     "bool": _is_true,
     "bool | None": _is_true,
-    "frozenset[str]": _words,
+    "frozenset[str]": _parse_set,
 }
 # The field's type selects the parser, so supporting another setting only requires adding a field.
-_FROM_TEXT = {one.name: _BY_TYPE[str(one.type)] for one in fields(LogConfig) if one.init}
+_FROM_TEXT = {setting.name: _BY_TYPE[str(setting.type)] for setting in fields(LogConfig) if setting.init}

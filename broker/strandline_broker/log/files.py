@@ -3,8 +3,8 @@
 Two kinds of files count against `max_open_files`:
 
 - Files that are read or rarely written (sealed segments, indexes, idle partitions). The least recently used one is evicted.
-- Files that active segments hold for appends (`lend`). When there are too many, a segment that has not grown since the last
-  check releases its file and reopens it for its next append.
+- Files that active segments hold for appends (`add_writer`). When there are too many, a segment that has not grown since
+  the last check releases its file and reopens it for its next append.
 
 Only a sixteenth of the limit is reserved for the first kind. If partitions are written round-robin, a shortage of even one
 descriptor makes every append reopen its file.
@@ -12,8 +12,8 @@ descriptor makes every append reopen its file.
 Files are never closed explicitly, because a response may still be sending from an evicted file (see `disk.File`). While
 responses hold too many files, `open_to_send` fails, so that descriptors remain for writes.
 
-The cache has a lock because threads use it when they open logs. Only the event loop may call `lend`, because a segment must
-not be writing when it is told to release its file.
+The cache has a lock because threads use it when they open logs. Only the event loop may call `add_writer`, because a
+segment must not be writing when it is told to release its file.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ import threading
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Protocol
 
-from strandline_broker.seams.disk import DiskError, lacks_descriptors
+from strandline_broker.seams.disk import DiskError, is_out_of_descriptors
 
 if TYPE_CHECKING:
     from strandline_broker.seams.disk import Disk, File
@@ -50,14 +50,14 @@ class Writer(Protocol):
 class FileCache:
     """Opens files by path and keeps at most `max_open_files` of them open."""
 
-    __slots__ = ("_files", "_lock", "_most_open", "_newest", "_writers", "disk", "max_open_files")
+    __slots__ = ("_files", "_lock", "_newest", "_send_limit", "_writers", "disk", "max_open_files")
 
     def __init__(
         self, disk: Disk, max_open_files: int = DEFAULT_MAX_OPEN_FILES, *, whole_disk: bool = False
     ) -> None:
         """Set `whole_disk` if this is the disk's only cache. Only then can it count the files that responses hold."""
         assert max_open_files >= 1
-        self._most_open = max_open_files + _UNSYNCED_FILES if whole_disk else sys.maxsize
+        self._send_limit = max_open_files + _UNSYNCED_FILES if whole_disk else sys.maxsize
         self.disk = disk
         self.max_open_files = max_open_files
         self._files: OrderedDict[str, File] = OrderedDict()
@@ -87,12 +87,12 @@ class FileCache:
         try:
             return self.disk.open(path, create=create)
         except DiskError as error:
-            if not lacks_descriptors(error):
+            if not is_out_of_descriptors(error):
                 raise
             self._files.clear()  # they are reopened on demand
             return self.disk.open(path, create=create)
 
-    def open_apart(self, path: str) -> File:
+    def open_uncached(self, path: str) -> File:
         """Open a file that its segment will hold, and evict the cached one. Raises FileNotFoundError, DiskError."""
         with self._lock:
             self._files.pop(path, None)
@@ -103,10 +103,10 @@ class FileCache:
 
         Raises DiskError(EMFILE) while responses hold too many files.
         """
-        if self.disk.open_files > self._most_open and path not in self._files:
+        if self.disk.open_files > self._send_limit and path not in self._files:
             with self._lock:
                 self._shrink(0)
-            if self.disk.open_files > self._most_open:
+            if self.disk.open_files > self._send_limit:
                 raise DiskError(errno.EMFILE, "responses to slow consumers hold too many open files", path)
         return self.open(path)
 
@@ -126,10 +126,10 @@ class FileCache:
             for path in [path for path in self._files if path.startswith(prefix)]:
                 del self._files[path]
 
-    def lend(self, writer: Writer) -> None:
+    def add_writer(self, writer: Writer) -> None:
         """Register a writer that is about to hold its file. If there are too many, idle writers release theirs."""
-        most = max(1, self.max_open_files * 15 // 16)
-        while (idle := self._take_idle_writer(most)) is not None:
+        max_writers = max(1, self.max_open_files * 15 // 16)
+        while (idle := self._take_idle_writer(max_writers)) is not None:
             try:
                 idle.release()
             except OSError as error:
@@ -139,20 +139,20 @@ class FileCache:
             self._newest = writer
             self._shrink(self.max_open_files - len(self._writers))
 
-    def _take_idle_writer(self, most: int) -> Writer | None:
-        """Remove and return an idle writer, or return None if there are fewer than `most` writers."""
+    def _take_idle_writer(self, max_writers: int) -> Writer | None:
+        """Remove and return an idle writer, or return None if there are fewer than `max_writers` writers."""
         with self._lock:
             writers = self._writers
             if self._newest is not None and self._newest in writers:
                 writers[self._newest] = self._newest.size
-            while len(writers) >= most:
-                writer, seen = writers.popitem(last=False)
-                if writer.size == seen:
+            while len(writers) >= max_writers:
+                writer, checked_size = writers.popitem(last=False)
+                if writer.size == checked_size:
                     return writer
                 writers[writer] = writer.size  # still in use, so move it to the end of the queue
         return None
 
-    def returned(self, writer: Writer) -> None:
+    def remove_writer(self, writer: Writer) -> None:
         """Unregister a writer that no longer holds its file."""
         with self._lock:
             self._writers.pop(writer, None)

@@ -26,8 +26,8 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 
-SYNCS_AT_ONCE: Final = 4
-_SLOW_S: Final = 0.01
+MAX_PARALLEL_SYNCS: Final = 4
+_SLOW_SYNC_S: Final = 0.01
 """A group, or part of a group, is slow if its sync takes longer than this."""
 
 
@@ -35,7 +35,7 @@ class Flusher:
     """Syncs logs in groups. All public methods and callbacks run on the event loop.
 
     `on_synced(logs)` is called once per group, or per part of a slow group, after `synced_end` has advanced in these logs.
-    `on_failed(log)` is called for each failed sync. `executor` should have `SYNCS_AT_ONCE` free threads.
+    `on_failed(log)` is called for each failed sync. `executor` should have `MAX_PARALLEL_SYNCS` free threads.
     """
 
     def __init__(
@@ -53,7 +53,7 @@ class Flusher:
         self._requested: dict[Log, None] = {}
         self._syncing: set[Log] = set()
         # Syncs that no thread has started. The threads share this deque, so it is never replaced.
-        self._works: deque[SyncWork] = deque()
+        self._queue: deque[SyncWork] = deque()
         self._threads = 0
         self._threads_wanted = 1
         self._idle: asyncio.Future[None] | None = None
@@ -74,28 +74,28 @@ class Flusher:
                 self._requested[log] = None
             elif (work := log.begin_sync()) is not None:
                 self._syncing.add(log)
-                self._works.append(work)
-        if self._works:
+                self._queue.append(work)
+        if self._queue:
             self._threads += 1
             self._executor.submit(self._run)
 
     def _run(self) -> None:
         """Run queued syncs until none is left. This runs in a worker thread."""
         done: list[SyncWork] = []
-        began = self._loop.time()
-        while self._works:
+        started_s = self._loop.time()
+        while self._queue:
             try:
-                work = self._works.popleft()
+                work = self._queue.popleft()
             except IndexError:
                 break  # another thread took the last one
             work.run()
             done.append(work)
-            if self._works and self._loop.time() - began > _SLOW_S:
-                self._tell(done, ended=False, slow=True)
-                done, began = [], self._loop.time()
-        self._tell(done, ended=True, slow=self._loop.time() - began > _SLOW_S)
+            if self._queue and self._loop.time() - started_s > _SLOW_SYNC_S:
+                self._report(done, ended=False, slow=True)
+                done, started_s = [], self._loop.time()
+        self._report(done, ended=True, slow=self._loop.time() - started_s > _SLOW_SYNC_S)
 
-    def _tell(self, done: list[SyncWork], *, ended: bool, slow: bool) -> None:
+    def _report(self, done: list[SyncWork], *, ended: bool, slow: bool) -> None:
         try:
             self._loop.call_soon_threadsafe(self._finish, done, ended, slow)
         except RuntimeError:
@@ -104,7 +104,7 @@ class Flusher:
     def _finish(self, works: list[SyncWork], ended: bool, slow: bool) -> None:
         """Process a thread's results. `ended` is true if the thread has finished."""
         self._threads -= ended
-        self._threads_wanted = SYNCS_AT_ONCE if slow else 1
+        self._threads_wanted = MAX_PARALLEL_SYNCS if slow else 1
         self.groups += bool(works)
         synced: list[Log] = []
         failed: list[Log] = []
@@ -112,18 +112,18 @@ class Flusher:
             self._syncing.discard(work.log)
             (synced if work.log.finish_sync(work) else failed).append(work.log)
         # Start the next group first, so that its sync overlaps with sending the responses of this group.
-        self._go_on()
+        self._start_if_needed()
         for log in failed:
             self._on_failed(log)
         if synced:
             self._on_synced(synced)
-        self._go_on()
+        self._start_if_needed()
         if not self._threads and self._idle is not None:
             self._idle.set_result(None)
             self._idle = None
 
-    def _go_on(self) -> None:
-        if (self._requested or self._works) and self._threads < self._threads_wanted:
+    def _start_if_needed(self) -> None:
+        if (self._requested or self._queue) and self._threads < self._threads_wanted:
             self._start()
 
     async def drain(self) -> None:

@@ -56,7 +56,7 @@ from strandline_broker.log.segment import MAX_RELATIVE_OFFSET, Batch, Segment, T
 from strandline_broker.log.tier import LogTier
 from strandline_broker.log.transactions import ALL_SETTLED
 from strandline_broker.log.validate import validate_client_batch
-from strandline_broker.seams.disk import DiskError, FileSlice, lacks_descriptors
+from strandline_broker.seams.disk import DiskError, FileSlice, is_out_of_descriptors
 from strandline_broker.wire.batch import (
     LOG_OVERHEAD,
     MAGIC,
@@ -100,7 +100,7 @@ class Staged:
 class RecoveryPointKeeper(Protocol):
     """Stores recovery points. A log calls it before discarding synced records, and after a failed append."""
 
-    def recovery_point_falls(self, log: Log, offset: int) -> None:
+    def store_recovery_point(self, log: Log, offset: int) -> None:
         """Record durably that everything from `offset` on must be checked after a crash. Raises DiskError."""
         ...
 
@@ -131,10 +131,10 @@ class Log:
     __slots__ = (
         "_active_dirty",
         "_bases",
-        "_careful",
         "_config",
         "_dirty_files",
         "_in_flight",
+        "_needs_roll_check",
         "_next_offset",
         "_sealed_bytes",
         "_staged_bytes",
@@ -255,7 +255,7 @@ class Log:
         self.active = segments[-1]
         self._sealed_bytes = sum(segment.size for segment in segments[:-1])
         # Make the next commit check before each batch whether the active segment must roll.
-        self._careful = True
+        self._needs_roll_check = True
 
     def __repr__(self) -> str:
         return f"<Log {self.directory} [{self.start_offset}, {self.end_offset}) synced={self.synced_end}>"
@@ -282,19 +282,19 @@ class Log:
         self._config = config
         for segment in self.segments:
             segment.config = config
-        self.active.watch_time_later()
+        self.active.force_roll_check()
 
     def fail(self, reason: str) -> None:
         """Take the log offline."""
         logger.error("%s is offline until it is reopened: %s", self.directory, reason)
         self.failed = reason
 
-    def _refuse(self) -> NoReturn:
+    def _raise_offline(self) -> NoReturn:
         """Raise KafkaError(KAFKA_STORAGE_ERROR) because the log is offline."""
         raise self._storage_error(self.failed)
 
-    def _storage_error(self, why: object) -> KafkaError:
-        return KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, f"{self.directory}: {why}")
+    def _storage_error(self, reason: object) -> KafkaError:
+        return KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, f"{self.directory}: {reason}")
 
     # -- appends ---------------------------------------------------------------------------------------------
 
@@ -312,11 +312,11 @@ class Log:
         configuration against which the records have already been validated, if any. A transactional batch needs the
         `verification` that `ProducerState.verify` returned before the request to the coordinator.
 
-        Raises LongLookError and KafkaError like `validate_client_batch`, `ProducerState.judge` and `check_transactional`,
-        and KAFKA_STORAGE_ERROR if the log is offline.
+        Raises DeepValidationRequiredError and KafkaError like `validate_client_batch`, `ProducerState.validate_batch` and
+        `check_transactional`, and KAFKA_STORAGE_ERROR if the log is offline.
         """
         if self.failed:
-            self._refuse()
+            self._raise_offline()
         config = self._config
         batch, header = validate_client_batch(batch, config, now_ms, checked, verification)
         (_, length, _, _, _, attributes, delta, _, timestamp, producer_id, producer_epoch, sequence, _) = (
@@ -328,7 +328,7 @@ class Log:
         last_offset = base_offset + delta
         if producer_id >= 0:
             producers = self.producers
-            earlier = producers.judge(producer_id, producer_epoch, sequence, delta)
+            earlier = producers.validate_batch(producer_id, producer_epoch, sequence, delta)
             if earlier is not None:
                 append_time = earlier.timestamp if config.log_append_time else -1
                 return Staged(earlier.first_offset, earlier.last_offset, append_time, _DUPLICATE)
@@ -349,7 +349,7 @@ class Log:
             )
         _pack_offsets(batch, 0, base_offset, length, epoch)
         if timestamp > self.active.roll_timestamp:
-            self._careful = True
+            self._needs_roll_check = True
         self.now_ms = now_ms
         size = length + LOG_OVERHEAD
         self.staged.append((batch, base_offset, last_offset, timestamp, size))
@@ -370,11 +370,11 @@ class Log:
     ) -> int:
         """Stage a transaction marker as the leader of `epoch`, and return its offset. `commit` writes it.
 
-        Raises KafkaError like `ProducerState.judge_marker`, and KAFKA_STORAGE_ERROR if the log is offline.
+        Raises KafkaError like `ProducerState.validate_marker`, and KAFKA_STORAGE_ERROR if the log is offline.
         """
         if self.failed:
-            self._refuse()
-        self.producers.judge_marker(producer_id, producer_epoch, coordinator_epoch, transaction_version)
+            self._raise_offline()
+        self.producers.validate_marker(producer_id, producer_epoch, coordinator_epoch, transaction_version)
         if epoch != self.epochs.latest_epoch:
             self.assign_epoch_start(epoch)
         offset = self._next_offset
@@ -395,7 +395,7 @@ class Log:
             producer_id, producer_epoch, coordinator_epoch, now_ms, offset, committed=committed
         )
         if now_ms > self.active.roll_timestamp:
-            self._careful = True
+            self._needs_roll_check = True
         self.now_ms = now_ms
         self.staged.append((batch, offset, offset, now_ms, len(batch)))
         self._staged_bytes += len(batch)
@@ -421,7 +421,7 @@ class Log:
         CORRUPT_MESSAGE, OFFSET_OUT_OF_RANGE (a batch starts below the log end) or KAFKA_STORAGE_ERROR.
         """
         if self.failed:
-            self._refuse()
+            self._raise_offline()
         assert not self.staged, "a leader's batches are staged"
         try:
             self._stage_follower(batches)
@@ -457,7 +457,7 @@ class Log:
                     self.producers.note_header(header)
             last_offset = header.last_offset
             if header.max_timestamp > roll_timestamp:
-                self._careful = True
+                self._needs_roll_check = True
             self.staged.append((batch, header.base_offset, last_offset, header.max_timestamp, size))
             self._staged_bytes += size
             self._next_offset = last_offset + 1
@@ -477,7 +477,7 @@ class Log:
             if self.failed:
                 raise DiskError(errno.EIO, self.failed)
             if (
-                self._careful
+                self._needs_roll_check
                 or active.size + self._staged_bytes > active.safe_size
                 or self._next_offset > active.max_next_offset
             ):
@@ -497,15 +497,17 @@ class Log:
 
     def _index_aborted(self) -> None:
         """Add each newly aborted transaction to the index of the segment that holds its marker."""
-        for one in self.producers.take_aborted():
-            self.segments[self.segment_of(one.last_offset)].index_for_transactions().add((one,))
+        for transaction in self.producers.take_aborted():
+            self.segments[self.segment_of(transaction.last_offset)].index_for_transactions().add(
+                (transaction,)
+            )
 
     def _undo(self, error: OSError) -> None:
         """Roll back a failed commit. Always raises KafkaError(KAFKA_STORAGE_ERROR)."""
         self._unstage()
         if self.keeper is not None and not self.failed:
             self.keeper.write_failed(error)
-        self._careful = True
+        self._needs_roll_check = True
         # The next sync must make the removal of the failed batches durable before it records a new epoch.
         self._active_dirty = True
         if isinstance(error, TornAppend):
@@ -516,8 +518,8 @@ class Log:
                 self._cut_segments(self.end_offset)
                 self.active.unsynced_file.datasync()
                 self.disk.sync_dir(self.directory)
-            except (OSError, CorruptBatch) as worse:
-                self.fail(f"cannot undo a failed append: {worse}")
+            except (OSError, CorruptBatch) as undo_error:
+                self.fail(f"cannot undo a failed append: {undo_error}")
         raise self._storage_error(error) from error
 
     def _unstage(self) -> None:
@@ -544,8 +546,8 @@ class Log:
             group.append(batch)
             pending += size
         self._append_timed(group, pending)
-        self.active.watch_time()
-        self._careful = False
+        self.active.update_roll_limits()
+        self._needs_roll_check = False
 
     def _append_timed(self, batches: list[Batch], byte_count: int) -> None:
         """Append to the active segment and record the time if it is needed. Raises DiskError."""
@@ -559,7 +561,7 @@ class Log:
     def time_next_append(self) -> None:
         """Record the time of the next append, because a new leader's uploads may begin there."""
         self.append_times.mark_next_append()
-        self._careful = True
+        self._needs_roll_check = True
 
     def age_ms(self, offset: int, now_ms: int, unknown_ms: int = 0) -> int:
         """Return the maximum time since the record at `offset` was appended, or 0 at the log end.
@@ -671,7 +673,7 @@ class Log:
         except CorruptBatch as error:
             raise _corrupt(error) from error
         except OSError as error:
-            if lacks_descriptors(error):
+            if is_out_of_descriptors(error):
                 return None  # other responses hold all descriptors; the client will fetch again
             raise self._storage_error(error) from error
 
@@ -744,7 +746,7 @@ class Log:
     def end_of(self, offset: int, records: FileSlice) -> int:
         """Return a close upper bound for the offsets of the `records` that a `read` from `offset` returned."""
         segment, _ = self._find(offset)
-        return segment.offset_behind(records.offset + records.length)
+        return segment.offset_upper_bound(records.offset + records.length)
 
     def aborted_transactions(self, start: int, end: int) -> list[AbortedTransaction]:
         """Return the aborted transactions that overlap `[start, end)`, in the order of their markers.
@@ -790,7 +792,7 @@ class Log:
         Durable when it returns. Raises KafkaError(KAFKA_STORAGE_ERROR).
         """
         if self.failed:
-            self._refuse()
+            self._raise_offline()
         assert not self.staged, "batches are staged"
         if offset < self.start_offset:
             self.reset_to(offset)
@@ -801,10 +803,10 @@ class Log:
         try:
             self._lower_recovery_point(self._end_below(offset))
             self._cut_segments(offset)
-            self._settle()
+            self._finish_truncation()
         except (OSError, CorruptBatch) as error:
             self.fail(f"truncation to {offset} failed: {error}")
-            self._refuse()
+            self._raise_offline()
 
     def _end_below(self, offset: int) -> int:
         """Return the log end offset that a truncation to `offset` will produce.
@@ -830,7 +832,7 @@ class Log:
         if offset < self.synced_end:
             self.synced_end = offset
             if self.keeper is not None:
-                self.keeper.recovery_point_falls(self, offset)
+                self.keeper.store_recovery_point(self, offset)
 
     def _cut_segments(self, offset: int) -> None:
         """Remove the segments above `offset`, newest first, and truncate the last remaining one, which becomes active.
@@ -843,12 +845,12 @@ class Log:
         active = segments[-1]
         if active.next_offset > offset or active is not self.active:
             active.truncate_to(offset)
-            active.watch_time_later()
+            active.force_roll_check()
         self.set_segments(segments)
         self._active_dirty = True
         self.dirty_directories.add(self.directory)
 
-    def _settle(self) -> None:
+    def _finish_truncation(self) -> None:
         """Reset the offsets, snapshots and producer state to the new log end, and sync. Raises DiskError."""
         active = self.active
         # The log start may lie within the batch that was dropped.
@@ -881,7 +883,7 @@ class Log:
         Raises KafkaError(KAFKA_STORAGE_ERROR).
         """
         if self.failed:
-            self._refuse()
+            self._raise_offline()
         assert not self.staged, "batches are staged"
         try:
             self._lower_recovery_point(min(offset, self.start_offset))
@@ -893,14 +895,16 @@ class Log:
             self.start_offset = offset
             self.epochs.clear()
             self._write_start(offset)
-            self._settle()
+            self._finish_truncation()
             self.compaction.reset(0)
-            self._take_over(offset, list(epochs), list(producers))
+            self._install_state(offset, list(epochs), list(producers))
         except OSError as error:
             self.fail(f"reset to {offset} failed: {error}")
-            self._refuse()
+            self._raise_offline()
 
-    def _take_over(self, offset: int, epochs: list[tuple[int, int]], producers: list[ProducerEntry]) -> None:
+    def _install_state(
+        self, offset: int, epochs: list[tuple[int, int]], producers: list[ProducerEntry]
+    ) -> None:
         """Durably install the producer state and the leader epochs that precede `offset`. Raises DiskError.
 
         The producer state goes first. A crash in between leaves a log without epochs, which counts as uninitialized and is
@@ -920,7 +924,7 @@ class Log:
         self.sync()
         if self.keeper is not None:
             # Recovery ignores snapshots above the recorded recovery point.
-            self.keeper.recovery_point_falls(self, offset)
+            self.keeper.store_recovery_point(self, offset)
 
     # -- the log start ---------------------------------------------------------------------------------------
 
@@ -930,7 +934,7 @@ class Log:
         Raises KafkaError OFFSET_OUT_OF_RANGE beyond the log end, KAFKA_STORAGE_ERROR.
         """
         if self.failed:
-            self._refuse()
+            self._raise_offline()
         if offset > self.end_offset:
             raise KafkaError(
                 ErrorCode.OFFSET_OUT_OF_RANGE, f"offset {offset} is beyond the log end {self.end_offset}"
@@ -952,7 +956,7 @@ class Log:
         """Durably mark the log as tiered, unless it already is. Raises KafkaError."""
         if self.tier is None:
             if self.failed:
-                self._refuse()
+                self._raise_offline()
             try:
                 self.tier = LogTier.create(self.disk, self.directory, self.start_offset)
             except OSError as error:
@@ -1028,7 +1032,7 @@ class Log:
         if clean and (self.failed or self.wants_sync or self.end_offset > 0):
             if self.failed:
                 self._forget_files()
-                self._refuse()
+                self._raise_offline()
             assert not self.staged
             try:
                 self.take_snapshot()
@@ -1041,7 +1045,7 @@ class Log:
             except OSError as error:
                 self.fail(f"close failed: {error}")
                 self._forget_files()
-                self._refuse()
+                self._raise_offline()
         self.failed = self.failed or "closed"
         self._forget_files()
 
@@ -1058,11 +1062,11 @@ class Log:
             if self.end_offset > synced_end:
                 self.truncate_to(synced_end)
             elif self.end_offset < synced_end and self.keeper is not None:
-                self.keeper.recovery_point_falls(self, self.end_offset)
+                self.keeper.store_recovery_point(self, self.end_offset)
         except OSError as error:
             self.fail(f"reopening failed: {error}")
             self.files.forget_directory(self.directory)
-            self._refuse()
+            self._raise_offline()
 
     def abandon(self, reason: str) -> None:
         """Release all files without writing anything. The log is unusable afterwards."""
@@ -1124,7 +1128,7 @@ class SyncWork:
             try:
                 self._sync()
             except OSError as error:
-                if left and lacks_descriptors(error):
+                if left and is_out_of_descriptors(error):
                     time.sleep(_ATTEMPT_INTERVAL_S)
                     continue
                 self.error = error

@@ -1,7 +1,7 @@
 """Searches segments by timestamp: for the first record at or after a time, and for the largest timestamp.
 
 A search may scan millions of batch headers on the event loop, so it runs in steps. Each call scans at most
-`_HEADERS_AT_ONE_GO` headers and returns the offset at which to resume. Between steps the log may roll, be truncated or lose
+`_HEADERS_PER_STEP` headers and returns the offset at which to resume. Between steps the log may roll, be truncated or lose
 old segments. An offset stays meaningful through these changes, so each step receives the current segments and carries over
 only the best batch so far.
 
@@ -14,7 +14,7 @@ from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from strandline_broker.errors import DecodeError
-from strandline_broker.log.inside import first_record
+from strandline_broker.log.inspection import first_record
 from strandline_broker.log.scan import CorruptBatch
 
 if TYPE_CHECKING:
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 OffsetAt = tuple[int, int, int]
 """Timestamp, offset and leader epoch of a record."""
 
-_HEADERS_AT_ONE_GO = 2_000
+_HEADERS_PER_STEP = 2_000
 
 
 class BatchAt(NamedTuple):
@@ -70,7 +70,7 @@ def batch_from_time(
             if header.max_timestamp >= timestamp_ms and header.last_offset >= floor:
                 return BatchAt(segment.file, position, header), header.next_offset
             headers += 1
-            if headers == _HEADERS_AT_ONE_GO:
+            if headers == _HEADERS_PER_STEP:
                 return None, header.next_offset
     return None, upper_offset
 
@@ -96,7 +96,7 @@ def latest_batch(
                 return best, upper_offset
             best = _later(segment, position, header, best)
             headers += 1
-            if headers == _HEADERS_AT_ONE_GO:
+            if headers == _HEADERS_PER_STEP:
                 return best, header.next_offset
     return best, upper_offset
 

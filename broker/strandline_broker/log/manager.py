@@ -52,7 +52,7 @@ from strandline_broker.log.names import (
     parse_renamed_directory,
     renamed_directory,
 )
-from strandline_broker.log.producers import DEFAULT_EXPIRATION_MS, MAX_ALL_PRODUCERS, bound_producers
+from strandline_broker.log.producers import DEFAULT_EXPIRATION_MS, MAX_ALL_PRODUCERS, evict_excess_producers
 from strandline_broker.log.retention import apply_retention
 
 if TYPE_CHECKING:
@@ -107,7 +107,7 @@ class LogManager:
         self._topic_ids: dict[TopicPartition, UUID] = {}
         # The last leader epoch of each closed log.
         self._last_epochs: dict[TopicPartition, int] = {}
-        self._deleted_names = 0
+        self._unique_ids = 0
         self.logs: dict[TopicPartition, Log] = {}
         self.offline: dict[TopicPartition, str] = {}
         self.cleaned: dict[TopicPartition, int] = {}
@@ -116,8 +116,8 @@ class LogManager:
         self._fresh: set[TopicPartition] = set()
         self._names_dirty = False
         # Whether the checkpoint files may still have entries for deleted or renamed logs.
-        self._forgets = False
-        self._stuck: set[str] = set()
+        self._checkpoints_stale = False
+        self._undeletable: set[str] = set()
         self.clean_start = False
         """Whether the last shutdown was clean."""
         self.on_write_failed: Callable[[OSError], None] = _ignore
@@ -126,7 +126,7 @@ class LogManager:
         """Schedules syncs for the logs that are opened from now on, normally `Flusher.request`."""
         self.checkpoint_lock = threading.Lock()
         # Serializes the threads that open logs while they check or change which topic id owns a directory name.
-        self._renaming = threading.Lock()
+        self._names_lock = threading.Lock()
         self.checkpoint_round = 0
         self.names_round = 0
         """Incremented whenever a log gives up its name."""
@@ -149,7 +149,7 @@ class LogManager:
         """
         if self._root:
             self._disk.makedirs(self._root)
-        self.clean_start = self._take_clean_mark()
+        self.clean_start = self._consume_clean_shutdown_marker()
         names = self._disk.listdir(self._root)
         # A new log must not inherit the checkpoint entries of a deleted log with the same name.
         keys = {name: parse_log_directory(name) or parse_hidden_directory(name) for name in names}
@@ -170,7 +170,7 @@ class LogManager:
                 logger.error("cannot open %s: %s", name, error)
                 self.offline[key] = str(error)
 
-    def _take_clean_mark(self) -> bool:
+    def _consume_clean_shutdown_marker(self) -> bool:
         path = self._path(CLEAN_SHUTDOWN)
         clean = self._disk.exists(path)
         if clean:
@@ -260,7 +260,7 @@ class LogManager:
         """
         visible_key, hidden_key = (topic, partition), hidden_log_key(topic, partition, topic_id)
         key, other_key = (hidden_key, visible_key) if hidden else (visible_key, hidden_key)
-        with self._renaming:
+        with self._names_lock:
             self._sync_names()
             known = self._topic_ids.get(key) or self._read_topic_id(self._path(log_directory(*key)))
             if known is not None and known != topic_id:
@@ -268,13 +268,13 @@ class LogManager:
                 known = None
             if known is None:
                 if not hidden:
-                    self._write_what_is_forgotten()
+                    self._rewrite_stale_checkpoints()
                 is_free = not self._disk.exists(self._path(log_directory(*key)))
                 if is_free and self._topic_ids.get(other_key) == topic_id:
                     self._rename(other_key, key, topic_id)
                     known = topic_id
                 else:
-                    self._write_what_is_forgotten()
+                    self._rewrite_stale_checkpoints()
         log = self.logs.get(key)
         if log is None:
             try:
@@ -304,14 +304,16 @@ class LogManager:
         The logs are synced together, so one journal commit covers them all. Creating them one by one would take several
         disk waits each. Raises DiskError, in which case some logs are missing and the next start removes their remains.
         """
-        with self._renaming:
+        with self._names_lock:
             absent = [log for log in new if self._is_absent(log)]
             if not absent:
                 return []
-            self._write_what_is_forgotten()
+            self._rewrite_stale_checkpoints()
             # Use `-delete` names until the contents are durable, so that a restart removes incomplete logs.
             doomed = [
-                self._path(renamed_directory(log.topic, log.partition, self._unique(), DELETE_DIR_SUFFIX))
+                self._path(
+                    renamed_directory(log.topic, log.partition, self._next_unique_id(), DELETE_DIR_SUFFIX)
+                )
                 for log in absent
             ]
             try:
@@ -372,14 +374,14 @@ class LogManager:
         target = hidden_log_key(*key, topic_id)
         if target in self._topic_ids:
             # An earlier version created an empty log instead of moving the hidden one back.
-            target = hidden_log_key(*key, UUID(self._unique()))
+            target = hidden_log_key(*key, UUID(self._next_unique_id()))
         self._rename(key, target, topic_id)
 
     def _rename(self, old: TopicPartition, new: TopicPartition, topic_id: UUID) -> None:
         """Close a log and move its directory and its checkpointed offsets to another key. Raises DiskError."""
         self.set_aside(*old)
         self._disk.rename(self._path(log_directory(*old)), self._path(log_directory(*new)))
-        self._names_dirty = self._forgets = True
+        self._names_dirty = self._checkpoints_stale = True
         self._topic_ids.pop(old, None)
         self._topic_ids[new] = topic_id
         self._fresh.discard(old)
@@ -459,22 +461,22 @@ class LogManager:
     def _rename_to_delete(self, name: str) -> str:
         """Mark a directory for deletion by renaming it. Return the new name, or "" if the rename failed."""
         topic, partition = parse_renamed_directory(name) or parse_log_directory(name) or (name, 0)
-        doomed = renamed_directory(topic, partition, self._unique(), DELETE_DIR_SUFFIX)
+        doomed = renamed_directory(topic, partition, self._next_unique_id(), DELETE_DIR_SUFFIX)
         try:
             self._disk.rename(self._path(name), self._path(doomed))
         except FileNotFoundError:
             return doomed  # already removed
         except OSError as error:
-            if name not in self._stuck:
+            if name not in self._undeletable:
                 logger.error("%s cannot be deleted, will retry: %s", name, error)
-            self._stuck.add(name)
+            self._undeletable.add(name)
             return ""
-        self._stuck.discard(name)
+        self._undeletable.discard(name)
         return doomed
 
-    def _unique(self) -> str:
-        self._deleted_names += 1
-        return f"{self._clock.now_ms():016x}{self._deleted_names:016x}"
+    def _next_unique_id(self) -> str:
+        self._unique_ids += 1
+        return f"{self._clock.now_ms():016x}{self._unique_ids:016x}"
 
     def _forget(self, keys: list[TopicPartition]) -> None:
         """Remove these logs from all checkpoints.
@@ -496,19 +498,19 @@ class LogManager:
             self.names_round += 1
             for key in self.cleaned.keys() & keys:
                 del self.cleaned[key]
-        self._forgets = True
+        self._checkpoints_stale = True
         try:
-            self._write_what_is_forgotten()
+            self._rewrite_stale_checkpoints()
         except OSError as error:
             logger.warning("cannot remove deleted logs from the checkpoints: %s", error)
 
-    def _write_what_is_forgotten(self) -> None:
+    def _rewrite_stale_checkpoints(self) -> None:
         """Rewrite the checkpoints if they may have entries for deleted or renamed logs. Raises DiskError."""
-        if self._forgets:
+        if self._checkpoints_stale:
             with self.checkpoint_lock:
                 self.write_offsets(CLEANER_OFFSETS, dict(self.cleaned))
             self.checkpoint().write()
-            self._forgets = False
+            self._checkpoints_stale = False
 
     def _remove_in_background(self, path: str) -> None:
         def remove() -> None:
@@ -571,9 +573,9 @@ class LogManager:
         for log in self:
             log.producers.expiration_ms = expiration_ms
 
-    def bound_producers(self, most: int = MAX_ALL_PRODUCERS) -> None:
-        """Evict idempotent producers until all logs together have at most `most`. Call it every few seconds."""
-        bound_producers((log.producers for log in self), most)
+    def evict_excess_producers(self, max_producers: int = MAX_ALL_PRODUCERS) -> None:
+        """Evict idempotent producers until all logs together have at most `max_producers`. Call it every few seconds."""
+        evict_excess_producers((log.producers for log in self), max_producers)
 
     def checkpoint(self, high_watermarks: Mapping[TopicPartition, int] | None = None) -> Checkpoint:
         """Capture all offsets; `write` the result in a thread, about once a minute."""
@@ -599,7 +601,7 @@ class LogManager:
             self._disk.write_atomic(self._path(name), encode_offsets(offsets))
         self._written[name] = offsets
 
-    def recovery_point_falls(self, log: Log, offset: int) -> None:
+    def store_recovery_point(self, log: Log, offset: int) -> None:
         """Lower the recorded recovery point before a truncation (see `log.RecoveryPointKeeper`)."""
         with self.checkpoint_lock:
             self.checkpoint_round += 1

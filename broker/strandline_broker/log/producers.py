@@ -85,7 +85,7 @@ MAX_ALL_PRODUCERS = 1_000_000
 MAX_VERIFICATIONS = 10_000
 """Limit on a log's pending verifications. Beyond it, the oldest is dropped and its batch is rejected."""
 NO_OFFSET = -1
-_WHAT_FOLLOWS = "some are evicted, so their retries may write duplicates"
+_EVICTION_WARNING = "some are evicted, so their retries may write duplicates"
 
 
 class ProducerBatch(NamedTuple):
@@ -194,7 +194,7 @@ class ProducerState:
         """Return the state of a producer, or None if it is unknown."""
         return self._entries.get(producer_id)
 
-    def judge(
+    def validate_batch(
         self, producer_id: int, epoch: int, first_sequence: int, offset_delta: int
     ) -> ProducerBatch | None:
         """Validate a batch. Return the earlier batch that it duplicates, or None if it may be appended.
@@ -241,18 +241,20 @@ class ProducerState:
         entry = self._entries.get(producer_id)
         if entry is not None and entry.txn_first_offset != NO_OFFSET and entry.epoch == epoch:
             return IS_OPEN
-        asked = self._verifying.get(producer_id)
-        if asked is None or asked.epoch < epoch:
-            asked = self._verifying[producer_id] = Verification(epoch, sequence, bumps_epoch=bumps_epoch)
+        verification = self._verifying.get(producer_id)
+        if verification is None or verification.epoch < epoch:
+            verification = self._verifying[producer_id] = Verification(
+                epoch, sequence, bumps_epoch=bumps_epoch
+            )
             if len(self._verifying) > MAX_VERIFICATIONS:
                 note_reached(
                     "partition_verifications", "a partition has too many transactions awaiting verification"
                 )
                 self._verifying.popitem(last=False)
-        elif asked.epoch == epoch:
-            asked.lowest_sequence = min(asked.lowest_sequence, sequence)
-            asked.bumps_epoch = bumps_epoch
-        return asked
+        elif verification.epoch == epoch:
+            verification.lowest_sequence = min(verification.lowest_sequence, sequence)
+            verification.bumps_epoch = bumps_epoch
+        return verification
 
     def check_transactional(
         self, producer_id: int, epoch: int, sequence: int, verification: Verification
@@ -287,7 +289,7 @@ class ProducerState:
                 f"producer {producer_id} has an open transaction, to which this batch does not belong",
             )
 
-    def judge_marker(
+    def validate_marker(
         self, producer_id: int, epoch: int, coordinator_epoch: int, transaction_version: int
     ) -> None:
         """Validate the producer epoch and the coordinator epoch of a transaction marker.
@@ -366,9 +368,9 @@ class ProducerState:
             if len(self._entries) > self.max_producers:
                 note_reached(
                     "partition_producers",
-                    f"a partition has {len(self._entries)} idempotent producers; {_WHAT_FOLLOWS}",
+                    f"a partition has {len(self._entries)} idempotent producers; {_EVICTION_WARNING}",
                 )
-                self.forget(max(1, self.max_producers // 8))
+                self.evict(max(1, self.max_producers // 8))
             return
         first = entry.txn_first_offset
         if transactional and first == NO_OFFSET:
@@ -447,17 +449,17 @@ class ProducerState:
                 del self._entries[producer_id]
         return len(expired)
 
-    def forget(self, count: int) -> int:
+    def evict(self, count: int) -> int:
         """Evict up to `count` producers without an open transaction, and return their number."""
         # Sort by offset, because clients control the timestamps.
         idle = sorted(
             (entry for entry in self._entries.values() if entry.txn_first_offset == NO_OFFSET),
             key=lambda entry: (len(entry.batches) > 1, entry.last_offset),
         )
-        forgotten = [entry.producer_id for entry in idle[:count] if entry.producer_id not in self._undo]
-        for producer_id in forgotten:
+        evicted = [entry.producer_id for entry in idle[:count] if entry.producer_id not in self._undo]
+        for producer_id in evicted:
             del self._entries[producer_id]
-        return len(forgotten)
+        return len(evicted)
 
     def load(self, entries: Iterable[ProducerEntry], map_end_offset: int, now_ms: int) -> None:
         """Replace the state with a snapshot's entries, omitting expired producers."""
@@ -474,23 +476,23 @@ class ProducerState:
         self.expire(now_ms)
 
 
-def bound_producers(states: Iterable[ProducerState], most: int) -> None:
-    """Evict producers, from the largest states first, until all states together have at most `most`."""
+def evict_excess_producers(states: Iterable[ProducerState], max_producers: int) -> None:
+    """Evict producers, from the largest states first, until all states together have at most `max_producers`."""
     logs = tuple(states)
     total = sum(map(len, logs))
-    if total <= most:
+    if total <= max_producers:
         return
-    note_reached("producers", f"a broker's logs have {total} idempotent producers; {_WHAT_FOLLOWS}")
+    note_reached("producers", f"a broker's logs have {total} idempotent producers; {_EVICTION_WARNING}")
     largest = [(-len(state), number, state) for number, state in enumerate(logs)]
     heapify(largest)
-    while total > most:
+    while total > max_producers:
         size, number, state = largest[0]
         # Evict up to half of a log's producers at once, because each eviction sorts all of them.
-        forgotten = state.forget(min(total - most, (1 - size) // 2))
-        if not forgotten:
+        evicted = state.evict(min(total - max_producers, (1 - size) // 2))
+        if not evicted:
             return  # the remaining producers have open transactions
-        total -= forgotten
-        heapreplace(largest, (size + forgotten, number, state))
+        total -= evicted
+        heapreplace(largest, (size + evicted, number, state))
 
 
 SNAPSHOTS_KEPT = 16

@@ -215,7 +215,7 @@ class _Loader:
         if not self.segments:
             segment = Segment(self.files, self.directory, start_offset, self.config, self.now_ms)
             segment.create()
-            segment.watch_time()
+            segment.update_roll_limits()
             self.segments.append(segment)
 
     # -- files -----------------------------------------------------------------------------------------------
@@ -295,9 +295,11 @@ class _Loader:
                 segment.transactions.truncate_to(covered)
         bases = [segment.base_offset for segment in self.segments]
         unproven = self._aborted_before_unsynced_snapshot()
-        by_marker = {one.last_offset: one for one in unproven + replayed}
+        by_marker = {transaction.last_offset: transaction for transaction in unproven + replayed}
         aborted = [by_marker[offset] for offset in sorted(by_marker)]
-        for number, found in groupby(aborted, lambda one: bisect_right(bases, one.last_offset) - 1):
+        for number, found in groupby(
+            aborted, lambda transaction: bisect_right(bases, transaction.last_offset) - 1
+        ):
             self.segments[number].index_for_transactions().merge(list(found))
         first_unproven = unproven[0].last_offset if unproven else LONG_MAX
         for segment in self.segments:
@@ -339,7 +341,11 @@ class _Loader:
             self.now_ms,
             lambda _: None,
         )
-        found = [one for one in producers.take_aborted() if one.last_offset >= segment.base_offset]
+        found = [
+            transaction
+            for transaction in producers.take_aborted()
+            if transaction.last_offset >= segment.base_offset
+        ]
         index = segment.index_for_transactions()
         index.add(found)
         index.flush()
@@ -372,10 +378,10 @@ class _Loader:
             if index > first and not self._continues(self.segments[index - 1], segment, recovery_point):
                 self._remove_segments(index)
                 break
-            whole = self._recover_segment(segment)
+            intact = self._recover_segment(segment)
             self.report.segments_checked += 1
             index += 1
-            if not whole:
+            if not intact:
                 self._remove_segments(index)
         for segment in self.segments[first:-1]:
             self.dirty.extend(ClosedFile(self.disk, file.path) for file in segment.seal())
@@ -472,7 +478,7 @@ class _Loader:
         report = self.report
         if self.dirty and (report.truncated_bytes or report.end_offset > report.recovery_point):
             for path, start, end in self.unproven:
-                _write_again(self.disk, path, start, end)
+                _rewrite_range(self.disk, path, start, end)
             for file in self.dirty:
                 file.datasync()
             self._sync_names()
@@ -484,7 +490,7 @@ class _Loader:
         self.synced = True
 
 
-def _write_again(disk: Disk, path: str, start: int, end: int) -> None:
+def _rewrite_range(disk: Disk, path: str, start: int, end: int) -> None:
     """Rewrite and sync the bytes [start, end) of a file, in case an earlier sync of them failed."""
     try:
         file = disk.open(path)
@@ -513,24 +519,24 @@ def complete_swaps(files: FileCache, directory: str) -> bool:
     plain = [
         (offset, name) for name in names for offset, kind in [split_name(name)] if kind in SEGMENT_SUFFIXES
     ]
-    taken: list[int] = []
-    doomed: list[str] = []
+    swapped_bases: list[int] = []
+    obsolete: list[str] = []
     end = -1
     for name in swaps:
         base, kind = split_name(name)
         if kind != LOG_SUFFIX + SWAP_SUFFIX or base < end:
             continue
-        is_whole, found_end = _end_of(files, f"{directory}/{name}", base)
-        if not is_whole and any(entry == file_name(base, LOG_SUFFIX) for _, entry in plain):
+        is_intact, found_end = _end_of(files, f"{directory}/{name}", base)
+        if not is_intact and any(entry == file_name(base, LOG_SUFFIX) for _, entry in plain):
             logger.error("%s/%s is corrupt; keeping the original segments", directory, name)
             continue
         end = found_end
         logger.info("%s/%s replaces the segments that start in [%d, %d)", directory, name, base, end)
-        taken.append(base)
-        doomed += [entry for offset, entry in plain if base <= offset < end]
-    kept = {f"{file_name(base, kind)}{SWAP_SUFFIX}" for base in taken for kind in SEGMENT_SUFFIXES}
-    doomed += [name for name in swaps if name not in kept]
-    for name in doomed:
+        swapped_bases.append(base)
+        obsolete += [entry for offset, entry in plain if base <= offset < end]
+    kept = {f"{file_name(base, kind)}{SWAP_SUFFIX}" for base in swapped_bases for kind in SEGMENT_SUFFIXES}
+    obsolete += [name for name in swaps if name not in kept]
+    for name in obsolete:
         files.forget(f"{directory}/{name}")
         disk.remove(f"{directory}/{name}")
     # Sync the removals before the renames, because only the `.swap` suffix shows that the old segments are obsolete.
@@ -541,7 +547,7 @@ def complete_swaps(files: FileCache, directory: str) -> bool:
         files.forget(source)
         files.forget(target)
         disk.rename(source, target)
-    return bool(taken)
+    return bool(swapped_bases)
 
 
 def _end_of(files: FileCache, path: str, base_offset: int) -> tuple[bool, int]:

@@ -12,9 +12,9 @@ from its sealing at the latest. As in Kafka, they do delay total retention and t
 
 **Schedule.** Every log is checked each `log.retention.check.interval.ms` (five minutes, as in Kafka). A busy broker writes
 gigabytes in that time, so `LocalRetention` also checks tiered logs once a second. It acts when more segments have been
-*released* for deletion (the leader advanced `tieredThrough`) or a released segment has expired. `may_take_released` detects
-both with two comparisons. If the disk still fills up, `LocalRetention.make_room` deletes released segments regardless of
-the retention settings.
+*released* for deletion (the leader advanced `tieredThrough`) or a released segment has expired. `may_delete_released`
+detects both with two comparisons. If the disk still fills up, `LocalRetention.make_room` deletes released segments
+regardless of the retention settings.
 
 Each deletion syncs the new log start on the event loop. To limit the share of time that this takes, `LocalRetention` pauses
 after each log for `PAUSE_FACTOR` times the duration of the deletion.
@@ -86,8 +86,10 @@ def obsolete_segments(log: Log, now_ms: int, high_watermark: int) -> int:
         if end > limit or (is_last and segment.size == 0):
             break
         below_start = not is_last and end <= log.start_offset
-        too_much = excess >= 0 and excess - segment.size >= 0
-        if not (below_start or too_much or (by_time and now_ms - _ages_from(log, index) > retention_ms)):
+        over_size_limit = excess >= 0 and excess - segment.size >= 0
+        if not (
+            below_start or over_size_limit or (by_time and now_ms - _ages_from(log, index) > retention_ms)
+        ):
             break
         excess -= segment.size
         count += 1
@@ -112,16 +114,16 @@ def _remove_first(log: Log, count: int) -> int:
     log.advance_start(max(segments[count].base_offset, log.start_offset))
     log.set_segments(segments[count:])
     freed = 0
-    doomed: list[str] = []
+    retired_paths: list[str] = []
     for segment in segments[:count]:
         freed += segment.size
         try:
-            doomed.extend(segment.retire())
+            retired_paths.extend(segment.retire())
         except OSError as error:
             logger.warning("cannot remove %s until the next start: %s", segment.path, error)
     disk = log.disk
     # Unlinking a big file can take tens of milliseconds.
-    log.in_background(lambda: _remove_all(disk, doomed))
+    log.in_background(lambda: _remove_all(disk, retired_paths))
     return freed
 
 
@@ -134,11 +136,11 @@ def _remove_all(disk: Disk, paths: list[str]) -> None:
             logger.warning("cannot remove %s until the next start: %s", path, error)
 
 
-LOOK_INTERVAL_S: Final = 1.0
+CHECK_INTERVAL_S: Final = 1.0
 PAUSE_FACTOR: Final = 9.0
 RETRY_MS: Final = 10_000
 """Delay before retrying a log whose new start offset could not be written."""
-_LOOK_PAUSE_S: Final = 0.0005
+_CHECK_INTERVAL_PER_LOG_S: Final = 0.0005
 """Check interval per log. With thousands of logs it exceeds the minimum interval."""
 
 
@@ -149,49 +151,49 @@ class LocalRetention:
         self._logs = logs
         self._clock = clock
         self._high_watermark_of = high_watermark_of
-        self._looked_at = 0
+        self._log_count = 0
         self.freed_bytes = 0
         """Metric: the bytes that this object deleted, excluding those of the periodic retention check."""
 
     async def run(self) -> None:
         """Check all logs periodically until cancelled."""
         while True:
-            await asyncio.sleep(max(LOOK_INTERVAL_S, self._looked_at * _LOOK_PAUSE_S))
-            await self.look()
+            await asyncio.sleep(max(CHECK_INTERVAL_S, self._log_count * _CHECK_INTERVAL_PER_LOG_S))
+            await self.check_logs()
 
-    async def look(self) -> None:
+    async def check_logs(self) -> None:
         """Apply local retention to the logs that have newly released or expired segments."""
         now_ms = self._clock.now_ms()
         logs = tuple(self._logs)
-        self._looked_at = len(logs)
-        for log in [log for log in logs if may_take_released(log, now_ms)]:
+        self._log_count = len(logs)
+        for log in [log for log in logs if may_delete_released(log, now_ms)]:
             # Another task may have closed or swept the log during the pause.
-            if not may_take_released(log, now_ms):
+            if not may_delete_released(log, now_ms):
                 continue
-            began = self._clock.monotonic()
-            if self._take(log):
-                await asyncio.sleep((self._clock.monotonic() - began) * PAUSE_FACTOR)
+            started_s = self._clock.monotonic()
+            if self._apply_to(log):
+                await asyncio.sleep((self._clock.monotonic() - started_s) * PAUSE_FACTOR)
 
     async def make_room(self, wanted_bytes: int) -> int:
         """Free `wanted_bytes` by deleting released segments, ignoring `local.retention.*`. Return the bytes freed."""
         freed = 0
         chosen = plan_room(self._logs, wanted_bytes, self._high_watermark_of)
         for log, count in chosen.items():
-            began = self._clock.monotonic()
+            started_s = self._clock.monotonic()
             # Another task may have closed the log or deleted segments during the pause.
             count = min(count, plan_room([log], wanted_bytes, self._high_watermark_of).get(log, 0))
             if count:
                 try:
-                    freed += give_up(log, count)
+                    freed += delete_oldest(log, count)
                 except KafkaError as error:
                     logger.error("cannot free disk space in %s: %s", log.directory, error)
-                await asyncio.sleep((self._clock.monotonic() - began) * PAUSE_FACTOR)
+                await asyncio.sleep((self._clock.monotonic() - started_s) * PAUSE_FACTOR)
         self.freed_bytes += freed
         return freed
 
-    def _take(self, log: Log) -> int:
+    def _apply_to(self, log: Log) -> int:
         try:
-            freed = take_released(log, self._clock.now_ms(), self._high_watermark_of(log))
+            freed = delete_released(log, self._clock.now_ms(), self._high_watermark_of(log))
         except KafkaError as error:
             logger.error("local retention failed for %s: %s", log.directory, error)
             assert log.tier is not None, "it was looked at because it is tiered"
@@ -202,15 +204,15 @@ class LocalRetention:
         return freed
 
 
-def may_take_released(log: Log, now_ms: int) -> bool:
-    """Return whether a tiered log may have become eligible for deletions since the last `take_released`."""
+def may_delete_released(log: Log, now_ms: int) -> bool:
+    """Return whether a tiered log may have become eligible for deletions since the last `delete_released`."""
     tier = log.tier
     if tier is None or log.failed:
         return False
     return tier.deletable_end > tier.swept_through or now_ms >= tier.sweep_at_ms
 
 
-def take_released(log: Log, now_ms: int, high_watermark: int) -> int:
+def delete_released(log: Log, now_ms: int, high_watermark: int) -> int:
     """Apply local retention to a tiered log, schedule its next check, and return the bytes freed.
 
     Raises KafkaError(KAFKA_STORAGE_ERROR).
@@ -238,7 +240,7 @@ def plan_room(
 ) -> dict[Log, int]:
     """Choose the oldest released segments across all tiered logs, up to a total of `wanted_bytes`.
 
-    Returns the number of segments to delete from the start of each log, for `give_up`.
+    Returns the number of segments to delete from the start of each log, for `delete_oldest`.
     """
     oldest: list[tuple[int, int, Log, int]] = []
     for number, log in enumerate(logs):
@@ -262,7 +264,7 @@ def _is_released(log: Log, index: int, end: int) -> bool:
     return index + 1 < len(log.segments) and log.segments[index + 1].base_offset <= end
 
 
-def give_up(log: Log, count: int) -> int:
+def delete_oldest(log: Log, count: int) -> int:
     """Delete the first segments that `plan_room` chose; return the bytes freed. Raises KafkaError(KAFKA_STORAGE_ERROR)."""
     freed = _remove_first(log, count)
     logger.info("%s: deleted %d bytes of tiered segments to free disk space", log.directory, freed)

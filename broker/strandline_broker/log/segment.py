@@ -57,10 +57,10 @@ MAX_POSITION = (1 << 31) - 1
 MAX_OFFSET = (1 << 63) - 1
 _MAX_MARKS = 256
 _MAX_HINTS = 128
-LEAST_PAST_BYTES = 1 << 20
+MIN_BACKFILL_SEGMENT_BYTES = 1 << 20
 """Minimum size at which a segment of backfilled records is rolled because of their timestamps."""
 _ALLOCATE_FROM_BYTES = 1 << 20
-_ALLOCATE_MOST_BYTES = 16 << 20
+_MAX_ALLOCATE_AHEAD_BYTES = 16 << 20
 # More entries than can be added to an index between two checks of its size.
 _INDEX_MARGIN = 4096
 Batch = tuple["Buffer", int, int, int, int]
@@ -185,13 +185,13 @@ class Segment:
     def hold(self) -> File:
         """Keep the file open until `release`."""
         if self._file is None:
-            self._file = self._files.open_apart(self.path)
+            self._file = self._files.open_uncached(self.path)
             self._allocated = 0
         return self._file
 
     def _hold_for_appends(self) -> File:
         """Hold the file for appends, until the cache needs the descriptor for a busier segment."""
-        self._files.lend(self)
+        self._files.add_writer(self)
         return self.hold()
 
     def release(self) -> None:
@@ -206,7 +206,7 @@ class Segment:
     def _drop_file(self) -> None:
         if self._file is not None:
             self._file = None
-            self._files.returned(self)
+            self._files.remove_writer(self)
 
     @property
     def offset_index(self) -> OffsetIndex:
@@ -227,17 +227,17 @@ class Segment:
 
     def _load_indexes(self) -> None:
         offsets, times = self._offset_index, self._time_index
-        sound = offsets.load() and times.load()
-        if sound and len(offsets):
+        is_valid = offsets.load() and times.load()
+        if is_valid and len(offsets):
             relative, position = offsets.entry(len(offsets) - 1)
-            sound = position + HEADER_SIZE <= self.size and relative < self.next_offset - self.base_offset
-        if sound and self.size:
+            is_valid = position + HEADER_SIZE <= self.size and relative < self.next_offset - self.base_offset
+        if is_valid and self.size:
             # The time index of a sealed or cleanly closed segment always ends with the largest timestamp.
-            sound = times.last_entry[1] < self.next_offset and (
+            is_valid = times.last_entry[1] < self.next_offset and (
                 len(times) > 0 or self.header_at(0).max_timestamp < 0
             )
         self._indexes_loaded = True
-        if not sound and self.size:
+        if not is_valid and self.size:
             logger.warning("%s: missing or inconsistent index, rebuilding it", self.path)
             try:
                 self._build_indexes()
@@ -251,14 +251,14 @@ class Segment:
         """
         self.start_indexing()
         try:
-            for position, header in self._own_headers(0):
+            for position, header in self._checked_headers(0):
                 self.index_batch(position, header.last_offset, header.max_timestamp, header.size)
         finally:
             self._time_index.maybe_append(self.max_timestamp, self._max_timestamp_offset)
             self._offset_index.flush()
             self._time_index.flush()
 
-    def _own_headers(self, start: int) -> Iterator[tuple[int, BatchHeader]]:
+    def _checked_headers(self, start: int) -> Iterator[tuple[int, BatchHeader]]:
         """Like `headers`, but raise CorruptBatch for an offset that cannot belong to this segment."""
         for position, header in iter_headers(self.file, start, self.size):
             relative = header.base_offset - self.base_offset
@@ -272,11 +272,11 @@ class Segment:
         """Load the index of aborted transactions, if there is one. Return False if it is corrupt. Raises DiskError."""
         index = TransactionIndex(self._files, self._sibling(TXN_INDEX_SUFFIX))
         try:
-            sound = index.load(self.base_offset)
+            is_valid = index.load(self.base_offset)
         except FileNotFoundError:
             return True
-        self.transactions = index if sound else None
-        return sound
+        self.transactions = index if is_valid else None
+        return is_valid
 
     def index_for_transactions(self) -> TransactionIndex:
         """Return the index of aborted transactions, creating it if necessary."""
@@ -333,21 +333,21 @@ class Segment:
             self.first_timestamp = self.header_at(0).max_timestamp if self.size else NO_TIMESTAMP
         return self.first_timestamp
 
-    def watch_time(self) -> None:
+    def update_roll_limits(self) -> None:
         """Set `roll_timestamp`, above which a batch's timestamp may require a new segment."""
         first = self.load_first_timestamp() if self.size else NO_TIMESTAMP
         # Without timestamps the wall clock decides, so every append must call `should_roll`.
         self.roll_timestamp = (
             first + self.config.roll_ms - self._jitter_ms if first >= 0 else NO_TIMESTAMP - 1
         )
-        self._watch_indexes()
+        self._update_safe_size()
 
-    def _watch_indexes(self) -> None:
+    def _update_safe_size(self) -> None:
         """Set `safe_size`. If an index is nearly full, every append must call `should_roll`."""
         room = self._time_index.max_entries - max(len(self._offset_index), len(self._time_index))
         self.safe_size = min(self.config.segment_bytes, MAX_POSITION) if room > _INDEX_MARGIN else 0
 
-    def watch_time_later(self) -> None:
+    def force_roll_check(self) -> None:
         """Force a full roll check on the next append, without reading the file now."""
         self.roll_timestamp = NO_TIMESTAMP - 1
         self.safe_size = 0
@@ -371,11 +371,11 @@ class Segment:
         if self._offset_index.is_full or self._time_index.is_full:
             return True
         first = self.load_first_timestamp()
-        waited = max_timestamp - first if first >= 0 else now_ms - self.created_ms
-        if waited <= self.config.roll_ms - self._jitter_ms:
+        age_ms = max_timestamp - first if first >= 0 else now_ms - self.created_ms
+        if age_ms <= self.config.roll_ms - self._jitter_ms:
             return False
-        is_past = 0 <= max_timestamp < self.created_ms and not self.config.compact
-        return not is_past or filled >= min(LEAST_PAST_BYTES, self.config.segment_bytes // 4)
+        is_backfill = 0 <= max_timestamp < self.created_ms and not self.config.compact
+        return not is_backfill or filled >= min(MIN_BACKFILL_SEGMENT_BYTES, self.config.segment_bytes // 4)
 
     # -- writing ---------------------------------------------------------------------------------------------
 
@@ -396,7 +396,7 @@ class Segment:
             raise
         if position == 0:
             self.first_timestamp = batches[0][3]
-            self.watch_time()
+            self.update_roll_limits()
         interval = self.config.index_interval_bytes
         max_timestamp = self.max_timestamp
         since = self.bytes_since_index
@@ -409,7 +409,7 @@ class Segment:
                 self._offset_index.append(last, position)
                 self._time_index.maybe_append(max_timestamp, self._max_timestamp_offset)
                 if not len(self._offset_index) & 1023:
-                    self._watch_indexes()
+                    self._update_safe_size()
                 since = 0
             since += size
             position += size
@@ -422,7 +422,7 @@ class Segment:
             del marks[next(iter(marks))]
 
     def _allocate(self, file: File, end: int) -> None:
-        ahead = min(end, _ALLOCATE_MOST_BYTES)
+        ahead = min(end, _MAX_ALLOCATE_AHEAD_BYTES)
         self._allocated = max(end, min(end + ahead, self.config.segment_bytes))
         file.allocate(self._allocated)
 
@@ -475,13 +475,13 @@ class Segment:
         self.bytes_since_index = 0
         self.first_timestamp = None
         self.next_offset = self.base_offset
-        for _, header in self._own_headers(start):
+        for _, header in self._checked_headers(start):
             if header.max_timestamp > self._max_timestamp:
                 self._max_timestamp = header.max_timestamp
                 self._max_timestamp_offset = header.last_offset
             self.bytes_since_index += header.size
             self.next_offset = header.last_offset + 1
-        self.watch_time_later()
+        self.force_roll_check()
 
     def find_end(self) -> None:
         """Find `next_offset` after a clean shutdown by scanning from the last index entry.
@@ -530,7 +530,7 @@ class Segment:
 
     def _search(self, offset: int) -> int:
         indexed, start = self.offset_index.lookup(offset)
-        if start and not self._agrees(indexed, start):
+        if start and not self._has_batch_at(indexed, start):
             # Either the index or the segment is corrupt. Scan the segment first, because a rebuild would stop at a corrupt
             # batch and lose the valid index entries after it.
             for _ in iter_headers(self.file, 0, self.size):
@@ -543,7 +543,7 @@ class Segment:
                 return position
         return self.size
 
-    def _agrees(self, last_offset: int, position: int) -> bool:
+    def _has_batch_at(self, last_offset: int, position: int) -> bool:
         """Return whether the batch at `position` ends with `last_offset`."""
         try:
             return self.header_at(position).last_offset == last_offset
@@ -574,7 +574,7 @@ class Segment:
         self.remember(header.base_offset, position)
         return position
 
-    def offset_behind(self, position: int) -> int:
+    def offset_upper_bound(self, position: int) -> int:
         """Return an upper bound, as tight as the index allows, for the offsets of the batches before `position`."""
         return min(self.offset_index.first_offset_from(position), self.next_offset)
 
@@ -599,15 +599,15 @@ class Segment:
     def retire(self) -> list[str]:
         """Rename the files to `.deleted`, which is fast and frees their names, and return the paths to remove."""
         self._drop_file()
-        doomed = []
+        retired_paths = []
         for path in self.paths():
             self._files.forget(path)
             try:
                 self._files.disk.rename(path, path + DELETED_SUFFIX)
             except FileNotFoundError:
                 continue
-            doomed.append(path + DELETED_SUFFIX)
-        return doomed
+            retired_paths.append(path + DELETED_SUFFIX)
+        return retired_paths
 
     @property
     def suffix(self) -> str:

@@ -33,7 +33,7 @@ class LogTier:
         self._path = f"{directory}/{TIER_LOG_START}"
         self.log_start = log_start
         self.tiered_through = 0
-        # How far `retention.take_released` last checked, and when the next local segment expires.
+        # How far `retention.delete_released` last checked, and when the next local segment expires.
         self.swept_through = 0
         self.sweep_at_ms = LONG_MAX
 

@@ -102,7 +102,7 @@ class TransactionIndex:
             ends = (self._read(0, 1) + self._read(self._stored - 1, self._stored)) if self._stored else []
         except DiskError:
             return False
-        return not torn and all(0 <= one.first_offset < one.last_offset >= base_offset for one in ends)
+        return not torn and all(0 <= entry.first_offset < entry.last_offset >= base_offset for entry in ends)
 
     def _read(self, start: int, end: int) -> list[AbortedTransaction]:
         """Return the entries `[start, end)`. Raises DiskError."""
@@ -133,10 +133,10 @@ class TransactionIndex:
         found: list[AbortedTransaction] = []
         number, count = self._first_from(start), len(self)
         while number < count:
-            for one in self._read(number, number + _BLOCK_ENTRIES):
-                if one.first_offset < end:
-                    found.append(one)
-                if one.last_stable_offset >= end:
+            for entry in self._read(number, number + _BLOCK_ENTRIES):
+                if entry.first_offset < end:
+                    found.append(entry)
+                if entry.last_stable_offset >= end:
                     return found, True
             number += _BLOCK_ENTRIES
         return found, False
@@ -150,10 +150,10 @@ class TransactionIndex:
 
     def merge(self, transactions: Sequence[AbortedTransaction]) -> None:
         """Add the transactions that are not yet indexed, keeping the order. Raises DiskError."""
-        known = {one.last_offset: one for one in self._read(0, len(self))}
-        missing = [one for one in transactions if one.last_offset not in known]
+        known = {entry.last_offset: entry for entry in self._read(0, len(self))}
+        missing = [entry for entry in transactions if entry.last_offset not in known]
         if missing and known and missing[0].last_offset < max(known):
-            missing = sorted([*known.values(), *missing], key=lambda one: one.last_offset)
+            missing = sorted([*known.values(), *missing], key=lambda entry: entry.last_offset)
             self.truncate_to(0)
         if missing:
             self.is_dirty = True

@@ -2,8 +2,8 @@
 
 Records are opaque unless the topic requires a different codec, is compacted (every record needs a key) or has a finite
 `message.timestamp.before.max.ms`. Inspecting records takes a microsecond or two each, and a small batch may decompress to a
-large size. `validate_client_batch` therefore inspects only small batches and raises `LongLookError` for the others. The
-caller then runs `look_inside` in a thread and retries.
+large size. `validate_client_batch` therefore inspects only small batches and raises `DeepValidationRequiredError` for the
+others. The caller then runs `validate_records` in a thread and retries.
 
 Unlike Kafka, the broker checks the timestamps of an opaque batch by the maximum that the client put in the header, not
 record by record.
@@ -20,7 +20,7 @@ from crc32c import crc32c
 
 from strandline_broker.errors import DecodeError, ErrorCode, KafkaError, TooLargeError
 from strandline_broker.limits import LimitReached
-from strandline_broker.log.inside import SHORT_LOOK_BYTES, SHORT_LOOK_RECORDS, breathing
+from strandline_broker.log.inspection import MAX_INLINE_BYTES, MAX_INLINE_RECORDS, releasing_gil
 from strandline_broker.wire.batch import (
     ATTRIBUTES_OFFSET,
     COMPRESSION_MASK,
@@ -33,7 +33,7 @@ from strandline_broker.wire.batch import (
     MAGIC,
     NO_TIMESTAMP,
     TRANSACTIONAL_FLAG,
-    iter_heads,
+    iter_record_summaries,
     read_header,
     set_crc,
     set_max_timestamp_and_crc,
@@ -45,14 +45,14 @@ if TYPE_CHECKING:
     from strandline_broker.log.producers import Verification
 
 _unpack_header = HEADER.unpack_from
-_REFUSED_FLAGS = LOG_APPEND_TIME_FLAG | TRANSACTIONAL_FLAG | CONTROL_FLAG
+_RESTRICTED_FLAGS = LOG_APPEND_TIME_FLAG | TRANSACTIONAL_FLAG | CONTROL_FLAG
 _LAST_CODEC = int(Compression.ZSTD)
 _ATTRIBUTES = struct.Struct(">h")
 _LENGTH = struct.Struct(">i")
 _MAX_RECORD_ERRORS = 10_000
 """Maximum invalid records that a response lists. This covers every record in a batch of typical size."""
 
-_SHORT_CONVERSION_BYTES = 128 << 10
+_MAX_INLINE_CONVERSION_BYTES = 128 << 10
 
 Header = tuple[int, int, int, int, int, int, int, int, int, int, int, int, int]
 
@@ -61,10 +61,10 @@ def _invalid(message: str) -> KafkaError:
     return KafkaError(ErrorCode.INVALID_RECORD, message)
 
 
-class LongLookError(Exception):
+class DeepValidationRequiredError(Exception):
     """The batch header is valid, but inspecting the records would block the event loop for too long.
 
-    Run `look_inside` with `config` in a thread, then retry with its result and `checked=config`.
+    Run `validate_records` with `config` in a thread, then retry with its result and `checked=config`.
     """
 
     def __init__(self, config: LogConfig) -> None:
@@ -85,7 +85,7 @@ def validate_client_batch(
     the timestamp is set to `now_ms` and the checksum is recomputed. `checked` is the configuration against which the
     records have already been validated, if any. A transactional batch requires a `verification` and may omit the sequence.
 
-    Raises LongLookError if the records must be inspected in a thread. Raises KafkaError with INVALID_RECORD,
+    Raises DeepValidationRequiredError if the records must be inspected in a thread. Raises KafkaError with INVALID_RECORD,
     CORRUPT_MESSAGE, MESSAGE_TOO_LARGE, RECORD_LIST_TOO_LARGE, INVALID_TIMESTAMP, UNSUPPORTED_COMPRESSION_TYPE or a code of
     `_check_flags`. The error lists any individual invalid records, so the client can fail those and resend the others.
     """
@@ -111,8 +111,8 @@ def validate_client_batch(
     if count <= 0 or count != last_delta + 1:
         raise _invalid(f"{count} records, but the last offset delta is {last_delta}")
     if count > config.max_batch_records:
-        _refuse_count(count, config)
-    if attributes & _REFUSED_FLAGS:
+        _reject_record_count(count, config)
+    if attributes & _RESTRICTED_FLAGS:
         _check_flags(attributes, producer_id, verification)
     if producer_id >= 0 and sequence < 0 and not attributes & TRANSACTIONAL_FLAG:
         raise _invalid(f"invalid sequence {sequence} from producer {producer_id}")
@@ -121,11 +121,11 @@ def validate_client_batch(
     if batch_codec > _LAST_CODEC:
         raise KafkaError(ErrorCode.UNSUPPORTED_COMPRESSION_TYPE, f"compression type {batch_codec}")
     append_time = config.log_append_time
-    late = not append_time and max_timestamp - now_ms > config.message_timestamp_after_max_ms
+    in_future = not append_time and max_timestamp - now_ms > config.message_timestamp_after_max_ms
     if (
-        late or config.looks_inside or (codec is not None and codec != batch_codec)
+        in_future or config.validates_records or (codec is not None and codec != batch_codec)
     ) and checked is not config:
-        batch = _take_short_look(batch, config, now_ms, count)
+        batch = _validate_records_inline(batch, config, now_ms, count)
         header = _unpack_header(batch)
     if append_time:
         set_max_timestamp_and_crc(batch, now_ms)
@@ -139,7 +139,7 @@ def _too_large(code: ErrorCode, size: int, setting: str, limit: int) -> KafkaErr
     return KafkaError(code, f"the batch has {size} bytes, but {setting} is {limit}")
 
 
-def _refuse_count(count: int, config: LogConfig) -> None:
+def _reject_record_count(count: int, config: LogConfig) -> None:
     raise LimitReached(
         "batch_records",
         ErrorCode.MESSAGE_TOO_LARGE,
@@ -172,13 +172,15 @@ def _out_of_range(timestamp: int, earliest: int, latest: int) -> str:
     return f"timestamp {timestamp} lies outside [{earliest}, {latest}]"
 
 
-def look_inside(batch: memoryview, config: LogConfig, now_ms: int) -> memoryview:
+def validate_records(batch: memoryview, config: LogConfig, now_ms: int) -> memoryview:
     """Validate the records of a batch with a valid header, and return it in the topic's codec. Call it in a thread.
 
     Raises KafkaError like `validate_client_batch`.
     """
     try:
-        return _look(batch, config, now_ms, config.max_unpacked_bytes, config.max_batch_records, breathe=True)
+        return _check_and_convert(
+            batch, config, now_ms, config.max_decompressed_bytes, config.max_batch_records, release_gil=True
+        )
     except TooLargeError as error:
         raise LimitReached(
             "unpacked_batch",
@@ -187,29 +189,29 @@ def look_inside(batch: memoryview, config: LogConfig, now_ms: int) -> memoryview
         ) from error
 
 
-def _take_short_look(batch: memoryview, config: LogConfig, now_ms: int, count: int) -> memoryview:
-    if count > SHORT_LOOK_RECORDS:
-        raise LongLookError(config)
+def _validate_records_inline(batch: memoryview, config: LogConfig, now_ms: int, count: int) -> memoryview:
+    if count > MAX_INLINE_RECORDS:
+        raise DeepValidationRequiredError(config)
     converts = config.codec is not None and config.codec != batch[ATTRIBUTES_OFFSET + 1] & COMPRESSION_MASK
-    limit = _SHORT_CONVERSION_BYTES if converts else SHORT_LOOK_BYTES
+    limit = _MAX_INLINE_CONVERSION_BYTES if converts else MAX_INLINE_BYTES
     try:
-        return _look(batch, config, now_ms, limit, SHORT_LOOK_RECORDS, breathe=False)
+        return _check_and_convert(batch, config, now_ms, limit, MAX_INLINE_RECORDS, release_gil=False)
     except TooLargeError as error:
-        raise LongLookError(config) from error
+        raise DeepValidationRequiredError(config) from error
 
 
-def _look(
-    batch: memoryview, config: LogConfig, now_ms: int, max_bytes: int, max_headers: int, *, breathe: bool
+def _check_and_convert(
+    batch: memoryview, config: LogConfig, now_ms: int, max_bytes: int, max_headers: int, *, release_gil: bool
 ) -> memoryview:
     """Check and convert a batch. Raises TooLargeError beyond the given limits, KafkaError."""
     codec = config.codec
     max_timestamp = read_header(batch).max_timestamp
     latest = now_ms + config.message_timestamp_after_max_ms
-    late = not config.log_append_time and max_timestamp > latest
+    in_future = not config.log_append_time and max_timestamp > latest
     try:
-        if late or config.looks_inside:
-            _check_records(batch, config, now_ms, max_bytes, max_headers, breathe=breathe)
-        if late:  # only the header's timestamp is out of range
+        if in_future or config.validates_records:
+            _check_records(batch, config, now_ms, max_bytes, max_headers, release_gil=release_gil)
+        if in_future:  # only the header's timestamp is out of range
             text = _out_of_range(max_timestamp, *_timestamp_limits(config, now_ms))
             raise KafkaError(ErrorCode.INVALID_TIMESTAMP, text)
         if codec is not None and codec != batch[ATTRIBUTES_OFFSET + 1] & COMPRESSION_MASK:
@@ -222,7 +224,7 @@ def _look(
 
 
 def _check_records(
-    batch: memoryview, config: LogConfig, now_ms: int, max_bytes: int, max_headers: int, *, breathe: bool
+    batch: memoryview, config: LogConfig, now_ms: int, max_bytes: int, max_headers: int, *, release_gil: bool
 ) -> None:
     """Check every record: its key for a compacted topic, its timestamp against both limits."""
     check_time = not config.log_append_time
@@ -230,8 +232,8 @@ def _check_records(
     compact = config.compact
     found: list[tuple[int, str]] = []
     code = ErrorCode.INVALID_RECORD
-    heads = iter_heads(batch, max_bytes, max_headers=max_headers)
-    for index, (_, timestamp, has_key) in enumerate(breathing(heads) if breathe else heads):
+    heads = iter_record_summaries(batch, max_bytes, max_headers=max_headers)
+    for index, (_, timestamp, has_key) in enumerate(releasing_gil(heads) if release_gil else heads):
         if compact and not has_key:
             found.append((index, "a compacted topic does not accept records without a key"))
         elif check_time and timestamp != NO_TIMESTAMP and not earliest <= timestamp <= latest:

@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from strandline_broker.replica.partition import Partition
     from strandline_broker.replica.remote import TierBootstrap
     from strandline_broker.seams.clock import Clock
-    from strandline_broker.wire.fetch import FetchedPartition, FetchPartition, TierNews
+    from strandline_broker.wire.fetch import FetchedPartition, FetchPartition, TierUpdate
 
 logger = logging.getLogger(__name__)
 FetchKey = tuple[bytes, int]
@@ -598,7 +598,7 @@ class LeaderFetcher:
                          partition.log.end_offset, code.name)  # fmt: skip
         self._delay(one, self._settings.backoff_s)
 
-    def _moved(self, one: _Followed, row: FetchedPartition, news: TierNews) -> None:
+    def _moved(self, one: _Followed, row: FetchedPartition, news: TierUpdate) -> None:
         """Restart the log after the tiered records, first reading the state at that offset from the bucket if needed."""
         log_start = row.log_start_offset
         if news.start is not None:
@@ -788,7 +788,7 @@ class Bootstraps:
         self._tasks: dict[Hashable, asyncio.Task[None]] = {}
 
     def begin(
-        self, key: Hashable, news: TierNews, done: Callable[[TailState], None], failed: Callable[[], None]
+        self, key: Hashable, news: TierUpdate, done: Callable[[TailState], None], failed: Callable[[], None]
     ) -> None:
         """Read the state at `news.tiered_through`, then call `done` or `failed`. Cancels an earlier read for `key`."""
         self.cancel(key)
@@ -796,7 +796,7 @@ class Bootstraps:
         task.add_done_callback(_report_bootstrap)
 
     async def _read(
-        self, key: Hashable, news: TierNews, done: Callable[[TailState], None], failed: Callable[[], None]
+        self, key: Hashable, news: TierUpdate, done: Callable[[TailState], None], failed: Callable[[], None]
     ) -> None:
         try:
             if self._source is None:

@@ -444,7 +444,7 @@ class Partition:
         """Validate one batch and assign its offsets. Return whether it is the first batch staged since the last commit.
 
         Fills `row`, except for write errors. See `Log.stage` for `checked`. A transactional batch needs the `verification`
-        that `verify` returned before the coordinator was queried. Raises KafkaError, LongLookError.
+        that `verify` returned before the coordinator was queried. Raises KafkaError, DeepValidationRequiredError.
         """
         if (
             not self.is_leader

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, NamedTuple
 
 from strandline_broker.errors import ErrorCode, KafkaError
-from strandline_broker.wire.fetch import TierNews
+from strandline_broker.wire.fetch import TierUpdate
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -128,7 +128,7 @@ class PartitionTier:
             self.segment_key = segment_key
             self._moved()
 
-    def learn(self, news: TierNews, requested_at_ms: int) -> None:
+    def learn(self, news: TierUpdate, requested_at_ms: int) -> None:
         """On a follower, apply the tiered offset and the record ages that the leader has sent."""
         self._bounds.raise_tiered_through(news.tiered_through)
         self._log.append_times.note_uploaded(news.tiered_through)
@@ -136,12 +136,12 @@ class PartitionTier:
             self._log.append_times.learn(news.ages, requested_at_ms, self._log.active.base_offset)
 
     @property
-    def news(self) -> TierNews:
+    def news(self) -> TierUpdate:
         """The tier state to send to followers."""
-        return TierNews(self.tiered_through, self._log.start_offset, self.segment_key)
+        return TierUpdate(self.tiered_through, self._log.start_offset, self.segment_key)
 
     @property
-    def beginning(self) -> TierNews:
+    def beginning(self) -> TierUpdate:
         """The tier state to send to a follower that must restart its log."""
         return self.news._replace(start=self.start)
 

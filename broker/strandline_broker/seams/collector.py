@@ -10,13 +10,13 @@ from contextlib import contextmanager
 _OBJECTS_PER_COLLECTION = 10_000
 
 
-def collect_rarely() -> None:
+def raise_gc_threshold() -> None:
     """Raise the collection threshold for a process that holds a whole cluster's state. Call it once, at startup."""
     gc.set_threshold(_OBJECTS_PER_COLLECTION)
 
 
 @contextmanager
-def collector_at_rest() -> Iterator[None]:
+def gc_disabled() -> Iterator[None]:
     """Disable the garbage collector inside the block."""
     enabled = gc.isenabled()
     gc.disable()

@@ -23,7 +23,7 @@ class DiskError(OSError):
     """A disk operation failed. `errno` gives the cause, such as ENOSPC for a full disk."""
 
 
-def lacks_descriptors(error: OSError) -> bool:
+def is_out_of_descriptors(error: OSError) -> bool:
     """Return whether the error is a shortage of file descriptors, which is temporary and not a disk failure."""
     return error.errno in (errno.EMFILE, errno.ENFILE)
 

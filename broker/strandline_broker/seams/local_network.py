@@ -155,9 +155,9 @@ class _Acceptor:
                     return
                 continue  # the client has already disconnected (ECONNABORTED or a network error)
             self._pause_s = _ACCEPT_PAUSE_S
-            self._take(sock, address)
+            self._set_up(sock, address)
 
-    def _take(self, sock: socket.socket, address: Any) -> None:
+    def _set_up(self, sock: socket.socket, address: Any) -> None:
         try:
             _prepare(sock)
             self._accepted(LocalStream(sock, _plain_address(address), self._loop))
@@ -169,10 +169,10 @@ class _Acceptor:
 
     def _pause(self) -> None:
         self._loop.remove_reader(self._sock.fileno())
-        self._timer = self._loop.call_later(self._pause_s, self._go_on)
+        self._timer = self._loop.call_later(self._pause_s, self._resume)
         self._pause_s = min(2 * self._pause_s, _ACCEPT_PAUSE_MAX_S)
 
-    def _go_on(self) -> None:
+    def _resume(self) -> None:
         self._timer = None
         self._loop.add_reader(self._sock.fileno(), self._on_readable)
 

@@ -652,7 +652,7 @@ class Upkeep:
         self._logs.follow_clock()
 
     async def _bound_producers(self) -> None:
-        self._logs.bound_producers()
+        self._logs.evict_excess_producers()
 
     async def _sweep(self) -> None:
         logs = tuple(self._logs)

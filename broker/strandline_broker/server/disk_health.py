@@ -20,7 +20,7 @@ import logging
 from typing import TYPE_CHECKING, Final
 
 from strandline_broker.limits import RateLimitedLog
-from strandline_broker.seams.disk import lacks_descriptors
+from strandline_broker.seams.disk import is_out_of_descriptors
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -114,7 +114,7 @@ class DiskHealthWatch:
 
     def write_failed(self, error: OSError) -> None:
         """Report any failed write. Call this on the event loop's thread."""
-        if lacks_descriptors(error):
+        if is_out_of_descriptors(error):
             self._log.log(
                 logging.ERROR,
                 "descriptors",

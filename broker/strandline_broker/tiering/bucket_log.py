@@ -17,7 +17,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from strandline_broker.errors import DecodeError
-from strandline_broker.log.inside import first_record, latest_record
+from strandline_broker.log.inspection import first_record, latest_record
 from strandline_broker.log.producers import CorruptSnapshot
 from strandline_broker.log.producers import decode as decode_snapshot
 from strandline_broker.log.transactions import decode_aborted

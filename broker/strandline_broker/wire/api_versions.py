@@ -85,7 +85,7 @@ def is_valid_software(software: ClientSoftware) -> bool:
     return all(_SOFTWARE.fullmatch(text) is not None for text in software)
 
 
-def answer_api_versions(
+def build_api_versions_response(
     version: int,
     correlation_id: int,
     software: ClientSoftware,

@@ -296,7 +296,7 @@ def _open_batch(batch: Buffer, max_decompressed_bytes: int) -> tuple[BatchHeader
     return header, decompress(header.compression, memoryview(batch)[HEADER_SIZE:], max_decompressed_bytes)
 
 
-def iter_heads(
+def iter_record_summaries(
     batch: Buffer, max_decompressed_bytes: int = MAX_DECOMPRESSED_BYTES, *, max_headers: int | None = None
 ) -> Iterator[tuple[int, int, bool]]:
     """Yield (offset, timestamp, whether it has a key) of each record of one batch, without copying anything.

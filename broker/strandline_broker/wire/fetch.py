@@ -137,7 +137,7 @@ class AppendAge(NamedTuple):
     is_known: bool
 
 
-class TierNews(NamedTuple):
+class TierUpdate(NamedTuple):
     """The tiering state that a leader sends to its followers, in a Strandline-specific tagged field (docs/formats.md)."""
 
     tiered_through: int
@@ -389,7 +389,7 @@ def encode_fetch_response(
 
     A partition is `(index, error code, high watermark, last stable offset, log start offset, [(producer id, first offset),
     ...] | None, preferred read replica or -1, records | None)`. It may be followed by the diverging `(epoch, end offset)`,
-    the `(leader id, leader epoch)`, a snapshot's `(end offset, epoch)`, `TierNews` and `CompactionOffsets`, each of which
+    the `(leader id, leader epoch)`, a snapshot's `(end offset, epoch)`, `TierUpdate` and `CompactionOffsets`, each of which
     may be None.
 
     As in Kafka, records that are None are sent as empty, never as null. Empty records get no part of their own.
@@ -503,8 +503,8 @@ def _encode_partition_tags(partition: tuple[Any, ...]) -> bytes:
     return _ONE_BYTE[len(parts)] + b"".join(parts)
 
 
-def _encode_tier_tags(tier: TierNews) -> bytes:
-    """Encode the tagged fields of `TierNews`."""
+def _encode_tier_tags(tier: TierUpdate) -> bytes:
+    """Encode the tagged fields of `TierUpdate`."""
     fields: dict[int, bytes] = {}
     if (start := tier.start) is not None:
         epochs = b"".join(_START_EPOCH.pack(*entry) for entry in start.epochs)
@@ -564,7 +564,7 @@ class FetchedPartition(NamedTuple):
     """The (broker id, epoch) of the current leader, if the responding broker is not the leader."""
     records: memoryview
     """Whole batches, possibly followed by a partial one. Empty if there are no records."""
-    tier: TierNews | None = None
+    tier: TierUpdate | None = None
     """The tiering state of a tiered partition, if the leader has an update for this follower."""
     compaction: CompactionOffsets | None = None
     """Present if the leader's offsets changed, and always with records from the compacted part of its log."""
@@ -704,7 +704,7 @@ def _skip_aborted(body: memoryview, pos: int) -> tuple[int, int]:
 
 def _read_partition_tags(
     body: memoryview, pos: int
-) -> tuple[tuple[int, int] | None, tuple[int, int] | None, TierNews | None, CompactionOffsets | None, int]:
+) -> tuple[tuple[int, int] | None, tuple[int, int] | None, TierUpdate | None, CompactionOffsets | None, int]:
     """Return (diverging, leader, tier, compaction, position after the tagged fields). Default pairs become None."""
     tags, pos = read_tagged_fields(body, pos)
     pairs: list[tuple[int, int] | None] = []
@@ -729,7 +729,7 @@ def _read_compaction(field: Buffer) -> CompactionOffsets:
     return offsets
 
 
-def _read_tier(field: Buffer) -> TierNews:
+def _read_tier(field: Buffer) -> TierUpdate:
     tiered_through, local_log_start = _unpack_tier_offsets(field)
     segment_key, end = read_compact_string(field, 16)
     tags, end = read_tagged_fields(memoryview(field), end)
@@ -737,7 +737,7 @@ def _read_tier(field: Buffer) -> TierNews:
         raise DecodeError(f"bytes are left in tagged field {TIER_TAG} of a partition")
     start = _read_start(tags[_START_TAG]) if _START_TAG in tags else None
     ages = tuple(AppendAge(*fields) for fields in _AGE.iter_unpack(tags.get(_AGES_TAG, b"")))
-    return TierNews(tiered_through, local_log_start, segment_key, start, ages)
+    return TierUpdate(tiered_through, local_log_start, segment_key, start, ages)
 
 
 def _read_start(field: Buffer) -> TierStart:

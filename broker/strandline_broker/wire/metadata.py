@@ -39,7 +39,7 @@ FIRST_FLEXIBLE: Final = 9
 FIRST_WITH_TOPIC_IDS: Final = 10
 MAX_TOPICS: Final = 200_000
 """Maximum topics in one request. A frame of tiny entries would otherwise expand many times in memory."""
-OPERATIONS_NOT_ASKED: Final = -(1 << 31)
+AUTHORIZED_OPERATIONS_OMITTED: Final = -(1 << 31)
 """The value of the authorized operations if the client did not request them."""
 _ID_SIZE: Final = 16
 _FLAG = struct.Struct(">?").pack
@@ -90,7 +90,7 @@ class MetadataTopic(NamedTuple):
     topic_id: bytes
     is_internal: bool
     partitions: Sequence[MetadataPartition]
-    authorized_operations: int = OPERATIONS_NOT_ASKED
+    authorized_operations: int = AUTHORIZED_OPERATIONS_OMITTED
 
 
 def decode_metadata(frame: memoryview, body_offset: int, version: int) -> MetadataRequest:
@@ -159,7 +159,7 @@ def encode_metadata_response(
     controller_id: int,
     topics: Iterable[MetadataTopic | bytes],
     *,
-    cluster_authorized_operations: int = OPERATIONS_NOT_ASKED,
+    cluster_authorized_operations: int = AUTHORIZED_OPERATIONS_OMITTED,
     error_code: int = 0,
     throttle_time_ms: int = 0,
 ) -> bytes:

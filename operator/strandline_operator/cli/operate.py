@@ -32,7 +32,7 @@ def operator(liveness: str, log_level: str) -> None:
     $KUBECONFIG.
     """
     from strandline_broker.cluster.kubernetes_access import AccessError, find_access
-    from strandline_broker.seams.collector import collect_rarely
+    from strandline_broker.seams.collector import raise_gc_threshold
     from strandline_operator.kubernetes.blueprint import OperatorSettings, SettingsError
 
     if liveness and not liveness.startswith("http://"):
@@ -49,7 +49,7 @@ def operator(liveness: str, log_level: str) -> None:
         raise click.ClickException(str(error)) from error
     from strandline_operator.kopf_app.handlers import run_operator
 
-    collect_rarely()
+    raise_gc_threshold()
     liveness_url = on_all_addresses(liveness, os.environ.get("KUBERNETES_SERVICE_HOST", ""))
     run_operator(access, settings, liveness_url or None)
 

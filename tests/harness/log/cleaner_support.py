@@ -16,7 +16,7 @@ from strandline_broker.log.cleaner import (
     CleaningResult,
     aborted_later,
     candidate,
-    run_here,
+    run_inline,
     sources_of,
 )
 from strandline_broker.log.cleaner_worker import InlineWorker, Job, Worker
@@ -128,7 +128,7 @@ def prepare(
 
 def clean(log: Log, **arguments: object) -> CleaningResult:
     """Run one cleaning to its end."""
-    return run_here(prepare(log, **arguments))  # type: ignore[arg-type]
+    return run_inline(prepare(log, **arguments))  # type: ignore[arg-type]
 
 
 def check_cleaned(before: Sequence[Held], after: Sequence[Held], cleaned_below: int) -> None:

@@ -14,7 +14,7 @@ from tests.harness.log.cleaner_support import COMPACT, clean, keyed, prepare
 from tests.harness.log.support import NOW_MS, append
 from tests.harness.log.transactions import end, visible, write
 
-from strandline_broker.log.cleaner import run_here
+from strandline_broker.log.cleaner import run_inline
 from strandline_broker.log.cleaner_worker import (
     ChildDied,
     ChildWorker,
@@ -76,12 +76,12 @@ class TestChildProcess:
         log.segments[0].file.pwrite(b"v4lue", log.segments[0].file.pread(999, 0).index(b"value"))
         worker = ChildWorker(disk)
         with pytest.raises(CorruptBatch, match="checksum"):
-            run_here(prepare(log, worker=worker))
+            run_inline(prepare(log, worker=worker))
         worker.close()
         disk.remove("t-0/00000000000000000000.log")
         worker = ChildWorker(disk)
         with pytest.raises(OSError, match="No such file"):
-            run_here(prepare(log, worker=worker))
+            run_inline(prepare(log, worker=worker))
         worker.close()
 
     def test_killed_by_somebody_it_is_a_failure_that_may_pass(self, tmp_path: Path) -> None:

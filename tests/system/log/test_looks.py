@@ -11,7 +11,7 @@ from tests.harness.doubles.sim_disk import SimDisk
 from tests.harness.log.support import NOW_MS, append, make_batch, many_records
 
 from strandline_broker.log.config import LogConfig
-from strandline_broker.log.inside import breathing, in_thread
+from strandline_broker.log.inspection import in_thread, releasing_gil
 from strandline_broker.log.log import Log
 from strandline_broker.wire.batch import set_crc
 
@@ -63,7 +63,7 @@ def test_a_look_that_nobody_waits_for_ends() -> None:
 
     def work() -> None:
         nonlocal looked
-        for _ in breathing(range(100_000_000)):
+        for _ in releasing_gil(range(100_000_000)):
             looked += 1
 
     async def scenario() -> None:

@@ -9,7 +9,7 @@ from tests.harness.api.replica_fetch import Follower, Leader, settled
 from strandline_broker.errors import ErrorCode
 from strandline_broker.replica.partition import Partition
 from strandline_broker.replica.tier import PartitionTier
-from strandline_broker.wire.fetch import TierNews
+from strandline_broker.wire.fetch import TierUpdate
 
 KEY = "a/segment.seg"
 
@@ -42,7 +42,7 @@ def test_news_is_told_once_and_soon() -> None:
     tier.authorise(3, KEY)
     rows = follower.turn(0.05)
     assert rows is not None
-    assert rows[0].tier._replace(ages=()) == TierNews(3, 0, KEY)
+    assert rows[0].tier._replace(ages=()) == TierUpdate(3, 0, KEY)
     follower.settle()
     leader.write(0)
     rows = follower.turn()
@@ -73,7 +73,7 @@ def test_who_lacks_what_is_only_in_the_bucket_begins_behind_it() -> None:
     assert follower.rows is not None
     row = follower.rows[0]
     assert (row.error_code, row.log_start_offset) == (ErrorCode.OFFSET_MOVED_TO_TIERED_STORAGE, 0)
-    assert row.tier == TierNews(4, 3, KEY)
+    assert row.tier == TierUpdate(4, 3, KEY)
     assert partition.leadership is not None
     assert not partition.leadership.followers, "what it has does not count"
 
@@ -107,4 +107,4 @@ def test_a_leader_that_has_not_looked_gives_what_it_has() -> None:
     other = Follower(leader)
     other.fetch()
     assert other.rows is not None
-    assert other.rows[0].tier == TierNews(0, 3, "")
+    assert other.rows[0].tier == TierUpdate(0, 3, "")

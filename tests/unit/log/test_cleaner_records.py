@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from strandline_broker.errors import DecodeError
 from strandline_broker.log.cleaner_records import (
-    LONGEST_PLAIN_KEY,
+    MAX_PLAIN_KEY_BYTES,
     empty_batch,
     index_keys,
     key_identity,
@@ -206,11 +206,11 @@ def test_broken_records_are_named_never_misread(
 
 
 def test_long_keys_are_told_apart_from_short_ones() -> None:
-    long = b"k" * (LONGEST_PLAIN_KEY + 1)
-    assert len(key_identity(long)) == LONGEST_PLAIN_KEY + 1
+    long = b"k" * (MAX_PLAIN_KEY_BYTES + 1)
+    assert len(key_identity(long)) == MAX_PLAIN_KEY_BYTES + 1
     assert key_identity(long) != long
     assert key_identity(key_identity(long)) != key_identity(long)
-    assert key_identity(b"k" * LONGEST_PLAIN_KEY) == b"k" * LONGEST_PLAIN_KEY
+    assert key_identity(b"k" * MAX_PLAIN_KEY_BYTES) == b"k" * MAX_PLAIN_KEY_BYTES
 
 
 def test_records_cut_short() -> None:

@@ -16,7 +16,7 @@ from tests.harness.log.cleaner_support import batches_of, contents, keyed, prepa
 from tests.harness.log.support import NOW_MS, append
 
 from strandline_broker.log.checkpoints import CLEANER_OFFSETS, read_offsets
-from strandline_broker.log.cleaner import NO_REMOVAL_LIMIT, CleanerConfig, LogCleaner, run_here
+from strandline_broker.log.cleaner import NO_REMOVAL_LIMIT, CleanerConfig, LogCleaner, run_inline
 from strandline_broker.log.cleaner_worker import (
     ENTRY_BYTES,
     Cleaned,
@@ -269,7 +269,7 @@ def test_reading_and_writing_are_throttled(tmp_path: Path) -> None:
     cleaning = prepare(log, worker=worker)
     cleaning.job = replace(cleaning.job, max_bytes_per_second=1000)
     size = sum(source.size for source in cleaning.job.sources)
-    outcome = run_here(cleaning)
+    outcome = run_inline(cleaning)
     assert now == pytest.approx((2 * size + outcome.bytes_written) / 1000, rel=0.2)
 
 

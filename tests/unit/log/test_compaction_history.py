@@ -11,7 +11,7 @@ from tests.harness.log.cleaner_support import clean, contents, keyed, prepare
 from tests.harness.log.support import NOW_MS
 
 from strandline_broker.log.checkpoints import CLEANER_OFFSETS, encode_offsets
-from strandline_broker.log.cleaner import RemovalLimit, run_here
+from strandline_broker.log.cleaner import RemovalLimit, run_inline
 from strandline_broker.log.cleaner_worker import CleaningAborted
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.manager import LogManager
@@ -48,7 +48,7 @@ def offsets(log):
 def test_tombstones_are_removed_only_below_the_limit(log):
     cleaning = prepare(log)
     cleaning.job = replace(cleaning.job, removable_below=1)
-    assert run_here(cleaning).removals_deferred == 1
+    assert run_inline(cleaning).removals_deferred == 1
     assert (offsets(log), log.compaction.offsets) == ([1, 2], (3, 1, 1))
 
 
@@ -56,7 +56,7 @@ def test_a_limit_that_falls_during_a_cleaning_aborts_it(log, tmp_path):
     cleaning = prepare(log)
     cleaning.removal_limit_of = lambda _: RemovalLimit(0)
     with pytest.raises(CleaningAborted):
-        run_here(cleaning)
+        run_inline(cleaning)
     assert (offsets(log), log.compaction.offsets.removals) == ([0, 1, 2], 0)
     assert offsets(open_log(tmp_path)) == [0, 1, 2]
 

@@ -23,7 +23,7 @@ from strandline_broker.log.checkpoints import (
 )
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.epochs import LeaderEpochs
-from strandline_broker.log.flusher import SYNCS_AT_ONCE, Flusher
+from strandline_broker.log.flusher import MAX_PARALLEL_SYNCS, Flusher
 from strandline_broker.log.log import Log
 from strandline_broker.log.manager import LogManager, NewLog
 from strandline_broker.log.names import file_name, log_directory, parse_log_directory, split_name
@@ -121,10 +121,10 @@ class TestManager:
             for producer_id in range(2, count + 1):
                 producers.note(producer_id, 0, 0, 0, producer_id, NOW_MS)
             producers.settle()
-        logs.bound_producers(1000)
+        logs.evict_excess_producers(1000)
         assert [len(log.producers) for log in logs] == [10, 300, 500]
         for most in (600, 200):
-            logs.bound_producers(most)
+            logs.evict_excess_producers(most)
             assert sum(len(log.producers) for log in logs) <= most
             assert len(next(iter(logs)).producers) == 10, "those with the most forget first"
         assert all(log.producers.get(1) is not None for log in logs)
@@ -506,7 +506,7 @@ class TestIdentity:
 class TestFlusher:
     @pytest.fixture(autouse=True)
     def on_a_quick_disk(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr("strandline_broker.log.flusher._SLOW_S", float("inf"))
+        monkeypatch.setattr("strandline_broker.log.flusher._SLOW_SYNC_S", float("inf"))
 
     async def _run(
         self, disk: FailingDisk, *, fail: bool
@@ -548,7 +548,7 @@ class TestFlusher:
         self, disk: FailingDisk, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         """One sync after the other of `held` takes until the test lets it go on."""
-        monkeypatch.setattr("strandline_broker.log.flusher._SLOW_S", -1.0)
+        monkeypatch.setattr("strandline_broker.log.flusher._SLOW_SYNC_S", -1.0)
         held, go_on = threading.Event(), threading.Event()
 
         async def scenario() -> None:
@@ -556,7 +556,7 @@ class TestFlusher:
                 Log.open(disk, f"t-{index}", LogConfig(), now_ms=NOW_MS, clean=False) for index in range(3)
             ]
             synced: list[str] = []
-            with ThreadPoolExecutor(SYNCS_AT_ONCE) as executor:
+            with ThreadPoolExecutor(MAX_PARALLEL_SYNCS) as executor:
                 flusher = Flusher(
                     asyncio.get_running_loop(),
                     executor,

@@ -66,7 +66,7 @@ def test_judgement_is_kafkas(seed: int, start: int, steps: int) -> None:
             attempt = (epoch, (sequence + rng.randint(-3, 3)) & LAST, count)
         outcome = model.judge(*attempt)
         try:
-            duplicate = state.judge(7, attempt[0], attempt[1], attempt[2] - 1)
+            duplicate = state.validate_batch(7, attempt[0], attempt[1], attempt[2] - 1)
             seen: str | tuple[int, int] = "ok"
             if duplicate is not None:
                 seen = (duplicate.first_offset, duplicate.last_offset)
@@ -91,16 +91,16 @@ def test_sequences_wrap_around() -> None:
     assert entry is not None
     assert entry.last_sequence == 1
     assert entry.batches[0].first_sequence == LAST - 1
-    assert state.judge(1, 0, 2, 0) is None
-    assert state.judge(1, 0, LAST - 1, 3) == entry.batches[0]
+    assert state.validate_batch(1, 0, 2, 0) is None
+    assert state.validate_batch(1, 0, LAST - 1, 3) == entry.batches[0]
     with pytest.raises(KafkaError):
-        state.judge(1, 0, 5, 0)
+        state.validate_batch(1, 0, 5, 0)
 
 
 def test_sequence_zero_follows_the_last_one() -> None:
     state = ProducerState()
     state.note(1, 0, LAST, 0, 10, NOW_MS)
-    assert state.judge(1, 0, 0, 4) is None
+    assert state.validate_batch(1, 0, 0, 4) is None
 
 
 def test_changes_can_be_taken_back() -> None:

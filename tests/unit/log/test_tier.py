@@ -146,7 +146,7 @@ class TestStartingOver:
         seen: list[int] = []
 
         class Keeper:
-            def recovery_point_falls(self, log: Log, offset: int) -> None:
+            def store_recovery_point(self, log: Log, offset: int) -> None:
                 seen.append(offset)
 
             def write_failed(self, error: OSError) -> None:

@@ -61,7 +61,7 @@ def test_the_recovery_point_falls_before_anything_is_cut(open_log: OpenLog) -> N
     seen: list[tuple[int, int]] = []
 
     class Keeper:
-        def recovery_point_falls(self, log: Log, offset: int) -> None:
+        def store_recovery_point(self, log: Log, offset: int) -> None:
             seen.append((offset, log.end_offset))
 
         def write_failed(self, error: OSError) -> None:

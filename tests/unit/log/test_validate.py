@@ -6,8 +6,12 @@ import pytest
 from tests.harness.log.support import NOW_MS, make_batch, many_records
 
 from strandline_broker.errors import ErrorCode, KafkaError
-from strandline_broker.log.config import BATCH_RECORDS_MIN, UNPACKED_BYTES_MIN, LogConfig
-from strandline_broker.log.validate import LongLookError, look_inside, validate_client_batch
+from strandline_broker.log.config import BATCH_RECORDS_MIN, MIN_DECOMPRESSED_LIMIT_BYTES, LogConfig
+from strandline_broker.log.validate import (
+    DeepValidationRequiredError,
+    validate_client_batch,
+    validate_records,
+)
 from strandline_broker.wire.batch import (
     CONTROL_FLAG,
     LOG_APPEND_TIME_FLAG,
@@ -190,10 +194,10 @@ def test_a_batch_has_no_more_records_than_somebody_may_have_to_go_through(config
 )
 def test_a_long_look_is_for_a_thread(config: LogConfig) -> None:
     batch = memoryview(many_records(20_000))
-    with pytest.raises(LongLookError) as caught:
+    with pytest.raises(DeepValidationRequiredError) as caught:
         validate_client_batch(batch, config, NOW_MS)
     assert caught.value.config is config
-    looked = look_inside(batch, config, NOW_MS)
+    looked = validate_records(batch, config, NOW_MS)
     view, header = validate_client_batch(looked, config, NOW_MS, config)
     assert read_header(view).compression == (config.codec or Compression.ZSTD)
     assert tuple(read_header(view)) == header
@@ -201,15 +205,15 @@ def test_a_long_look_is_for_a_thread(config: LogConfig) -> None:
 
 @pytest.mark.parametrize("codec", [Compression.GZIP, Compression.SNAPPY, Compression.LZ4, Compression.ZSTD])
 def test_what_unpacks_to_too_much_is_refused(codec: Compression) -> None:
-    size = UNPACKED_BYTES_MIN + 1
+    size = MIN_DECOMPRESSED_LIMIT_BYTES + 1
     value = encode_varint(size) + bytes(size)
     body = b"\0\0\0\0" + value + b"\0"
     batch = memoryview(many_records(1, codec, record=encode_varint(len(body)) + body))
     config = LogConfig(cleanup_policy=frozenset({"compact"}), max_message_bytes=2 << 20)
-    with pytest.raises(LongLookError):
+    with pytest.raises(DeepValidationRequiredError):
         validate_client_batch(batch, config, NOW_MS)
     with pytest.raises(KafkaError) as caught:
-        look_inside(batch, config, NOW_MS)
+        validate_records(batch, config, NOW_MS)
     assert caught.value.code is ErrorCode.MESSAGE_TOO_LARGE
 
 
@@ -218,7 +222,7 @@ def test_record_headers_count_too() -> None:
     body = b"\0\0\0\0\1" + encode_varint(count) + b"\0\1" * count
     batch = memoryview(many_records(1, record=encode_varint(len(body)) + body))
     with pytest.raises(KafkaError) as caught:
-        look_inside(batch, COMPACTED, NOW_MS)
+        validate_records(batch, COMPACTED, NOW_MS)
     assert caught.value.code is ErrorCode.MESSAGE_TOO_LARGE
 
 

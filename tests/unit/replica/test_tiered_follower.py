@@ -15,7 +15,7 @@ from strandline_broker.log.producers import ProducerEntry
 from strandline_broker.log.producers import encode as encode_producers
 from strandline_broker.replica.fetcher import Bootstraps
 from strandline_broker.replica.remote import RemoteUnavailable, TailState
-from strandline_broker.wire.fetch import AppendAge, TierNews, TierStart
+from strandline_broker.wire.fetch import AppendAge, TierStart, TierUpdate
 
 MOVED = ErrorCode.OFFSET_MOVED_TO_TIERED_STORAGE
 TAIL = TailState(((1, 0), (2, 40)), (ProducerEntry(7, 3, (), NOW_MS),))
@@ -52,7 +52,7 @@ def scenario(test: Callable[[Bench, Bucket], Coroutine[Any, Any, None]]) -> None
     virtual_run.run(main())
 
 
-def with_news(row: Row, news: TierNews) -> Row:
+def with_news(row: Row, news: TierUpdate) -> Row:
     return (*row, news)
 
 
@@ -62,7 +62,7 @@ def test_it_learns_what_it_may_delete_and_where_the_log_begins() -> None:
         await bench.leader.asked(1)
         assert bench.partition.tier is None
         data = bench.row(records(0, 3, b"a", b"b"), high_watermark=2)
-        bench.leader.answer(with_news(data, TierNews(1, 0, KEY)))
+        bench.leader.answer(with_news(data, TierUpdate(1, 0, KEY)))
         await bench.leader.asked(2)
         assert bench.log.tier is not None
         assert bench.log.tier.tiered_through == 1
@@ -80,7 +80,7 @@ def test_a_delayed_response_does_not_make_records_look_younger() -> None:
         bench.follow(3)
         await bench.leader.asked(1)
         clock.advance(4.0)
-        news = TierNews(0, 0, "", ages=(AppendAge(0, 1_000, True),))
+        news = TierUpdate(0, 0, "", ages=(AppendAge(0, 1_000, True),))
         bench.leader.answer(with_news(bench.row(records(0, 3, b"a")), news))
         await bench.leader.asked(2)
         assert bench.log.age_ms(0, clock.now_ms()) == 5_000
@@ -93,7 +93,7 @@ def test_what_another_epoch_authorised_is_not_taken() -> None:
         bench.follow(3)
         await bench.leader.asked(1)
         bench.follow(4)
-        bench.leader.answer(with_news(bench.row(), TierNews(9, 0, KEY)))
+        bench.leader.answer(with_news(bench.row(), TierUpdate(9, 0, KEY)))
         await bench.leader.asked(2)
         assert bench.log.tier is None
 
@@ -105,7 +105,7 @@ def test_it_begins_behind_the_bucket_and_knows_what_came_before() -> None:
         bench.log.append_follower(memoryview(bytearray(records(0, 1, b"old"))))
         bench.follow(3)
         await bench.leader.asked(1)
-        bench.leader.answer(with_news(bench.row(code=MOVED, log_start=10), TierNews(100, 70, KEY)))
+        bench.leader.answer(with_news(bench.row(code=MOVED, log_start=10), TierUpdate(100, 70, KEY)))
         assert await bucket.asked.get() == (KEY, 100)
         await bench.leader.asked(1)
         bucket.answers.put_nowait(TAIL)
@@ -123,7 +123,7 @@ def test_it_begins_where_its_leader_says_without_the_bucket() -> None:
         bench.follow(3)
         await bench.leader.asked(1)
         damaged = TierStart(90, ((1, 0), (2, 40)), b"no snapshot")
-        news = TierNews(100, 70, KEY, damaged)
+        news = TierUpdate(100, 70, KEY, damaged)
         bench.leader.answer(with_news(bench.row(code=MOVED, log_start=10), news))
         again = await bench.leader.asked(2)
         assert bench.log.end_offset == 0
@@ -144,7 +144,7 @@ def test_it_begins_where_its_leader_says_without_the_bucket() -> None:
 def test_while_the_bucket_is_away_it_asks_again() -> None:
     async def test(bench: Bench, bucket: Bucket) -> None:
         bench.follow(3)
-        moved = with_news(bench.row(code=MOVED), TierNews(100, 70, KEY))
+        moved = with_news(bench.row(code=MOVED), TierUpdate(100, 70, KEY))
         await bench.leader.asked(1)
         bench.leader.answer(moved)
         bucket.answers.put_nowait(RemoteUnavailable("broken by the test"))
@@ -164,12 +164,12 @@ def test_while_the_bucket_is_away_it_asks_again() -> None:
 @pytest.mark.parametrize(
     ("news", "log_start", "end"),
     [
-        (TierNews(0, 70, ""), 10, 0),  # the leader has not looked yet
-        (TierNews(50, 70, KEY), 10, 0),  # nor uploaded what it lacks
-        (TierNews(70, 70, ""), 70, 70),  # nothing in the bucket counts
+        (TierUpdate(0, 70, ""), 10, 0),  # the leader has not looked yet
+        (TierUpdate(50, 70, KEY), 10, 0),  # nor uploaded what it lacks
+        (TierUpdate(70, 70, ""), 70, 70),  # nothing in the bucket counts
     ],
 )
-def test_what_it_does_without_a_place_to_begin(news: TierNews, log_start: int, end: int) -> None:
+def test_what_it_does_without_a_place_to_begin(news: TierUpdate, log_start: int, end: int) -> None:
     async def test(bench: Bench, bucket: Bucket) -> None:
         bench.follow(3)
         await bench.leader.asked(1)
@@ -184,7 +184,7 @@ def test_who_leads_meanwhile_keeps_its_log() -> None:
     async def test(bench: Bench, bucket: Bucket) -> None:
         bench.follow(3)
         await bench.leader.asked(1)
-        bench.leader.answer(with_news(bench.row(code=MOVED), TierNews(100, 70, KEY)))
+        bench.leader.answer(with_news(bench.row(code=MOVED), TierUpdate(100, 70, KEY)))
         await bucket.asked.get()
         bench.fetcher.unfollow((bench.partition.topic_id, 0))
         bucket.answers.put_nowait(TAIL)

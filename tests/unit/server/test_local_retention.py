@@ -14,10 +14,10 @@ from tests.harness.tiered.virtual_time import virtually
 
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
-from strandline_broker.log.retention import LOOK_INTERVAL_S, PAUSE_FACTOR, RETRY_MS, LocalRetention
+from strandline_broker.log.retention import CHECK_INTERVAL_S, PAUSE_FACTOR, RETRY_MS, LocalRetention
 from strandline_broker.replica.partition import Partition
 
-SOON_S = LOOK_INTERVAL_S + 0.1
+SOON_S = CHECK_INTERVAL_S + 0.1
 BOUND = 3000
 SMALL = LogConfig(segment_bytes=1000, retention_ms=-1, local_retention_bytes=BOUND)
 
@@ -104,7 +104,7 @@ def test_a_released_segment_goes_when_it_is_old_enough() -> None:
         due_s = (min(first.age_timestamp, log.segments[1].created_ms) + 300_000 - NOW_MS) / 1000
         await asyncio.sleep(due_s - 1)
         assert log.segments[0] is first
-        await asyncio.sleep(1 + 2 * LOOK_INTERVAL_S)
+        await asyncio.sleep(1 + 2 * CHECK_INTERVAL_S)
         assert log.segments[0] is not first
         assert log.segments[0].base_offset == log.start_offset > 0
         await asyncio.sleep(600)
@@ -185,9 +185,9 @@ def test_a_start_that_cannot_be_written_is_tried_again(caplog: pytest.LogCapture
             broker.release(released.active.base_offset, partition)
         await asyncio.sleep(SOON_S)
         assert (log.start_offset, other.start_offset > 0) == (0, True), "one that fails keeps no other"
-        await asyncio.sleep(RETRY_MS / 1000 - 2 * LOOK_INTERVAL_S)
+        await asyncio.sleep(RETRY_MS / 1000 - 2 * CHECK_INTERVAL_S)
         assert log.start_offset == 0
-        await asyncio.sleep(2 * LOOK_INTERVAL_S)
+        await asyncio.sleep(2 * CHECK_INTERVAL_S)
         assert log.start_offset > 0
         assert sum("local retention failed" in record.message for record in caplog.records) == 1
         await broker.close()

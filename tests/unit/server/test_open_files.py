@@ -10,7 +10,7 @@ import pytest
 
 from strandline_broker.config.broker import BrokerConfig
 from strandline_broker.run import LEAST_LIMIT, RESERVED, fit_to_file_limit, most_connections, raise_limit
-from strandline_broker.seams.disk import DiskError, lacks_descriptors
+from strandline_broker.seams.disk import DiskError, is_out_of_descriptors
 
 CONFIG = BrokerConfig(broker_id=0, data_dir="/d", store="sqlite:/d/c")
 
@@ -59,6 +59,6 @@ def test_the_limit_of_this_process_can_be_read() -> None:
 
 
 def test_only_a_lack_of_descriptors_passes_for_one() -> None:
-    assert lacks_descriptors(DiskError(errno.EMFILE, "x"))
-    assert lacks_descriptors(OSError(errno.ENFILE, "x"))
-    assert not lacks_descriptors(DiskError(errno.ENOSPC, "x"))
+    assert is_out_of_descriptors(DiskError(errno.EMFILE, "x"))
+    assert is_out_of_descriptors(OSError(errno.ENFILE, "x"))
+    assert not is_out_of_descriptors(DiskError(errno.ENOSPC, "x"))

@@ -14,7 +14,7 @@ from strandline_broker.errors import DecodeError, ErrorCode
 from strandline_broker.wire.api_versions import (
     ClientSoftware,
     Features,
-    answer_api_versions,
+    build_api_versions_response,
     decode_api_versions,
     encode_api_versions_response,
     is_valid_software,
@@ -96,7 +96,7 @@ def test_every_truncation_is_a_decode_error() -> None:
 def test_an_unknown_version_is_answered_in_version_0_with_the_whole_list(version: int) -> None:
     ranges = Registry(ApiKey).ranges
     software = decode_api_versions(memoryview(b"anything"), 0, version)
-    frame = answer_api_versions(version, 5, software, ranges)
+    frame = build_api_versions_response(version, 5, software, ranges)
     answer = oracle.read_response(18, 0, frame)
     assert answer.error_code == ErrorCode.UNSUPPORTED_VERSION
     assert len(answer.api_keys) == len(KAFKA_RANGES)
@@ -105,7 +105,7 @@ def test_an_unknown_version_is_answered_in_version_0_with_the_whole_list(version
 @pytest.mark.parametrize("version", VERSIONS)
 def test_a_known_version_is_answered_with_the_list_and_without_claims(version: int) -> None:
     answer = oracle.read_response(
-        18, version, answer_api_versions(version, 5, CLIENT, Registry(ApiKey).ranges)
+        18, version, build_api_versions_response(version, 5, CLIENT, Registry(ApiKey).ranges)
     )
     assert answer.error_code == ErrorCode.NONE
     assert {(k.api_key, k.min_version, k.max_version) for k in answer.api_keys} == {
@@ -123,7 +123,7 @@ def test_a_known_version_is_answered_with_the_list_and_without_claims(version: i
 def test_a_client_that_misdescribes_itself_gets_invalid_request(
     version: int, software: tuple[str, str]
 ) -> None:
-    frame = answer_api_versions(version, 5, ClientSoftware(*software), Registry(ApiKey).ranges)
+    frame = build_api_versions_response(version, 5, ClientSoftware(*software), Registry(ApiKey).ranges)
     assert oracle.read_response(18, version, frame).error_code == ErrorCode.INVALID_REQUEST
 
 
@@ -134,5 +134,5 @@ def test_usual_names_are_valid(name: str) -> None:
 
 def test_the_header_of_the_answer_is_always_version_0() -> None:
     for version in VERSIONS:
-        frame = answer_api_versions(version, 0x01020304, CLIENT, ())
+        frame = build_api_versions_response(version, 0x01020304, CLIENT, ())
         assert struct.unpack_from(">iih", frame) == (len(frame) - 4, 0x01020304, 0)

@@ -12,8 +12,8 @@ from tests.harness.wire import oracle
 
 from strandline_broker.errors import DecodeError, EncodeError
 from strandline_broker.wire.fetch import (
-    TierNews,
     TierStart,
+    TierUpdate,
     _read_tier,
     decode_fetch,
     decode_fetch_response,
@@ -279,7 +279,7 @@ def test_a_tag_that_is_longer_than_its_struct_is_a_decode_error() -> None:
 
 
 def test_what_a_leader_says_of_the_bucket_comes_through() -> None:
-    news = TierNews(1 << 40, 12, "x/00000000000000000012-0000000003-a.seg")
+    news = TierUpdate(1 << 40, 12, "x/00000000000000000012-0000000003-a.seg")
     start = TierStart(1 << 40, ((3, 0), (7, 1 << 33)), b"a producer snapshot" * 20)
     rows = [
         (0, 0, 9, 9, 1, None, -1, b"records", None, None, None, news),

@@ -21,7 +21,7 @@ from strandline_broker.wire.api_versions import (
     FIRST_FLEXIBLE,
     MAX_VERSION,
     Features,
-    answer_api_versions,
+    build_api_versions_response,
     decode_api_versions,
     is_valid_software,
 )
@@ -68,7 +68,7 @@ class ApiVersionsHandler:
         ranges = self._broker.registry.ranges
         if FIRST_FLEXIBLE <= version <= MAX_VERSION:
             if not is_valid_software(software):
-                return answer_api_versions(version, header.correlation_id, software, ranges)
+                return build_api_versions_response(version, header.correlation_id, software, ranges)
             connection.client_software = (
                 software.name[:_MAX_SOFTWARE_LENGTH],
                 software.version[:_MAX_SOFTWARE_LENGTH],
@@ -79,7 +79,7 @@ class ApiVersionsHandler:
         key = version if 0 <= version <= MAX_VERSION else _UNKNOWN_VERSION
         cached = self._frames.get(key)
         if cached is None:
-            cached = self._frames[key] = answer_api_versions(
+            cached = self._frames[key] = build_api_versions_response(
                 version, 0, software, ranges, features(self._broker.view)
             )
         return with_correlation_id(cached, header.correlation_id)

@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from strandline_broker.seams.clock import Clock
     from strandline_broker.seams.disk import FileSlice
     from strandline_broker.wire.apis import RequestHeader
-    from strandline_broker.wire.fetch import FetchRequest, TierNews
+    from strandline_broker.wire.fetch import FetchRequest, TierUpdate
 
     TargetKey = tuple[TopicKey, int]
 
@@ -539,7 +539,7 @@ def _row(
     return row if found is not None or not incremental or sent != (high_watermark, start_offset) else None
 
 
-def _tier_news(partition: Partition, target: FetchTarget, clock: Clock) -> TierNews | None:
+def _tier_news(partition: Partition, target: FetchTarget, clock: Clock) -> TierUpdate | None:
     """Return the tiering state to send to a follower, or None if the follower already has it."""
     tier = partition.tier
     if tier is None:

@@ -35,9 +35,9 @@ from strandline_broker.api.brokers import leader_endpoints
 from strandline_broker.api.transactions import retry_while_concurrent
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import LimitReached, RateLimitedLog
-from strandline_broker.log.inside import in_thread
+from strandline_broker.log.inspection import in_thread
 from strandline_broker.log.producers import IS_OPEN
-from strandline_broker.log.validate import LongLookError, look_inside
+from strandline_broker.log.validate import DeepValidationRequiredError, validate_records
 from strandline_broker.machine import TxnPartition
 from strandline_broker.net.connection import HOLD, Pending
 from strandline_broker.replica.disk_pressure import Pressure
@@ -261,7 +261,7 @@ class ProduceHandler:
                             continue
                     try:
                         first = partition.stage(operation, row, records, now_ms, None, verification)
-                    except LongLookError as long:
+                    except DeepValidationRequiredError as long:
                         late.append(self._postpone(partition, key, row, records, long.config, verification))
                         continue
                 except KafkaError as error:
@@ -432,12 +432,12 @@ class ProduceHandler:
             now_ms = self._clock.now_ms()
             batch = late.batch
             if late.config is not None:
-                batch = await in_thread(partial(look_inside, batch, late.config, now_ms))
+                batch = await in_thread(partial(validate_records, batch, late.config, now_ms))
             if self._clock.monotonic() >= operation.deadline:
                 raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, "record validation timed out")
             try:
                 partition.stage(operation, late.row, batch, now_ms, late.config, late.verification)
-            except LongLookError as long:
+            except DeepValidationRequiredError as long:
                 late.config = long.config  # validation is now required, or the topic's configuration changed
                 continue
             operation.partitions.append(partition)

@@ -33,7 +33,7 @@ from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_broker.cluster.store import AlreadyExists, Conflict, NotFound, StoreError
 from strandline_broker.cluster.view import Change, ClusterView
 from strandline_broker.config.listeners import parse_protocol_map
-from strandline_broker.seams.collector import collect_rarely
+from strandline_broker.seams.collector import raise_gc_threshold
 from strandline_broker.tasks import Tasks
 from strandline_operator.cli import summary
 from strandline_operator.cli.dev.processes import (
@@ -422,7 +422,7 @@ def run_session(options: DevOptions, processes: Sequence[BrokerProcess], former:
     logging.basicConfig(
         level=logging.WARNING, format="%(levelname)s %(name)s: %(message)s", stream=sys.stderr
     )
-    collect_rarely()
+    raise_gc_threshold()
 
     async def session() -> int:
         return await DevSession(options, processes, former).run()
