@@ -49,7 +49,7 @@ RUNNING: Mapping[str, ConfigKey] = {
             "max.connections",
             ConfigType.INT,
             "10000",
-            "Connections of clients at once.",
+            "Maximum number of client connections.",
             minimum=1,
             maximum=_INT_MAX,
         ),
@@ -57,7 +57,7 @@ RUNNING: Mapping[str, ConfigKey] = {
             "max.connections.per.ip",
             ConfigType.INT,
             "5000",
-            "Connections of clients at once from one address.",
+            "Maximum number of client connections from one IP address.",
             minimum=1,
             maximum=_INT_MAX,
         ),
@@ -65,7 +65,7 @@ RUNNING: Mapping[str, ConfigKey] = {
             "producer.id.expiration.ms",
             ConfigType.INT,
             "86400000",
-            "Idle time after which an idempotent producer's sequence is forgotten: retries that come later are duplicates.",
+            "Idle time after which an idempotent producer's state expires. Later retries are not deduplicated.",
             minimum=1,
         ),
     )
@@ -94,15 +94,15 @@ THROTTLES: Mapping[str, ConfigKey] = {
     for config in (
         _throttle(
             "follower.replication.throttled.rate",
-            "Bytes per second that a broker receives of the replicas in follower.replication.throttled.replicas.",
+            "Maximum bytes per second that a broker fetches for the replicas in follower.replication.throttled.replicas.",
         ),
         _throttle(
             "leader.replication.throttled.rate",
-            "Bytes per second that a broker sends of the replicas in leader.replication.throttled.replicas.",
+            "Maximum bytes per second that a broker sends for the replicas in leader.replication.throttled.replicas.",
         ),
         _throttle(
             "replica.alter.log.dirs.io.max.bytes.per.second",
-            "Bytes per second of moves between directories. Accepted, without effect: a broker has one.",
+            "Throttle for moves between log directories. Has no effect, because a broker has only one.",
             supported=False,
         ),
     )
@@ -131,7 +131,7 @@ def validate(configs: Mapping[str, str], *, one_broker: bool) -> dict[str, str]:
     shared = sorted(configs.keys() & TOPIC_DEFAULTS.keys()) if one_broker else []
     if shared:
         raise InvalidTopicConfig(
-            f"These configs hold for all brokers, not for one of them: {', '.join(shared)}. "
+            f"These configs can only be set for all brokers: {', '.join(shared)}. "
             "Leave the broker id out to change the default."
         )
     return {name: _normalise(name, text) for name, text in configs.items()}
@@ -143,7 +143,7 @@ def check_minimums(configs: Mapping[str, str]) -> None:
         if name in configs and int(configs[name]) < minimum:
             raise DYNAMIC_CONFIGS[name].refusal(
                 configs[name],
-                f"Value must be at least {minimum}; less can be set in the broker's own configuration",
+                f"Value must be at least {minimum}; lower values can only be set in the broker's own configuration",
             )
 
 

@@ -41,7 +41,7 @@ def _session_timeout(kind: str) -> ConfigKey:
     return _milliseconds(
         f"{kind}.session.timeout.ms",
         45_000,
-        f"Silence after which a member of a {kind} group is taken for dead.",
+        f"Time without a heartbeat after which a member is removed from a {kind} group.",
         minimum=45_000,
         maximum=60_000,
         broker_name=f"group.{kind}.session.timeout.ms",
@@ -52,7 +52,7 @@ def _heartbeat_interval(kind: str) -> ConfigKey:
     return _milliseconds(
         f"{kind}.heartbeat.interval.ms",
         5_000,
-        f"Time between two heartbeats that members of a {kind} group are told to keep.",
+        f"Heartbeat interval for the members of a {kind} group.",
         minimum=5_000,
         maximum=15_000,
         broker_name=f"group.{kind}.heartbeat.interval.ms",
@@ -66,7 +66,7 @@ _TABLE = (
         _AUTO_OFFSET_RESET,
         ConfigType.STRING,
         "latest",
-        "Where a share group begins to read a partition that it has no position in: `earliest`, `latest`, or "
+        "Where a share group starts reading a partition for which it has no offset: `earliest`, `latest`, or "
         "`by_duration:<ISO 8601 duration>` for that long ago.",
     ),
     _heartbeat_interval("share"),

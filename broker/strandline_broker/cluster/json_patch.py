@@ -42,7 +42,7 @@ def parse(path: str) -> tuple[str, ...]:
     if path == "":
         return ()
     if not path.startswith("/"):
-        raise PatchError(f"{path!r} is no JSON pointer")
+        raise PatchError(f"{path!r} is not a JSON pointer")
     return tuple(token.replace("~1", "/").replace("~0", "~") for token in path[1:].split("/"))
 
 
@@ -71,7 +71,7 @@ def copied(value: Any) -> Any:
     try:
         return orjson.loads(orjson.dumps(value))
     except TypeError as error:
-        raise PatchError(f"something in it is not JSON: {error}") from error
+        raise PatchError(f"a value cannot be encoded as JSON: {error}") from error
 
 
 def equal(a: Any, b: Any) -> bool:
@@ -121,7 +121,7 @@ def apply(document: Any, operations: Sequence[dict[str, Any]]) -> Any:
 def _apply_one(document: Any, operation: dict[str, Any], own: set[int]) -> None:
     op, path = operation.get("op"), operation.get("path")
     if op not in ("add", "replace", "remove", "test") or not isinstance(path, str):
-        raise PatchError(f"{operation!r} is no supported operation (add, replace, remove, test)")
+        raise PatchError(f"{operation!r} is not a supported operation (add, replace, remove, test)")
     if op != "remove" and "value" not in operation:
         raise PatchError(f"{op} of {path} has no value")
     if op == "test":
@@ -138,7 +138,7 @@ def _apply_one(document: Any, operation: dict[str, Any], own: set[int]) -> None:
     elif isinstance(parent, list):
         _apply_to_array(parent, tokens[-1], op, value, path)
     else:
-        raise PatchError(f"cannot {op} {path}: there is nothing above it")
+        raise PatchError(f"cannot {op} {path}: its parent does not exist")
 
 
 def _unshared(document: Any, tokens: Iterable[str], own: set[int]) -> Any:

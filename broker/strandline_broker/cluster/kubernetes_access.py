@@ -38,7 +38,7 @@ class BearerToken:
     def __init__(
         self, *, text: str = "", path: Path | None = None, clock: Callable[[], float] = time.monotonic
     ) -> None:
-        assert (path is None) != (not text), "one of both"
+        assert (path is None) != (not text), "pass either text or path"
         self._text = text
         self._path = path
         self._clock = clock
@@ -129,7 +129,7 @@ def from_kubeconfig(path: Path) -> Access:
     except OSError as error:  # from a referenced file, or from OpenSSL
         raise AccessError(f"the kubeconfig {path}: {error}") from error
     except (AttributeError, KeyError, TypeError, ValueError) as error:
-        raise AccessError(f"the kubeconfig {path} is not understood: {error!r}") from error
+        raise AccessError(f"the kubeconfig {path} is invalid: {error!r}") from error
 
 
 def _named(config: dict[str, Any], group: str, key: str, name: str) -> dict[str, Any]:
@@ -207,5 +207,7 @@ def find_access(kubeconfig: str | None = None) -> Access:
         raise AccessError("KUBECONFIG names several files; name one")
     path = paths[0] if paths else Path.home() / ".kube" / "config"
     if not path.exists():
-        raise AccessError(f"this is no pod, and there is no kubeconfig at {path}; set KUBECONFIG")
+        raise AccessError(
+            f"this process is not in a pod, and there is no kubeconfig at {path}; set KUBECONFIG"
+        )
     return from_kubeconfig(path)

@@ -121,7 +121,7 @@ class Denied(Unavailable):
     denied = True
 
     def __init__(self, code: int, message: str, *, retry_after_s: float | None = None) -> None:
-        super().__init__(f"the API server answers {code} {message}", retry_after_s=retry_after_s)
+        super().__init__(f"the API server returned {code} {message}", retry_after_s=retry_after_s)
         self.message = message
 
 
@@ -191,7 +191,7 @@ class KubernetesApi:
         try:
             return orjson.loads(answer)
         except orjson.JSONDecodeError:
-            raise Unavailable(f"{method} {path}: the answer of {len(answer)} bytes is no JSON") from None
+            raise Unavailable(f"{method} {path}: the response of {len(answer)} bytes is not JSON") from None
 
     async def stream(
         self, path: str, query: Mapping[str, str], *, silence_s: float
@@ -290,7 +290,7 @@ class KubernetesApi:
         async for chunk in response.content.iter_any():
             size += len(chunk)
             if size > limit:
-                raise Unavailable(f"an answer of the API server has more than {limit} bytes")
+                raise Unavailable(f"a response from the API server has more than {limit} bytes")
             chunks.append(chunk)
         return b"".join(chunks)
 
@@ -316,7 +316,7 @@ class KubernetesApi:
         """Return the error for the caller. It may quote the operating system, but never a request header."""
         text = str(error) if isinstance(error, OSError | AccessError) else ""
         if isinstance(error, TimeoutError):
-            text = "no answer in time"
+            text = "timed out"
         return Unavailable(f"{method} {path}: {text or type(error).__name__}")
 
 
@@ -463,7 +463,7 @@ def event_of(kind: str, line: bytes) -> Event | None:
             assert event.version, "an event without a version"
             return event
     except (AssertionError, KeyError, TypeError, ValueError, AttributeError) as error:
-        raise Unavailable(f"a watch of {kind} has a line that is no event: {error!r}") from error
+        raise Unavailable(f"a watch of {kind} has a line that is not an event: {error!r}") from error
     raise watch_error(kind, error_in_stream(obj if isinstance(obj, dict) else {}))
 
 
@@ -473,7 +473,7 @@ def watch_error(kind: str, error: ApiRejection | Unavailable) -> Gone | Unavaila
         return error
     if error.history_expired:
         return Gone(f"events of {kind}: {error}")
-    return Unavailable(f"the watch of {kind} was refused: {error}")
+    return Unavailable(f"the watch of {kind} was rejected: {error}")
 
 
 def error_of(code: int, headers: Mapping[str, str], body: bytes) -> ApiRejection | Unavailable:
@@ -494,7 +494,7 @@ def _error(
         text = body[: 4 * _MAX_MESSAGE].decode("utf-8", "replace").strip()
         message = f"{code} {text}"[:_MAX_MESSAGE]
         # A response without a Status is not a rejection. Either a CRD is missing, or a proxy responded.
-        return Unavailable(f"the API server answers {message}", retry_after_s=retry_after_s)
+        return Unavailable(f"the API server returned {message}", retry_after_s=retry_after_s)
     details = status.get("details") or {}
     causes = tuple(
         Cause(*(str(entry.get(key) or "") for key in ("reason", "message", "field")))
@@ -512,7 +512,7 @@ def _error(
         retry_after_s = min(float(seconds), _MAX_RETRY_AFTER_S)
     if code == 403 or (code == 500 and "webhook" in message):
         return Denied(code, message, retry_after_s=retry_after_s)
-    return Unavailable(f"the API server answers {code} {message}", retry_after_s=retry_after_s)
+    return Unavailable(f"the API server returned {code} {message}", retry_after_s=retry_after_s)
 
 
 def _shortened(text: str) -> str:

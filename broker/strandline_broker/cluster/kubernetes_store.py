@@ -95,7 +95,7 @@ class KubernetesStore:
             except ApiRejection as rejection:
                 if not rejection.history_expired:
                     raise Unavailable(f"{kind} cannot be listed: {rejection}") from None
-                logger.info("the list of %s begins again, its continuation expired", kind)
+                logger.info("restarting the list of %s because its continue token expired", kind)
         raise Unavailable(f"the list of {kind} expired {_ATTEMPTS} times before its end")
 
     async def _list_pages(self, kind: str, label: Label | None) -> tuple[Objects, str]:
@@ -128,7 +128,7 @@ class KubernetesStore:
         """
         object_rules.check_kind(kind)
         if not (version.isascii() and version.isdigit()):
-            raise Gone(f"{version!r} is no version of an API server")
+            raise Gone(f"{version!r} is not a resource version of an API server")
         query = {
             "watch": "1",
             "resourceVersion": version,

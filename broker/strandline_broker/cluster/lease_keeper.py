@@ -162,7 +162,7 @@ class LeaseKeeper:
                     operations=operations,
                 )
             except (Conflict, NotFound) as error:
-                logger.info("the lease %s was not ours to release any more: %s", self._lease.name, error)
+                logger.info("the lease %s was no longer held by this broker: %s", self._lease.name, error)
 
     async def repeat(self, store: ClusterStore) -> None:
         """Try once to renew the stored Lease through another connection. Any thread may call this.
@@ -242,7 +242,7 @@ class LeaseKeeper:
             except (Conflict, NotFound):
                 continue
             return
-        raise Unavailable(f"the lease {self._lease.name} changes faster than it can be taken")
+        raise Unavailable(f"the lease {self._lease.name} could not be acquired because it keeps changing")
 
     async def _overwrite(self, current: Object, holder: str | None) -> Object:
         metadata, ours = current["metadata"], self._lease.to_object()["metadata"]
@@ -287,7 +287,9 @@ class LeaseKeeper:
         try:
             successor = BrokerLease.from_object(current)
         except MALFORMED as error:
-            logger.error("the lease %s was taken by something that is no broker: %r", self._lease.name, error)
+            logger.error(
+                "the lease %s was taken over by a process that is not a broker: %r", self._lease.name, error
+            )
             successor = None
         self._on_lost(successor)
 
@@ -373,7 +375,7 @@ class LeaseThread:
         except asyncio.CancelledError:
             pass  # stopped
         except Exception:
-            logger.exception("from now on the lease is renewed only while the event loop has time for it")
+            logger.exception("the lease thread failed; a busy event loop may now let the lease expire")
 
     async def _run(self, keeper: LeaseKeeper, pulse: Pulse) -> None:
         self._loop, self._running = asyncio.get_running_loop(), asyncio.current_task()
@@ -407,7 +409,7 @@ async def _try_renewal(keeper: LeaseKeeper, store: ClusterStore) -> bool:
     try:
         await keeper.repeat(store)
     except (Conflict, NotFound) as error:
-        logger.info("the event loop has to see what became of the lease %s: %s", keeper.lease.name, error)
+        logger.info("the lease %s changed; leaving it to the event loop: %s", keeper.lease.name, error)
     except Unavailable as error:
         logger.warning("the lease %s is not renewed: %s", keeper.lease.name, error)
         return False

@@ -74,7 +74,9 @@ def check_new(kind: str, obj: Object) -> None:
     _check_envelope(kind, obj)
     metadata = obj["metadata"]
     if not is_object_name(metadata["name"]):
-        raise Invalid(f"{metadata['name']!r} is no object name: lower case letters, digits, '-' and '.' only")
+        raise Invalid(
+            f"{metadata['name']!r} is not a valid object name: lower case letters, digits, '-' and '.' only"
+        )
     if metadata.get("resourceVersion"):
         raise Invalid("resourceVersion must not be set on an object to be created")
 
@@ -205,6 +207,6 @@ def _check_envelope(kind: str, obj: Object) -> None:
 def _check_metadata_change(old: dict[str, Any], new: dict[str, Any]) -> None:
     for field in _SERVER_FIELDS:
         if old.get(field) != new.get(field):
-            raise Invalid(f"metadata.{field} is set by the store alone")
+            raise Invalid(f"metadata.{field} can only be set by the store")
     if old.get("deletionTimestamp") and set(new.get("finalizers") or ()) - set(old.get("finalizers") or ()):
         raise Invalid("no finalizer can be added to an object that is being deleted")

@@ -158,7 +158,7 @@ def new_partition(
     """Return the first state of a new partition with the given replicas (see `assign`)."""
     alive = [broker_id for broker_id in replicas if broker_id in brokers and brokers[broker_id].incarnation]
     if not alive:
-        raise NotEnoughBrokers(f"none of the brokers {list(replicas)} lives")
+        raise NotEnoughBrokers(f"none of the brokers {list(replicas)} is alive")
     leader = next((broker_id for broker_id in alive if not brokers[broker_id].draining), alive[0])
     assert leader != NO_LEADER
     return PartitionState(
@@ -389,5 +389,5 @@ def parse_assignment(text: str) -> dict[int, tuple[int, ...]]:
 
 def _broker_id(broker_id: object) -> int:
     if not isinstance(broker_id, int) or broker_id < 0:
-        raise ValueError(f"{broker_id!r} is no broker id")
+        raise ValueError(f"{broker_id!r} is not a broker id")
     return broker_id

@@ -312,9 +312,7 @@ class Engine:
             except FileNotFoundError:
                 pass
             except OSError as error:
-                raise Unavailable(
-                    f"{file} cannot be kept from other users of this machine: {error}"
-                ) from error
+                raise Unavailable(f"{file} cannot be made private to its owner: {error}") from error
 
     def _store(self, kind: str, obj: Object, type_: EventType) -> Object:
         execute = self._connection.execute
@@ -550,7 +548,7 @@ class SqliteStore:
         """See `ClusterStore.watch`."""
         object_rules.check_kind(kind)
         if not (version.isascii() and version.isdigit()):
-            raise Gone(f"{version!r} is no version of this store")
+            raise Gone(f"{version!r} is not a resource version of this store")
         watcher = _Watcher(kind, int(version))
         self._watchers.add(watcher)
         try:

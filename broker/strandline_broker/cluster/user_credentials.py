@@ -92,9 +92,9 @@ class UserEntry:
             parts = json.loads(base64.b64decode(text, validate=True))
             name, source = parts.pop(_NAME), parts.pop(_SOURCE, "")
         except (binascii.Error, ValueError, KeyError, TypeError, AttributeError):
-            raise ValueError("no entry of a user") from None
+            raise ValueError("not a valid user entry") from None
         if not isinstance(name, str) or not isinstance(source, str):
-            raise ValueError("no entry of a user")
+            raise ValueError("not a valid user entry")
         return cls(name, parts, source)
 
 
@@ -214,4 +214,4 @@ async def _notify_brokers(store: ClusterStore, cluster: str, version: str) -> No
     try:
         await annotate_state(store, cluster, ANNOTATION_USERS_VERSION, version)
     except StoreError as error:
-        logger.info("brokers take changed users up a little later: %s", error)
+        logger.info("cannot notify the brokers of changed users; they will reload them later: %s", error)

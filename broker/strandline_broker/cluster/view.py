@@ -720,11 +720,13 @@ class ClusterView(ClusterCache):
     def _mark_stale(self, kind: str, error: Unavailable) -> None:
         if kind in _OPTIONAL_KINDS:
             if kind in self._fresh or not self.failures:
-                logger.warning("%s objects cannot be followed; all else goes on: %s", kind, error)
+                logger.warning("%s objects cannot be watched; other kinds are unaffected: %s", kind, error)
             self._fresh.discard(kind)
             return
         if kind in self._fresh:
-            logger.warning("the cluster store is away; going on with the last known %s: %s", kind, error)
+            logger.warning(
+                "the cluster store is unavailable; continuing with the last known %s: %s", kind, error
+            )
         self._fresh.discard(kind)
         self.failures += 1
         self.fresh_since = None

@@ -148,7 +148,7 @@ class GroupCoordinator:
         if topic is not None and topic.partition_count > self._partition_count:
             self._partition_count = topic.partition_count
         if not self._partition_count:
-            raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"{CONSUMER_OFFSETS} is being made")
+            raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"{CONSUMER_OFFSETS} is being created")
         return partition_for(group_id, self._partition_count)
 
     def _slot(self, group_id: str) -> Slot[GroupShard]:
@@ -309,7 +309,7 @@ class GroupRoom:
                 "committed_offsets",
                 ErrorCode.INVALID_COMMIT_OFFSET_SIZE,
                 f"{self._groups} groups with {self._offsets} offsets and {self._text} characters of metadata are the limit "
-                "for one broker: delete groups that nobody uses",
+                "for one broker: delete unused groups",
             )
         if is_new:
             members, total = self._members.get(shard, (0, 0))
@@ -327,4 +327,4 @@ def _size(protocols: Iterable[tuple[str, bytes]]) -> int:
 
 
 def _full(limit: str, message: str) -> KafkaError:
-    return LimitReached(limit, ErrorCode.GROUP_MAX_SIZE_REACHED, f"{message}: delete groups that nobody uses")
+    return LimitReached(limit, ErrorCode.GROUP_MAX_SIZE_REACHED, f"{message}: delete unused groups")

@@ -308,8 +308,10 @@ class MarkerSender:
                     async with asyncio.timeout(ANSWER_S):
                         response = await link.ask(ApiKey.WRITE_TXN_MARKERS, _VERSION, _request(named))
                 except (PeerError, TimeoutError) as error:
-                    reason = error if isinstance(error, PeerError) else f"broker {leader} does not answer"
-                    self._log.log(logging.WARNING, "unsent", f"markers of transactions wait: {reason}")
+                    reason = (
+                        error if isinstance(error, PeerError) else f"broker {leader} did not respond in time"
+                    )
+                    self._log.log(logging.WARNING, "unsent", f"transaction markers are delayed: {reason}")
                     self.retries += len(attempts)
                     self._later(attempt.delivery for attempt in attempts)
                     continue
@@ -331,7 +333,7 @@ class MarkerSender:
                 self._log.log(
                     logging.WARNING,
                     "over",
-                    f"{target.topic}-{target.partition} takes no marker of producer {marker.producer_id}, epoch "
+                    f"{target.topic}-{target.partition} rejected the marker of producer {marker.producer_id}, epoch "
                     f"{marker.producer_epoch}: {code.name}",
                 )
             elif code is not ErrorCode.NONE:

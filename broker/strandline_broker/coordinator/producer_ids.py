@@ -65,7 +65,7 @@ async def allocate_block(store: ClusterStore, cluster: str, *, rng: random.Rando
     try:
         return await retry_on_conflict(attempt, attempts=_MAX_ATTEMPTS, backoff=backoff)
     except Conflict as error:
-        raise Unavailable("others take producer ids all the time") from error
+        raise Unavailable("too many brokers are allocating producer ids at once") from error
 
 
 class ProducerIds:

@@ -195,7 +195,9 @@ class CoordinatorRuntime(Generic[M]):
                 raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
             partition.stage(append, row, memoryview(batch), now_ms, partition.log.config, verification)
         except KafkaError as error:
-            logger.warning("%r: %d records of its coordinator: %s", partition, len(effects.records), error)
+            logger.warning(
+                "%r: cannot append %d coordinator records: %s", partition, len(effects.records), error
+            )
             return slot.machine.append_failed(effects.token, error.code, now_ms)
         self._commit(append)
         return None
@@ -249,7 +251,7 @@ class CoordinatorRuntime(Generic[M]):
             try:
                 self._settle_slot(slot)
             except Exception:
-                logger.exception("%r: its coordinator failed, it is loaded again", slot.partition)
+                logger.exception("%r: its coordinator failed and will be reloaded", slot.partition)
                 self._unload(slot)
                 self.reconcile()
 
@@ -378,11 +380,11 @@ class CoordinatorRuntime(Generic[M]):
             self.run(slot, lambda machine, now_ms: machine.loaded(now_ms))
             self._on_active(slot)
         except Exception as error:
-            logger.exception("%r: cannot begin to serve", slot.partition)
+            logger.exception("%r: cannot activate its coordinator", slot.partition)
             self._fail_load(slot, error)
 
     def _fail_load(self, slot: Slot[M], error: Exception) -> None:
-        logger.error("%r: cannot be loaded, tried again in %d s: %s", slot.partition, RETRY_LOAD_S, error)
+        logger.error("%r: cannot be loaded, retrying in %d s: %s", slot.partition, RETRY_LOAD_S, error)
         if slot.phase is not Phase.CLOSED:
             slot.phase = Phase.FAILED
             slot.retry_at = self._loop.time() + RETRY_LOAD_S

@@ -152,7 +152,7 @@ class CoordinatorGate:
                 try:
                     answer = await link.ask(ApiKey.ADD_PARTITIONS_TO_TXN, _VERSION, _request(asked))
                 except PeerError as error:
-                    logger.info("a transaction coordinator cannot be asked: %s", error)
+                    logger.info("cannot reach a transaction coordinator: %s", error)
                     for question in asked:
                         question.settle(ErrorCode.COORDINATOR_NOT_AVAILABLE)
                     continue

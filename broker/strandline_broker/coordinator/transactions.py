@@ -210,7 +210,7 @@ class TransactionCoordinator:
             self._partition_count = topic.partition_count
         if not self._partition_count:
             self._ask_for_topic()
-            raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"{TRANSACTION_STATE} is being made")
+            raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"{TRANSACTION_STATE} is being created")
         return partition_for(transactional_id, self._partition_count)
 
     def broker_of(self, transactional_id: str) -> int:
@@ -230,7 +230,7 @@ class TransactionCoordinator:
         try:
             await annotate_state(self._store, self._view.cluster_name, ANNOTATION_USES_TRANSACTIONS, "true")
         except StoreError as error:
-            logger.info("%s cannot be asked for yet: %s", TRANSACTION_STATE, error)
+            logger.info("cannot request the creation of %s yet: %s", TRANSACTION_STATE, error)
 
     # -- decisions -----------------------------------------------------------------------------------------------------
 

@@ -152,7 +152,7 @@ def decode_key(key: bytes) -> OffsetKey | GroupKey | None:
         if kind == _GROUP_KEY:
             return GroupKey(p.read_string(key, 2)[0])
     except p.MALFORMED as error:
-        raise DecodeError(f"broken key in the offsets topic: {error}") from error
+        raise DecodeError(f"malformed key in the offsets topic: {error}") from error
     return None
 
 
@@ -179,7 +179,7 @@ def decode_offset_value(data: bytes) -> OffsetValue:
                     raise DecodeError(f"topic id of {len(tag)} bytes")
                 topic_id = UUID(bytes=bytes(tag))
     except p.MALFORMED as error:
-        raise DecodeError(f"broken offset in the offsets topic: {error}") from error
+        raise DecodeError(f"malformed offset in the offsets topic: {error}") from error
     return OffsetValue(offset, leader_epoch, metadata, commit_timestamp_ms, expire_timestamp_ms, topic_id)
 
 
@@ -204,7 +204,7 @@ def decode_group_value(data: bytes) -> GroupValue:
             member, pos = _decode_member(data, pos, version)
             members.append(member)
     except p.MALFORMED as error:
-        raise DecodeError(f"broken group in the offsets topic: {error}") from error
+        raise DecodeError(f"malformed group in the offsets topic: {error}") from error
     return GroupValue(protocol_type, generation, protocol, leader, timestamp_ms, tuple(members))
 
 

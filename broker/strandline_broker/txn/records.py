@@ -52,7 +52,7 @@ def decode_key(key: bytes) -> str | None:
         (kind,) = p.INT16.unpack_from(key)
         return p.read_string(key, 2)[0] if kind == _TRANSACTION_KEY else None
     except p.MALFORMED as error:
-        raise DecodeError(f"broken key in the transactions topic: {error}") from error
+        raise DecodeError(f"malformed key in the transactions topic: {error}") from error
 
 
 def encode_value(value: Transaction) -> bytes:
@@ -108,7 +108,7 @@ def decode_value(data: bytes) -> Transaction:
             client_version=_tag(tags, _CLIENT_VERSION_TAG, p.INT16, 0),
         )
     except (*p.MALFORMED, ValueError) as error:
-        raise DecodeError(f"broken value in the transactions topic: {error}") from error
+        raise DecodeError(f"malformed value in the transactions topic: {error}") from error
 
 
 def _by_topic(partitions: Iterable[TxnPartition]) -> dict[tuple[str, UUID], list[int]]:

@@ -199,7 +199,7 @@ class TransactionShard:
             self._check_free(entry)
             if entry.current.state is TransactionState.ONGOING:
                 entry.current.check_newest(request.expected)
-                self._abort(entry, "another producer begins", now_ms, effects, ticket)
+                self._abort(entry, "a new producer instance is starting", now_ms, effects, ticket)
                 return effects
             following = entry.current.initialised(request.timeout_ms, request.expected, new_id, now_ms)
         except KafkaError as error:

@@ -426,7 +426,7 @@ def test_synonyms_in_order_of_precedence() -> None:
         ("0", [("node.id", SET, "1")], "Cannot update these configs dynamically: node.id"),
         ("", [("nonsense", SET, "1")], "Cannot update these configs dynamically: nonsense"),
         ("0", [("max.connections", SET, "0")], "Value must be at least 1"),
-        ("0", [("log.retention.ms", SET, "1")], "hold for all brokers"),
+        ("0", [("log.retention.ms", SET, "1")], "only be set for all brokers"),
         ("", [("log.retention.ms", SET, "soon")], "log.retention.ms: Invalid value soon"),
         ("", [("log.retention.hours", SET, "1")], "Cannot update these configs dynamically"),
         (

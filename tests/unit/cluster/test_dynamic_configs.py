@@ -100,7 +100,7 @@ def test_levels_of_brokers() -> None:
     both = {"max.connections": " 7 ", "leader.replication.throttled.rate": "1"}
     assert broker_config.validate(both, one_broker=True) == {**both, "max.connections": "7"}
     assert broker_config.validate(both, one_broker=False) == {**both, "max.connections": "7"}
-    with pytest.raises(InvalidTopicConfig, match="hold for all brokers, not for one"):
+    with pytest.raises(InvalidTopicConfig, match="only be set for all brokers"):
         broker_config.validate({"log.retention.ms": "1"}, one_broker=True)
     assert broker_config.validate({"log.retention.ms": " 1"}, one_broker=False) == {"log.retention.ms": "1"}
     with pytest.raises(InvalidTopicConfig, match=r"log\.retention\.ms: Invalid value x"):

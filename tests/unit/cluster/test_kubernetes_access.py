@@ -113,7 +113,7 @@ def test_a_kubeconfig_is_read_as_kubectl_reads_it(tmp_path: Path) -> None:
     [
         ({"server": "https://h"}, {"exec": {"command": "aws"}}, "exec is not supported"),
         ({"server": "https://h", "proxy-url": "http://p"}, {}, "proxy-url is not supported"),
-        ({}, {}, "not understood"),
+        ({}, {}, "is invalid"),
         ({"server": "https://h", "certificate-authority": "missing.pem"}, {}, "missing.pem"),
         ({"server": "https://h", "certificate-authority-data": "%%"}, {}, "not base64"),
         (

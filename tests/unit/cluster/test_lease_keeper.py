@@ -206,7 +206,7 @@ def test_a_lease_that_names_nothing_of_ours_is_reported_too(caplog: pytest.LogCa
         await store.close()
 
     run(body())
-    assert "no broker" in caplog.text
+    assert "not a broker" in caplog.text
 
 
 def test_a_lease_made_by_hand_is_taken_over() -> None:

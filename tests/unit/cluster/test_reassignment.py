@@ -189,7 +189,7 @@ def test_what_cannot_be_placed_is_refused() -> None:
         assign_replicas(1, 3, [broker(0), broker(1)])
     with pytest.raises(ValueError, match="at least 1"):
         assign_replicas(1, 0, [broker(0)])
-    with pytest.raises(NotEnoughBrokers, match="lives"):
+    with pytest.raises(NotEnoughBrokers, match="is alive"):
         assign(1, 1, [broker(0)._replace(incarnation="")])
 
 

@@ -111,11 +111,11 @@ def test_a_group_whose_only_offset_is_in_a_transaction_stays() -> None:
 
 def test_broken_and_unknown_records() -> None:
     shard = replayed(("a", 1, -1))
-    with pytest.raises(ValueError, match="broken offset"):
+    with pytest.raises(ValueError, match="malformed offset"):
         shard.replay(encode_offset_key("g", "a", 0), b"\x00\x03", offset=9, timestamp_ms=0)
-    with pytest.raises(ValueError, match="broken group"):
+    with pytest.raises(ValueError, match="malformed group"):
         shard.replay(encode_group_key("g"), b"\x00\x03", offset=9, timestamp_ms=0)
-    with pytest.raises(ValueError, match="broken key"):
+    with pytest.raises(ValueError, match="malformed key"):
         shard.replay(b"\x00", b"", offset=9, timestamp_ms=0)
     shard.replay(b"\x00\x05\x00\x01g", b"a record of another kind of group", offset=9, timestamp_ms=0)
     assert fetch(shard) == 1
