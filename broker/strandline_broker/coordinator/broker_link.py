@@ -23,7 +23,7 @@ class BrokerLink:
         self._broker_id = broker_id
         self._connect = connect
         self._connection: PeerConnection | None = None
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
     async def ask(self, key: ApiKey, version: int, body: Mapping[str, Any]) -> Any:
         """Send a request and return the response as a kio entity. Raises PeerError, after which the outcome is unknown.
@@ -31,18 +31,18 @@ class BrokerLink:
         If a reused connection fails, the request is resent on a new one, so it may arrive twice.
         """
         data = cold.encode_request_body(key, version, body)
-        async with self._turn:
-            kept, self._connection = self._connection, None
-            if kept is not None:
+        async with self._lock:
+            reused, self._connection = self._connection, None
+            if reused is not None:
                 try:
-                    return await self._exchange(kept, key, version, data)
+                    return await self._exchange(reused, key, version, data)
                 except PeerError:
                     pass
             return await self._exchange(await self._connect(self._broker_id), key, version, data)
 
     async def _exchange(self, connection: PeerConnection, key: ApiKey, version: int, data: bytes) -> Any:
         try:
-            answer = cold.decode_response_body(key, version, await connection.request(key, version, data))
+            response = cold.decode_response_body(key, version, await connection.request(key, version, data))
         except DecodeError as error:
             connection.close()
             raise PeerError(f"broker {self._broker_id}: {error}") from error
@@ -50,7 +50,7 @@ class BrokerLink:
             connection.close()
             raise
         self._connection = connection
-        return answer
+        return response
 
     def close(self) -> None:
         """Close the connection."""

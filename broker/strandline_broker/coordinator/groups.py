@@ -1,6 +1,6 @@
 """A broker's group coordinator, which routes requests to shards and passes cluster changes to all of them.
 
-The group logic is in the `group` package. `GroupRoom` limits the memory that all groups use together.
+The group logic is in the `group` package. `GroupMemoryLimits` limits the memory that all groups use together.
 
 Source: Apache Kafka 4.2, `GroupCoordinatorService`.
 """
@@ -68,7 +68,7 @@ class GroupCoordinator:
         """`snapshots` reads offset snapshots from the bucket, and is None if this broker has no bucket."""
         self._view = view
         self._partition_count = 0
-        self._room = GroupRoom()
+        self._limits = GroupMemoryLimits()
         self._deleted: DeletedTopics | None = None
         self._runtime = CoordinatorRuntime(
             CONSUMER_OFFSETS,
@@ -82,7 +82,7 @@ class GroupCoordinator:
             recoveries=None
             if snapshots is None
             else Recoveries(
-                lambda slot: _lacking(slot, snapshots),
+                lambda slot: _missing_records(slot, snapshots),
                 clock=clock,
                 loop=loop,
                 rng=rng,
@@ -97,18 +97,18 @@ class GroupCoordinator:
         group_id: str,
         ticket: Ticket,
         operation: Callable[[GroupShard, int], Effects],
-        take_room: Callable[[GroupRoom, GroupShard], None] | None = None,
+        reserve: Callable[[GroupMemoryLimits, GroupShard], None] | None = None,
         verification: Verification | None = None,
     ) -> None:
         """Run an operation on the group's shard, or fail `ticket` if the shard is unavailable or a limit is reached.
 
-        `take_room` reserves the memory that the operation needs, or raises KafkaError. Transactional writes need the
+        `reserve` reserves the memory that the operation needs, or raises KafkaError. Transactional writes need the
         `verification` from `verify`.
         """
         try:
             slot = self._slot(group_id)
-            if take_room is not None:
-                take_room(self._room, slot.machine)
+            if reserve is not None:
+                reserve(self._limits, slot.machine)
         except KafkaError as error:
             ticket.refuse(error.code)
             return
@@ -168,7 +168,7 @@ class GroupCoordinator:
     def expire(self) -> None:
         """Time out requests that wait for a commit, and recount memory use. Call this a few times per second."""
         self._runtime.expire()
-        self._room.count([slot.machine for slot in self._runtime.active_slots()])
+        self._limits.count([slot.machine for slot in self._runtime.active_slots()])
 
     async def close(self) -> None:
         """Stop, and fail all waiting requests with NOT_COORDINATOR."""
@@ -212,9 +212,11 @@ class GroupCoordinator:
         return self._deleted
 
 
-async def _lacking(slot: Slot[GroupShard], snapshots: SnapshotSource) -> Iterable[tuple[bytes, bytes]]:
+async def _missing_records(
+    slot: Slot[GroupShard], snapshots: SnapshotSource
+) -> Iterable[tuple[bytes, bytes]]:
     snapshot = await snapshots.newest_offsets(slot.partition)
-    return () if snapshot is None else slot.machine.lacking_offsets(snapshot.groups)
+    return () if snapshot is None else slot.machine.missing_offset_records(snapshot.groups)
 
 
 def warm_up() -> None:
@@ -240,7 +242,7 @@ MAX_OFFSET_TEXT = 256 << 20
 """Characters of metadata in all committed offsets."""
 
 
-class GroupRoom:
+class GroupMemoryLimits:
     """Limits the memory that all group shards of this broker use together.
 
     Members stay in memory while they are in a group, and committed offsets stay for days. Usage is recounted periodically,
@@ -266,7 +268,7 @@ class GroupRoom:
             shard = self._to_count.popleft()
             self._members[shard] = shard.count_members()
 
-    def take_member(self, shard: GroupShard, join: JoinRequest) -> None:
+    def reserve_member(self, shard: GroupShard, join: JoinRequest) -> None:
         """Reserve memory for a joining member. Raises KafkaError MESSAGE_TOO_LARGE, GROUP_MAX_SIZE_REACHED."""
         size = _size(join.protocols)
         if size > MAX_MEMBER_BYTES:
@@ -283,17 +285,19 @@ class GroupRoom:
         all_bytes = sum(taken for _, taken in self._members.values())
         is_new = not shard.has_group(join.group_id)
         if held is None and all_members >= MAX_MEMBERS:
-            raise _full("group_members", f"groups have {all_members} members here, the limit for one broker")
+            raise _limit_error(
+                "group_members", f"groups have {all_members} members here, the limit for one broker"
+            )
         if all_bytes + size > MAX_METADATA_BYTES:
-            raise _full(
+            raise _limit_error(
                 "group_metadata", f"members of groups hold {all_bytes} bytes, the limit for one broker"
             )
         if is_new and self._groups >= MAX_GROUPS:
-            raise _full("groups", f"there are {self._groups} groups here, the limit for one broker")
+            raise _limit_error("groups", f"there are {self._groups} groups here, the limit for one broker")
         self._groups += is_new
         self._members[shard] = members + (held is None), total + size + len(join.group_id)
 
-    def take_offsets(self, shard: GroupShard, commit: CommitRequest) -> None:
+    def reserve_offsets(self, shard: GroupShard, commit: CommitRequest) -> None:
         """Reserve memory for a commit. Raises KafkaError(INVALID_COMMIT_OFFSET_SIZE), which clients do not retry."""
         count = sum(len(topic.partitions) for topic in commit.topics)
         text = sum(len(part.metadata or "") for topic in commit.topics for part in topic.partitions)
@@ -326,5 +330,5 @@ def _size(protocols: Iterable[tuple[str, bytes]]) -> int:
     return sum(len(name) + len(metadata) for name, metadata in protocols)
 
 
-def _full(limit: str, message: str) -> KafkaError:
+def _limit_error(limit: str, message: str) -> KafkaError:
     return LimitReached(limit, ErrorCode.GROUP_MAX_SIZE_REACHED, f"{message}: delete unused groups")

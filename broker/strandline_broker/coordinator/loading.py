@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 FIRST_RETRY_S = 0.2
-LONGEST_RETRY_S = 30.0
+MAX_RETRY_S = 30.0
 CONCURRENCY = 4
 """Snapshots that are read and appended at once."""
 BATCH_RECORDS = 500
@@ -190,12 +190,12 @@ class Recoveries(Generic[M]):
     async def _recover(
         self, slot: Slot[M], done: Callable[[], None], failed: Callable[[Exception], None]
     ) -> None:
-        backoff = Backoff(self._rng, first_s=FIRST_RETRY_S, cap_s=LONGEST_RETRY_S)
+        backoff = Backoff(self._rng, first_s=FIRST_RETRY_S, cap_s=MAX_RETRY_S)
         try:
             while slot.phase is Phase.LOADING and slot.leading:
                 try:
                     async with self._limit:
-                        await self._append_lacking(slot)
+                        await self._append_missing(slot)
                     break
                 except (RemoteError, KafkaError) as error:
                     logger.warning("%r: its offsets are not recovered yet: %s", slot.partition, error)
@@ -208,7 +208,7 @@ class Recoveries(Generic[M]):
             self._tasks.pop(slot, None)
             done()
 
-    async def _append_lacking(self, slot: Slot[M]) -> None:
+    async def _append_missing(self, slot: Slot[M]) -> None:
         """Append the missing records. Raises RemoteError or KafkaError, and a retry then skips those already appended."""
         partition = slot.partition
         count = 0
@@ -243,12 +243,12 @@ def batches(records: Iterable[KeyValue]) -> Iterator[Sequence[KeyValue]]:
     group: list[KeyValue] = []
     size = 0
     for key, value in records:
-        bytes_more = len(key) + len(value)
-        if group and (len(group) == BATCH_RECORDS or size + bytes_more > BATCH_BYTES):
+        record_bytes = len(key) + len(value)
+        if group and (len(group) == BATCH_RECORDS or size + record_bytes > BATCH_BYTES):
             yield group
             group, size = [], 0
         group.append((key, value))
-        size += bytes_more
+        size += record_bytes
     if group:
         yield group
 

@@ -47,13 +47,13 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 RETRY_S: Final = 0.1
-ANSWER_S: Final = 5.0
+REQUEST_TIMEOUT_S: Final = 5.0
 """Timeout of one request. Its markers are then resent to the current leaders."""
 MAX_PARTITIONS: Final = 2_000
 """Markers in one request."""
 _VERSION = 2
 #: With these errors the partition has seen a newer producer or coordinator epoch, so the marker is not retried.
-_OVER = (ErrorCode.INVALID_PRODUCER_EPOCH, ErrorCode.TRANSACTION_COORDINATOR_FENCED)
+_FENCED_ERRORS = (ErrorCode.INVALID_PRODUCER_EPOCH, ErrorCode.TRANSACTION_COORDINATOR_FENCED)
 
 WriteMarker: TypeAlias = "Callable[[TxnPartition, Marker, Ticket], None]"
 """Writes a marker to a partition that this broker leads, and completes the ticket with the outcome."""
@@ -82,7 +82,7 @@ class _Attempt(NamedTuple):
     target: TxnPartition
 
 
-class _Local:
+class _LocalTicket:
     """The `machine.Ticket` of a marker that this broker writes itself."""
 
     __slots__ = ("_done",)
@@ -174,7 +174,7 @@ class MarkerSender:
         self._queues: dict[int, deque[_Attempt]] = {}
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._links: dict[int, BrokerLink] = {}
-        self._again: list[_Delivery] = []
+        self._to_retry: list[_Delivery] = []
         self._retry: asyncio.TimerHandle | None = None
         self._log = RateLimitedLog(logger, loop.time)
         self.retries = 0
@@ -183,7 +183,7 @@ class MarkerSender:
     @property
     def waiting(self) -> int:
         """Number of markers that are queued or waiting for a retry."""
-        return len(self._again) + sum(map(len, self._queues.values()))
+        return len(self._to_retry) + sum(map(len, self._queues.values()))
 
     def send(self, owner: Hashable, coordinator_epoch: int, decision: Decision) -> None:
         """Deliver a decision to all its partitions, retrying until `forget(owner)` is called."""
@@ -228,7 +228,7 @@ class MarkerSender:
                 finished.append(delivery)
             elif topic is None:
                 self._purged.request_audit(delivery.partition)
-                self._later([delivery])
+                self._retry_later([delivery])
             else:
                 self._route(delivery, topic)
         if finished:
@@ -263,29 +263,29 @@ class MarkerSender:
         if state.leader == NO_LEADER or (
             topic.deleting and self._view.format_version < HIDDEN_PARTITIONS_VERSION
         ):
-            self._later([delivery])
+            self._retry_later([delivery])
         elif state.leader == self._own_id:
-            self._write_here(attempt)
+            self._write_locally(attempt)
         else:
             self._queues.setdefault(state.leader, deque()).append(attempt)
             if state.leader not in self._tasks:
                 self._tasks[state.leader] = self._loop.create_task(self._send_to(state.leader))
 
-    def _write_here(self, attempt: _Attempt) -> None:
+    def _write_locally(self, attempt: _Attempt) -> None:
         def done(code: ErrorCode) -> None:
             # Deferred, because the partition or a shard is in the middle of a change.
             self._loop.call_soon(self._settle, [(attempt, code)])
 
-        self._write(attempt.target, attempt.delivery.job.marker, _Local(done))
+        self._write(attempt.target, attempt.delivery.job.marker, _LocalTicket(done))
 
-    def _later(self, deliveries: Iterable[_Delivery]) -> None:
-        self._again.extend(deliveries)
+    def _retry_later(self, deliveries: Iterable[_Delivery]) -> None:
+        self._to_retry.extend(deliveries)
         if self._retry is None:
-            self._retry = self._loop.call_later(RETRY_S, self._send_again)
+            self._retry = self._loop.call_later(RETRY_S, self._resend)
 
-    def _send_again(self) -> None:
+    def _resend(self) -> None:
         self._retry = None
-        deliveries, self._again = self._again, []
+        deliveries, self._to_retry = self._to_retry, []
         self._dispatch(deliveries)
 
     # -- sending -------------------------------------------------------------------------------------------------------
@@ -305,7 +305,7 @@ class MarkerSender:
                     (one, one.target.qualified_name if with_ids else one.target.topic) for one in attempts
                 ]
                 try:
-                    async with asyncio.timeout(ANSWER_S):
+                    async with asyncio.timeout(REQUEST_TIMEOUT_S):
                         response = await link.ask(ApiKey.WRITE_TXN_MARKERS, _VERSION, _request(named))
                 except (PeerError, TimeoutError) as error:
                     reason = (
@@ -313,12 +313,12 @@ class MarkerSender:
                     )
                     self._log.log(logging.WARNING, "unsent", f"transaction markers are delayed: {reason}")
                     self.retries += len(attempts)
-                    self._later(attempt.delivery for attempt in attempts)
+                    self._retry_later(attempt.delivery for attempt in attempts)
                     continue
                 except Exception:
                     # Retry even after a bug, so that no transaction is left partly complete.
                     logger.exception("sending markers to broker %d failed", leader)
-                    self._later(attempt.delivery for attempt in attempts)
+                    self._retry_later(attempt.delivery for attempt in attempts)
                     continue
                 self._settle(_outcomes(named, response))
         finally:
@@ -328,7 +328,7 @@ class MarkerSender:
         """Continue with the deliveries that were confirmed, and retry the others."""
         finished, continued = [], []
         for (delivery, target), code in outcomes:
-            if code in _OVER:
+            if code in _FENCED_ERRORS:
                 marker = delivery.job.marker
                 self._log.log(
                     logging.WARNING,
@@ -338,7 +338,7 @@ class MarkerSender:
                 )
             elif code is not ErrorCode.NONE:
                 self.retries += 1
-                self._later([delivery])
+                self._retry_later([delivery])
                 continue
             if delivery.partition.has_id:
                 finished.append(delivery)

@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from strandline_broker.seams.clock import Clock
 
 logger = logging.getLogger(__name__)
-_TURN_S = 0.004
+_MAX_FIRING_S = 0.004
 _MIN_HEAP = 64
 
 RETRY_LOAD_S = 30.0
@@ -134,16 +134,16 @@ class CoordinatorRuntime(Generic[M]):
         A transactional write needs the `verification` that the partition issued before the request to the transaction
         coordinator.
         """
-        self._carry_out(slot, operation(slot.machine, self._clock.now_ms()), verification)
+        self._execute(slot, operation(slot.machine, self._clock.now_ms()), verification)
 
     def _on_timer(self, owner: Hashable, key: Hashable, deadline_ms: int) -> None:
         slot = cast("Slot[M]", owner)
         if slot.phase is Phase.ACTIVE and slot.leading:
             # Timers run on the monotonic clock; a wall clock that was set back must not make one fire too early.
             now_ms = max(self._clock.now_ms(), deadline_ms)
-            self._carry_out(slot, slot.machine.on_timer(key, now_ms))
+            self._execute(slot, slot.machine.on_timer(key, now_ms))
 
-    def _carry_out(self, slot: Slot[M], effects: Effects, verification: Verification | None = None) -> None:
+    def _execute(self, slot: Slot[M], effects: Effects, verification: Verification | None = None) -> None:
         waiting = deque((effects,))
         while waiting:
             effects = waiting.popleft()
@@ -265,9 +265,9 @@ class CoordinatorRuntime(Generic[M]):
             elif append.error is ErrorCode.NONE:
                 for ticket, body in append.committed:
                     ticket.answer(body)
-                self._carry_out(slot, slot.machine.append_committed(append.token, now_ms))
+                self._execute(slot, slot.machine.append_committed(append.token, now_ms))
             else:
-                self._carry_out(slot, slot.machine.append_failed(append.token, append.error, now_ms))
+                self._execute(slot, slot.machine.append_failed(append.token, append.error, now_ms))
 
     @staticmethod
     def _settle_marker(slot: Slot[M], append: PendingBatch[M], marker: Marker) -> None:
@@ -314,7 +314,7 @@ class CoordinatorRuntime(Generic[M]):
         self._slots[partition.index] = slot
         log = partition.log
         if log.start_offset == log.end_offset:
-            self._read(slot, log.end_offset)
+            self._recover_if_needed(slot, log.end_offset)
             return
         self._to_load.append(slot)
         if self._loader is None:
@@ -352,26 +352,28 @@ class CoordinatorRuntime(Generic[M]):
         if wanted():
             elapsed_ms = (self._loop.time() - started) * 1000
             logger.info("%r: %d records replayed in %.0f ms", partition, records, elapsed_ms)
-            self._read(slot, end)
+            self._recover_if_needed(slot, end)
 
-    def _read(self, slot: Slot[M], end: int) -> None:
+    def _recover_if_needed(self, slot: Slot[M], end: int) -> None:
         """Continue after the replay, first recovering offsets from the bucket if the partition needs that."""
         partition = slot.partition
         if partition.recovery is not Recovery.OFFSETS or self._recoveries is None:
-            self._replayed(slot, end)
+            self._try_activate(slot, end)
             return
         self._recoveries.begin(
             slot,
-            lambda: self._replayed(slot, partition.log.end_offset),
+            lambda: self._try_activate(slot, partition.log.end_offset),
             lambda error: self._fail_load(slot, error),
         )
 
-    def _replayed(self, slot: Slot[M], end: int) -> None:
+    def _try_activate(self, slot: Slot[M], end: int) -> None:
         """Serve as soon as everything that was replayed is committed."""
         if slot.phase is not Phase.LOADING or not slot.leading:
             return
         if slot.partition.high_watermark < end:
-            _HighWatermark(slot.partition, end, lambda: self._loop.call_soon(self._replayed, slot, end))
+            _HighWatermarkWaiter(
+                slot.partition, end, lambda: self._loop.call_soon(self._try_activate, slot, end)
+            )
             return
         if slot.partition.recovery is Recovery.OFFSETS:
             slot.partition.recovered()
@@ -421,7 +423,7 @@ class CoordinatorRuntime(Generic[M]):
         self._timers.close()
 
 
-class _HighWatermark:
+class _HighWatermarkWaiter:
     """Waits, as a fetch would, until the high watermark reaches an offset or the partition changes its role."""
 
     def __init__(self, partition: Partition, offset: int, reached: Callable[[], object]) -> None:
@@ -528,11 +530,11 @@ class Timers:
     def _arm(self, at: float) -> None:
         if self._handle is not None:
             self._handle.cancel()
-        self._handle = self._loop.call_at(at, self._turn)
+        self._handle = self._loop.call_at(at, self._fire_due)
 
-    def _turn(self) -> None:
+    def _fire_due(self) -> None:
         self._handle = None
-        end = self._loop.time() + _TURN_S
+        end = self._loop.time() + _MAX_FIRING_S
         heap = self._heap
         while heap:
             now = self._loop.time()

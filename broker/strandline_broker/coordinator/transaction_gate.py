@@ -29,17 +29,17 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 Codes: TypeAlias = Mapping[TxnPartition, ErrorCode]
-ANSWER_S: Final = 5.0
+REQUEST_TIMEOUT_S: Final = 5.0
 MAX_WAITING: Final = 10_000
-MAX_ASKED: Final = 1_000
+MAX_CHECKS_PER_REQUEST: Final = 1_000
 """Transactions in one request."""
 _VERSION = 5
 
 
-class _Question:
+class _Check:
     """The pending check of one Produce or TxnOffsetCommit request."""
 
-    __slots__ = ("add", "answer", "partitions", "producer", "transactional_id")
+    __slots__ = ("add", "partitions", "producer", "response", "transactional_id")
 
     def __init__(
         self,
@@ -48,20 +48,20 @@ class _Question:
         partitions: Sequence[TxnPartition],
         *,
         add: bool,
-        answer: asyncio.Future[Codes],
+        response: asyncio.Future[Codes],
     ) -> None:
         self.transactional_id = transactional_id
         self.producer = producer
         self.partitions = partitions
         self.add = add
-        self.answer = answer
+        self.response = response
 
     def settle(self, codes: Codes | ErrorCode) -> None:
         """Complete the check, unless its caller has stopped waiting."""
         if isinstance(codes, ErrorCode):
             codes = dict.fromkeys(self.partitions, codes)
-        if not self.answer.done():
-            self.answer.set_result(codes)
+        if not self.response.done():
+            self.response.set_result(codes)
 
 
 class CoordinatorGate:
@@ -79,7 +79,7 @@ class CoordinatorGate:
         self._connect = connect
         self._loop = loop
         self._waiting = 0
-        self._queues: dict[int, deque[_Question]] = {}
+        self._queues: dict[int, deque[_Check]] = {}
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._links: dict[int, BrokerLink] = {}
 
@@ -99,7 +99,7 @@ class CoordinatorGate:
         producer = ProducerEpoch(producer_id, producer_epoch)
         self._waiting += 1
         try:
-            return await self._ask(transactional_id, producer, partitions, add=add)
+            return await self._check_partitions(transactional_id, producer, partitions, add=add)
         finally:
             self._waiting -= 1
 
@@ -112,7 +112,7 @@ class CoordinatorGate:
         for link in self._links.values():
             link.close()
 
-    async def _ask(
+    async def _check_partitions(
         self,
         transactional_id: str,
         producer: ProducerEpoch,
@@ -126,81 +126,81 @@ class CoordinatorGate:
             return dict.fromkeys(partitions, error.code)
         sent = [self._coordinator.recordable(partition) for partition in partitions]
         try:
-            async with asyncio.timeout(ANSWER_S):
+            async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 if coordinator == self._own_id:
                     codes = await self._coordinator.admit(transactional_id, producer, sent, add=add)
                 else:
-                    question = _Question(
-                        transactional_id, producer, sent, add=add, answer=self._loop.create_future()
+                    check = _Check(
+                        transactional_id, producer, sent, add=add, response=self._loop.create_future()
                     )
-                    self._queues.setdefault(coordinator, deque()).append(question)
+                    self._queues.setdefault(coordinator, deque()).append(check)
                     if coordinator not in self._tasks:
-                        self._tasks[coordinator] = self._loop.create_task(self._ask_broker(coordinator))
-                    codes = await question.answer
+                        self._tasks[coordinator] = self._loop.create_task(self._send_checks(coordinator))
+                    codes = await check.response
         except TimeoutError:
             return dict.fromkeys(partitions, ErrorCode.COORDINATOR_NOT_AVAILABLE)
         return {partition: codes[key] for partition, key in zip(partitions, sent, strict=True)}
 
-    async def _ask_broker(self, coordinator: int) -> None:
+    async def _send_checks(self, coordinator: int) -> None:
         """Send a broker's queued checks until the queue is empty."""
         queue = self._queues[coordinator]
         link = self._links.setdefault(coordinator, BrokerLink(coordinator, self._connect))
-        asked: list[_Question] = []
+        in_flight: list[_Check] = []
         try:
             while queue:
-                asked = _take(queue)
+                in_flight = _dequeue_batch(queue)
                 try:
-                    answer = await link.ask(ApiKey.ADD_PARTITIONS_TO_TXN, _VERSION, _request(asked))
+                    response = await link.ask(ApiKey.ADD_PARTITIONS_TO_TXN, _VERSION, _request(in_flight))
                 except PeerError as error:
                     logger.info("cannot reach a transaction coordinator: %s", error)
-                    for question in asked:
-                        question.settle(ErrorCode.COORDINATOR_NOT_AVAILABLE)
+                    for check in in_flight:
+                        check.settle(ErrorCode.COORDINATOR_NOT_AVAILABLE)
                     continue
-                _settle(asked, answer)
+                _settle(in_flight, response)
         finally:
             del self._tasks[coordinator], self._queues[coordinator]
-            for question in (*asked, *queue):
-                question.settle(ErrorCode.COORDINATOR_NOT_AVAILABLE)
+            for check in (*in_flight, *queue):
+                check.settle(ErrorCode.COORDINATOR_NOT_AVAILABLE)
 
 
-def _take(queue: deque[_Question]) -> list[_Question]:
+def _dequeue_batch(queue: deque[_Check]) -> list[_Check]:
     """Dequeue the checks for one request, at most one per transactional id because the response is keyed by that id."""
-    taken: dict[str, _Question] = {}
-    left: list[_Question] = []
-    while queue and len(taken) < MAX_ASKED:
-        question = queue.popleft()
-        if question.answer.done():
+    taken: dict[str, _Check] = {}
+    left: list[_Check] = []
+    while queue and len(taken) < MAX_CHECKS_PER_REQUEST:
+        check = queue.popleft()
+        if check.response.done():
             continue  # timed out
-        if question.transactional_id in taken:
-            left.append(question)
+        if check.transactional_id in taken:
+            left.append(check)
         else:
-            taken[question.transactional_id] = question
+            taken[check.transactional_id] = check
     queue.extendleft(reversed(left))
     return list(taken.values())
 
 
-def _request(questions: Sequence[_Question]) -> Mapping[str, Any]:
+def _request(checks: Sequence[_Check]) -> Mapping[str, Any]:
     transactions = []
-    for question in questions:
+    for check in checks:
         topics: dict[str, list[int]] = {}
-        for partition in question.partitions:
+        for partition in check.partitions:
             topics.setdefault(partition.qualified_name, []).append(partition.partition)
         transactions.append(
             {
-                "transactional_id": question.transactional_id,
-                "producer_id": question.producer.producer_id,
-                "producer_epoch": question.producer.epoch,
-                "verify_only": not question.add,
+                "transactional_id": check.transactional_id,
+                "producer_id": check.producer.producer_id,
+                "producer_epoch": check.producer.epoch,
+                "verify_only": not check.add,
                 "topics": [{"name": name, "partitions": indexes} for name, indexes in topics.items()],
             }
         )
     return {"transactions": transactions}
 
 
-def _settle(questions: Sequence[_Question], answer: Any) -> None:
-    if answer.error_code is not ErrorCode.NONE:
-        for question in questions:
-            question.settle(answer.error_code)
+def _settle(checks: Sequence[_Check], response: Any) -> None:
+    if response.error_code is not ErrorCode.NONE:
+        for check in checks:
+            check.settle(response.error_code)
         return
     found = {
         result.transactional_id: {
@@ -208,13 +208,13 @@ def _settle(questions: Sequence[_Question], answer: Any) -> None:
             for topic in result.topic_results
             for part in topic.results_by_partition
         }
-        for result in answer.results_by_transaction
+        for result in response.results_by_transaction
     }
-    for question in questions:
-        codes = found.get(question.transactional_id, {})
-        question.settle(
+    for check in checks:
+        codes = found.get(check.transactional_id, {})
+        check.settle(
             {
                 partition: codes.get(partition, ErrorCode.UNKNOWN_SERVER_ERROR)
-                for partition in question.partitions
+                for partition in check.partitions
             }
         )

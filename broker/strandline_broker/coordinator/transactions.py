@@ -74,7 +74,7 @@ class TransactionCoordinator:
         self._loop = loop
         self._allocate = allocate_producer_id
         self._partition_count = 0
-        self._asking_for_topic: asyncio.Task[None] | None = None
+        self._topic_request: asyncio.Task[None] | None = None
         self.outcomes = Counter({"commit": 0, "abort": 0})
         """Transactions whose markers were sent, those of former coordinators included."""
         self.markers = MarkerSender(
@@ -162,15 +162,15 @@ class TransactionCoordinator:
         COORDINATOR_LOAD_IN_PROGRESS if no producer id is available, and POLICY_VIOLATION at the limit on transactional ids.
         """
         shard = self.shard(transactional_id)
-        if not shard.wants_producer_id(transactional_id):
+        if not shard.needs_producer_id(transactional_id):
             return NO_ID
         if transactional_id not in shard:
             if not may_begin:
                 return NO_ID
-            self._check_room()
+            self._check_id_limit()
         return await self._allocate()
 
-    def _check_room(self) -> None:
+    def _check_id_limit(self) -> None:
         shards = tuple(self.shards())
         count, characters = sum(map(len, shards)), sum(shard.name_characters for shard in shards)
         if count >= MAX_IDS or characters >= MAX_NAME_CHARACTERS:
@@ -209,7 +209,7 @@ class TransactionCoordinator:
         if topic is not None and topic.partition_count > self._partition_count:
             self._partition_count = topic.partition_count
         if not self._partition_count:
-            self._ask_for_topic()
+            self._request_topic()
             raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"{TRANSACTION_STATE} is being created")
         return partition_for(transactional_id, self._partition_count)
 
@@ -220,11 +220,11 @@ class TransactionCoordinator:
             raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE, "its partition has no leader just now")
         return state.leader
 
-    def _ask_for_topic(self) -> None:
-        if self._asking_for_topic is None or self._asking_for_topic.done():
-            self._asking_for_topic = self._loop.create_task(self._want_topic())
+    def _request_topic(self) -> None:
+        if self._topic_request is None or self._topic_request.done():
+            self._topic_request = self._loop.create_task(self._announce_use())
 
-    async def _want_topic(self) -> None:
+    async def _announce_use(self) -> None:
         if self._view.state is not None and self._view.state.uses_transactions:
             return  # already requested
         try:
@@ -283,8 +283,8 @@ class TransactionCoordinator:
 
     async def close(self) -> None:
         """Stop, and fail all waiting requests so that clients rediscover the coordinator."""
-        if self._asking_for_topic is not None:
-            self._asking_for_topic.cancel()
-            await asyncio.gather(self._asking_for_topic, return_exceptions=True)
+        if self._topic_request is not None:
+            self._topic_request.cancel()
+            await asyncio.gather(self._topic_request, return_exceptions=True)
         await self._runtime.close()
         await self.markers.close()

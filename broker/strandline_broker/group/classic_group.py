@@ -294,8 +294,8 @@ class ClassicGroup:
         """Remove a member or pending member. Its parked requests get UNKNOWN_MEMBER_ID."""
         member = self.members.get(member_id)
         if member is not None:
-            self.answer_join(member, out, requests.join_error("", ErrorCode.UNKNOWN_MEMBER_ID))
-            self.answer_sync(member, out, requests.sync_error(ErrorCode.UNKNOWN_MEMBER_ID))
+            self.respond_to_join(member, out, requests.join_error("", ErrorCode.UNKNOWN_MEMBER_ID))
+            self.respond_to_sync(member, out, requests.sync_error(ErrorCode.UNKNOWN_MEMBER_ID))
             del self.members[member_id]
             self._protocols.remove(member.protocols)
             if member.group_instance_id is not None:
@@ -309,8 +309,8 @@ class ClassicGroup:
         """Give a static member a new member id (KIP-345), and fence the requests parked under the old one."""
         old_member_id = self.static_members[group_instance_id]
         member = self.members.pop(old_member_id)
-        self.answer_join(member, out, requests.join_error(old_member_id, ErrorCode.FENCED_INSTANCE_ID))
-        self.answer_sync(member, out, requests.sync_error(ErrorCode.FENCED_INSTANCE_ID))
+        self.respond_to_join(member, out, requests.join_error(old_member_id, ErrorCode.FENCED_INSTANCE_ID))
+        self.respond_to_sync(member, out, requests.sync_error(ErrorCode.FENCED_INSTANCE_ID))
         member.member_id = new_member_id
         member.is_new = False
         self.members[new_member_id] = member
@@ -341,15 +341,17 @@ class ClassicGroup:
 
     def park_join(self, member: Member, waiter: Waiter, out: Outbox) -> None:
         """Park a JoinGroup until the next generation. The member's earlier one gets REBALANCE_IN_PROGRESS."""
-        self.answer_join(member, out, requests.join_error(member.member_id, ErrorCode.REBALANCE_IN_PROGRESS))
+        self.respond_to_join(
+            member, out, requests.join_error(member.member_id, ErrorCode.REBALANCE_IN_PROGRESS)
+        )
         self._set_join_waiter(member, waiter)
 
     def park_sync(self, member: Member, waiter: Waiter, out: Outbox) -> None:
         """Park a SyncGroup until the assignment is known. The member's earlier one gets REBALANCE_IN_PROGRESS."""
-        self.answer_sync(member, out, requests.sync_error(ErrorCode.REBALANCE_IN_PROGRESS))
+        self.respond_to_sync(member, out, requests.sync_error(ErrorCode.REBALANCE_IN_PROGRESS))
         member.awaiting_sync = waiter
 
-    def answer_join(self, member: Member, out: Outbox, body: requests.MutableBody) -> bool:
+    def respond_to_join(self, member: Member, out: Outbox, body: requests.MutableBody) -> bool:
         """Respond to the member's parked JoinGroup, and return whether there was one."""
         waiter = member.awaiting_join
         if waiter is None:
@@ -358,7 +360,7 @@ class ClassicGroup:
         out.reply(waiter.ticket, requests.for_join_version(body, waiter.api_version))
         return True
 
-    def answer_sync(self, member: Member, out: Outbox, body: requests.MutableBody) -> bool:
+    def respond_to_sync(self, member: Member, out: Outbox, body: requests.MutableBody) -> bool:
         """Respond to the member's parked SyncGroup, and return whether there was one."""
         waiter = member.awaiting_sync
         if waiter is None:

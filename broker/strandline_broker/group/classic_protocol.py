@@ -90,9 +90,9 @@ def join(group: ClassicGroup, ticket: Ticket, request: JoinRequest, rng: random.
     if not _has_room(group, request.member_id, out.config.max_size):
         if request.member_id:
             remove_member(group, request.member_id, out)
-        _refuse_join(ticket, request, UNKNOWN_MEMBER_ID, ErrorCode.GROUP_MAX_SIZE_REACHED, out)
+        _reject_join(ticket, request, UNKNOWN_MEMBER_ID, ErrorCode.GROUP_MAX_SIZE_REACHED, out)
     elif not group.supports(request.protocol_type, request.protocols):
-        _refuse_join(ticket, request, request.member_id, ErrorCode.INCONSISTENT_GROUP_PROTOCOL, out)
+        _reject_join(ticket, request, request.member_id, ErrorCode.INCONSISTENT_GROUP_PROTOCOL, out)
     elif request.member_id == UNKNOWN_MEMBER_ID:
         _join_new(group, ticket, request, rng, out)
     else:
@@ -112,7 +112,7 @@ def _has_room(group: ClassicGroup, member_id: str, max_size: int) -> bool:
     return member is not None or len(group.members) < max_size
 
 
-def _refuse_join(ticket: Ticket, request: JoinRequest, member_id: str, error: ErrorCode, out: Outbox) -> None:
+def _reject_join(ticket: Ticket, request: JoinRequest, member_id: str, error: ErrorCode, out: Outbox) -> None:
     out.reply(ticket, requests.for_join_version(requests.join_error(member_id, error), request.api_version))
 
 
@@ -130,7 +130,7 @@ def _join_new(
     elif request.api_version >= _KNOWN_MEMBER_ID_REQUIRED:
         group.pending_join.add(member_id)
         out.arm(session_key(group, member_id), request.session_timeout_ms)
-        _refuse_join(ticket, request, member_id, ErrorCode.MEMBER_ID_REQUIRED, out)
+        _reject_join(ticket, request, member_id, ErrorCode.MEMBER_ID_REQUIRED, out)
     else:
         _add_member(group, ticket, request, member_id, out)
 
@@ -140,16 +140,16 @@ def _join_known(group: ClassicGroup, ticket: Ticket, request: JoinRequest, out: 
     if member_id in group.pending_join:
         if request.group_instance_id is not None:
             # Static members never get an id in advance.
-            _refuse_join(ticket, request, member_id, ErrorCode.UNKNOWN_SERVER_ERROR, out)
+            _reject_join(ticket, request, member_id, ErrorCode.UNKNOWN_SERVER_ERROR, out)
         else:
             _add_member(group, ticket, request, member_id, out)
         return
     error = group.validate_member(member_id, request.group_instance_id)
     if error is not ErrorCode.NONE:
-        _refuse_join(ticket, request, member_id, error, out)
+        _reject_join(ticket, request, member_id, error, out)
         return
     member = group.members[member_id]
-    reason = _why_rebalance(group, member, request)
+    reason = _rebalance_reason(group, member, request)
     if reason is None:
         # Repeat the earlier JoinGroup response, which may have been lost.
         body = join_success(group, member_id)
@@ -162,7 +162,7 @@ def _join_known(group: ClassicGroup, ticket: Ticket, request: JoinRequest, out: 
     rebalance_or_complete(group, reason, out)
 
 
-def _why_rebalance(group: ClassicGroup, member: Member, request: JoinRequest) -> str | None:
+def _rebalance_reason(group: ClassicGroup, member: Member, request: JoinRequest) -> str | None:
     """Return why a member's JoinGroup requires a rebalance, or None if it does not."""
     client_reason = quoted(request.reason or "none")
     if group.state is GroupState.PREPARING_REBALANCE:
@@ -248,22 +248,22 @@ def rejoin_static(
 def _write_new_id(
     group: ClassicGroup, member: Member, waiter: Waiter, before: _BeforeRejoin, out: Outbox
 ) -> None:
-    def still_waits() -> bool:
+    def is_still_parked() -> bool:
         # Otherwise a rebalance has started since, and is responsible for this request.
         return group.state is GroupState.STABLE and member.awaiting_join is waiter
 
     def written(out: Outbox) -> None:
-        if not still_waits():
+        if not is_still_parked():
             return
         is_leader = group.leader_id == member.member_id
         body = join_success(group, member.member_id, skip_assignment=is_leader)
         if waiter.api_version < _SKIP_ASSIGNMENT:
             # Report the leader's old id, so that an old client does not compute a new assignment.
             body |= {"leader": before.leader_id or "", "members": [], "skip_assignment": False}
-        group.answer_join(member, out, body)
+        group.respond_to_join(member, out, body)
 
     def failed(error: ErrorCode, out: Outbox) -> None:
-        if not still_waits():
+        if not is_still_parked():
             return
         body = join_success(group, member.member_id)
         body |= {
@@ -272,7 +272,7 @@ def _write_new_id(
             "leader": before.leader_id or "",
             "members": [],
         }
-        group.answer_join(member, out, body)
+        group.respond_to_join(member, out, body)
         group.update(member, before.protocols, before.timeouts_ms)
         out.cancel(session_key(group, member.member_id))
         assert member.group_instance_id is not None
@@ -367,14 +367,14 @@ def complete_join(group: ClassicGroup, out: Outbox) -> None:
         f"protocol {quoted(group.protocol_name)}, leader {quoted(group.leader_id)}"
     )
     for member in group.members.values():
-        group.answer_join(member, out, join_success(group, member.member_id))
+        group.respond_to_join(member, out, join_success(group, member.member_id))
         renew_session(group, member, out)
         member.is_new = False
         group.pending_sync.add(member.member_id)
     out.arm(sync_key(group), group.rebalance_timeout_ms)
 
 
-def note_synced(group: ClassicGroup, member_id: str, out: Outbox) -> None:
+def record_sync(group: ClassicGroup, member_id: str, out: Outbox) -> None:
     """Record that a member has sent its SyncGroup."""
     group.pending_sync.discard(member_id)
     if not group.pending_sync:
@@ -396,7 +396,7 @@ def set_assignments(group: ClassicGroup, assignments: Mapping[str, bytes], out: 
     assert group.state is GroupState.COMPLETING_REBALANCE, group.state
     for member in group.members.values():
         member.assignment = assignments.get(member.member_id, b"")
-        if group.answer_sync(member, out, sync_success(group, member)):
+        if group.respond_to_sync(member, out, sync_success(group, member)):
             renew_session(group, member, out)
 
 
@@ -405,7 +405,7 @@ def reset_assignments(group: ClassicGroup, error: ErrorCode, out: Outbox) -> Non
     assert group.state is GroupState.COMPLETING_REBALANCE, group.state
     for member in group.members.values():
         member.assignment = b""
-        if group.answer_sync(member, out, requests.sync_error(error)):
+        if group.respond_to_sync(member, out, requests.sync_error(error)):
             renew_session(group, member, out)
 
 
@@ -416,7 +416,7 @@ def sync(group: ClassicGroup, ticket: Ticket, request: SyncRequest, out: Outbox)
         out.reply(ticket, requests.sync_error(error))
         return
     member = group.members[request.member_id]
-    note_synced(group, request.member_id, out)
+    record_sync(group, request.member_id, out)
     if group.state is GroupState.STABLE:
         out.reply(ticket, sync_success(group, member))
         return
@@ -448,9 +448,9 @@ def _differs(requested: str | None, chosen: str | None) -> bool:
 
 def _write_assignments(group: ClassicGroup, request: SyncRequest, out: Outbox) -> None:
     assignments = dict(request.assignments)
-    forgotten = [member_id for member_id in group.members if member_id not in assignments]
-    if forgotten:
-        out.note(f"group {quoted(group.group_id)}: the leader assigned nothing to {quoted_all(forgotten)}")
+    unassigned = [member_id for member_id in group.members if member_id not in assignments]
+    if unassigned:
+        out.note(f"group {quoted(group.group_id)}: the leader assigned nothing to {quoted_all(unassigned)}")
 
     def still_expected() -> bool:
         return group.state is GroupState.COMPLETING_REBALANCE and group.generation == request.generation_id
@@ -485,8 +485,8 @@ def heartbeat(group: ClassicGroup, request: HeartbeatRequest, out: Outbox) -> Er
 
 def leave(group: ClassicGroup, ticket: Ticket, request: LeaveRequest, out: Outbox) -> None:
     """Remove members. If the group becomes empty, the response waits until its record is committed."""
-    answers = [(leaver, _leave_one(group, leaver, out)) for leaver in request.members]
-    left = [leaver for leaver, error in answers if error is ErrorCode.NONE]
+    results = [(leaver, _leave_one(group, leaver, out)) for leaver in request.members]
+    left = [leaver for leaver, error in results if error is ErrorCode.NONE]
     if left:
         names = quoted_all([leaver.member_id or str(leaver.group_instance_id) for leaver in left])
         reasons = {leaver.reason for leaver in left if leaver.reason}
@@ -496,7 +496,7 @@ def leave(group: ClassicGroup, ticket: Ticket, request: LeaveRequest, out: Outbo
         else:
             complete_if_all_joined(group, out)
     body = requests.leave(
-        ((leaver.member_id, leaver.group_instance_id, error) for leaver, error in answers),
+        ((leaver.member_id, leaver.group_instance_id, error) for leaver, error in results),
         request.api_version,
     )
     out.reply_when_committed(ticket, body, requests.leave_error)

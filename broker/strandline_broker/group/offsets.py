@@ -82,7 +82,7 @@ class OffsetTable:
         self._cut = Cut(self._groups)
         return self._cut
 
-    def _note_change(self, group_id: str) -> None:
+    def _record_change(self, group_id: str) -> None:
         self.changes += 1
         if self._cut is not None:
             self._cut.about_to_change(group_id)
@@ -95,7 +95,7 @@ class OffsetTable:
 
     def put(self, key: OffsetKey, order: int, value: OffsetValue) -> None:
         """Set an offset."""
-        self._note_change(key.group_id)
+        self._record_change(key.group_id)
         partitions = self._groups.setdefault(key.group_id, {}).setdefault(key.topic, {})
         old = partitions.get(key.partition)
         if old is None:
@@ -111,7 +111,7 @@ class OffsetTable:
         partitions = topics.get(key.topic)
         if partitions is None or key.partition not in partitions:
             return
-        self._note_change(key.group_id)
+        self._record_change(key.group_id)
         self.text -= len(partitions.pop(key.partition)[1].metadata)
         self.count -= 1
         if not partitions:
@@ -194,7 +194,7 @@ class DeletedTopics(NamedTuple):
 class OffsetStore:
     """Committed offsets of a shard and the changes that are not committed yet."""
 
-    __slots__ = ("_held", "_in_flight", "_order", "_transactions", "committed")
+    __slots__ = ("_in_flight", "_order", "_transaction_counts", "_transactions", "committed")
 
     def __init__(self) -> None:
         self.committed = OffsetTable()
@@ -203,7 +203,7 @@ class OffsetStore:
         # producer id -> offsets that its open transaction holds.
         self._transactions: dict[int, OffsetTable] = {}
         # The number of open transactions with an offset for each key. OffsetFetch checks this for every partition.
-        self._held: dict[OffsetKey, int] = {}
+        self._transaction_counts: dict[OffsetKey, int] = {}
         self._order = 0
 
     # -- reading -------------------------------------------------------------------------------------------------
@@ -214,7 +214,7 @@ class OffsetStore:
 
     def in_transaction(self, key: OffsetKey) -> bool:
         """Whether an open transaction holds an offset of this partition."""
-        return key in self._held
+        return key in self._transaction_counts
 
     @property
     def count(self) -> int:
@@ -259,9 +259,9 @@ class OffsetStore:
             found |= dict.fromkeys(key for key in changes if topics is None or key.topic in topics)
         for table in (self.committed, *self._transactions.values()):
             found |= dict.fromkeys(table.keys_of_deleted(deleted, topics))
-        return [key for key in found if self.is_of_deleted(key, deleted)]
+        return [key for key in found if self.belongs_to_deleted_topic(key, deleted)]
 
-    def is_of_deleted(self, key: OffsetKey, deleted: DeletedTopics) -> bool:
+    def belongs_to_deleted_topic(self, key: OffsetKey, deleted: DeletedTopics) -> bool:
         """Whether the key's newest offset, or else one in an open transaction, belongs to a deleted topic."""
         newest = self.newest(key)
         if newest is not None:
@@ -284,16 +284,16 @@ class OffsetStore:
     ) -> None:
         """Apply the changes of a committed append. Transactional changes stay pending until the transaction ends."""
         for key, change in changes:
-            self._arrived(key, change)
+            self._remove_in_flight(key, change)
             order, value = change
             self._put(key, value, order, producer_id)
 
     def failed_changes(self, changes: Iterable[tuple[OffsetKey, tuple[int, OffsetValue | None]]]) -> None:
         """Forget the changes of an append that was not written."""
         for key, change in changes:
-            self._arrived(key, change)
+            self._remove_in_flight(key, change)
 
-    def _arrived(self, key: OffsetKey, change: tuple[int, OffsetValue | None]) -> None:
+    def _remove_in_flight(self, key: OffsetKey, change: tuple[int, OffsetValue | None]) -> None:
         group = self._in_flight[key.group_id]
         changes = group[key]
         changes.remove(change)
@@ -304,7 +304,7 @@ class OffsetStore:
 
     def _remove(self, key: OffsetKey) -> None:
         self.committed.remove(key)
-        if self._held.pop(key, 0):
+        if self._transaction_counts.pop(key, 0):
             for producer_id, table in list(self._transactions.items()):
                 table.remove(key)
                 if not table.count:
@@ -325,7 +325,7 @@ class OffsetStore:
         else:
             table = self._transactions.setdefault(producer_id, OffsetTable())
             if table.get(key) is None:
-                self._held[key] = self._held.get(key, 0) + 1
+                self._transaction_counts[key] = self._transaction_counts.get(key, 0) + 1
             table.put(key, order, value)
 
     def end_transaction(self, producer_id: int, *, committed: bool) -> None:
@@ -334,9 +334,9 @@ class OffsetStore:
         if table is None:
             return
         for key, order, value in table.items():
-            self._held[key] -= 1
-            if not self._held[key]:
-                del self._held[key]
+            self._transaction_counts[key] -= 1
+            if not self._transaction_counts[key]:
+                del self._transaction_counts[key]
             current = self.committed.get(key)
             if committed and (current is None or order > current[0]):
                 self.committed.put(key, order, value)
@@ -473,7 +473,7 @@ def _fetch_one(
         error = ErrorCode.UNSTABLE_OFFSET_COMMIT
     else:
         found = offsets.committed.get(key)
-        if found is not None and _is_of(topic, found[1], deleted):
+        if found is not None and _matches_topic(topic, found[1], deleted):
             offset, epoch, metadata = found[1].offset, found[1].leader_epoch, found[1].metadata
     return {
         "partition_index": key.partition,
@@ -484,7 +484,7 @@ def _fetch_one(
     }
 
 
-def _is_of(topic: TopicPartitions, value: OffsetValue, deleted: DeletedTopics) -> bool:
+def _matches_topic(topic: TopicPartitions, value: OffsetValue, deleted: DeletedTopics) -> bool:
     """Whether an offset was committed for the requested topic, as far as the topic ids are known."""
     if value.topic_id.int in deleted.ids:
         return False

@@ -84,7 +84,7 @@ class GroupShard:
         if isinstance(subject, OffsetKey):
             stored = None if value is None else decode_offset_value(value)
             if stored is not None:
-                self._groups.has_offsets(subject.group_id)
+                self._groups.record_offset_commit(subject.group_id)
             self._offsets.replay(subject, stored, offset, producer_id)
         elif isinstance(subject, GroupKey):
             self._groups.replay(subject.group_id, None if value is None else decode_group_value(value))
@@ -93,7 +93,7 @@ class GroupShard:
         """Apply a transaction marker, which commits or discards the pending offsets of `producer_id`."""
         self._offsets.end_transaction(producer_id, committed=committed)
 
-    def lacking_offsets(self, groups: Groups) -> Iterator[tuple[bytes, bytes]]:
+    def missing_offset_records(self, groups: Groups) -> Iterator[tuple[bytes, bytes]]:
         """Yield the records for a snapshot's offsets that this log lacks, to be appended and replayed.
 
         Raises EncodeError.
@@ -368,7 +368,7 @@ class GroupShard:
             self._offsets.committed_changes(token.offsets, token.transaction)
             for key, (_, value) in token.offsets:
                 if value is not None:
-                    self._groups.has_offsets(key.group_id)
+                    self._groups.record_offset_commit(key.group_id)
             for callback in token.on_committed:
                 callback(out)
         return self._finish(out)
@@ -449,7 +449,7 @@ class GroupShard:
         while self._to_remove and len(out.effects.records) < _SLICE_RECORDS:
             key = self._to_remove.popleft()
             # A client may since have committed for a new topic with the same name.
-            if self._offsets.is_of_deleted(key, self._deleted):
+            if self._offsets.belongs_to_deleted_topic(key, self._deleted):
                 self._offsets.write(key, None, out)
         if self._to_remove:
             out.arm(DELETED_TOPICS, 0)
@@ -505,7 +505,7 @@ class GroupRegistry:
             if group is not None:
                 yield group
 
-    def has_offsets(self, group_id: str) -> None:
+    def record_offset_commit(self, group_id: str) -> None:
         """Record that an offset was committed, which makes its group visible to readers."""
         deleting = self._deleting.get(group_id)
         if deleting:
@@ -541,7 +541,7 @@ class GroupRegistry:
         if self._groups.get(group.group_id) is not group or group.readable or group.generation:
             return
         for member in list(group.members.values()):
-            group.answer_join(member, out, requests.join_error("", error))
+            group.respond_to_join(member, out, requests.join_error("", error))
             out.cancel(classic_protocol.session_key(group, member.member_id))
         for member_id in group.pending_join:
             out.cancel(classic_protocol.session_key(group, member_id))

@@ -96,12 +96,12 @@ class _Entry:
 
 @dataclass(slots=True, eq=False)
 class _Step:
-    """A transition whose record is not committed yet. `following` is the next state, or None for a tombstone."""
+    """A transition whose record is not committed yet. `next_state` is the next state, or None for a tombstone."""
 
     entry: _Entry
-    following: Transaction | None
+    next_state: Transaction | None
     ticket: Ticket | None = None
-    refusal: Callable[[ErrorCode], Body] | None = None
+    error_response: Callable[[ErrorCode], Body] | None = None
 
 
 def producer_error(code: ErrorCode) -> Body:
@@ -141,9 +141,9 @@ class TransactionShard:
         if transactional_id is None:
             return
         known = None if value is None else decode_value(value)
-        self._forget(transactional_id)
+        self._remove_entry(transactional_id)
         if known is not None:
-            self._keep(_Entry(transactional_id, known))
+            self._add_entry(_Entry(transactional_id, known))
 
     def replay_end_transaction(self, producer_id: int, *, committed: bool) -> None:
         """Do nothing, because this topic is never written transactionally."""
@@ -153,7 +153,7 @@ class TransactionShard:
         effects = Effects()
         for entry in self._entries.values():
             if entry.current.is_prepared:
-                self._decide(entry, now_ms, effects)
+                self._start_markers(entry, now_ms, effects)
             elif entry.current.state is TransactionState.ONGOING:
                 self._arm_timeout(entry, effects)
         self._arm(EXPIRY, now_ms + self.config.expiry_check_interval_ms, effects)
@@ -175,7 +175,7 @@ class TransactionShard:
     def __contains__(self, transactional_id: str) -> bool:
         return transactional_id in self._entries
 
-    def wants_producer_id(self, transactional_id: str) -> bool:
+    def needs_producer_id(self, transactional_id: str) -> bool:
         """Whether the id's next transition may need a new producer id, which the caller must then supply."""
         entry = self._entries.get(transactional_id)
         return entry is None or entry.current.is_exhausted
@@ -196,23 +196,23 @@ class TransactionShard:
         if entry is None:
             entry = _Entry(request.transactional_id, Transaction(new_id))
         try:
-            self._check_free(entry)
+            self._check_no_pending(entry)
             if entry.current.state is TransactionState.ONGOING:
-                entry.current.check_newest(request.expected)
+                entry.current.check_not_superseded(request.expected)
                 self._abort(entry, "a new producer instance is starting", now_ms, effects, ticket)
                 return effects
-            following = entry.current.initialised(request.timeout_ms, request.expected, new_id, now_ms)
+            next_state = entry.current.initialised(request.timeout_ms, request.expected, new_id, now_ms)
         except KafkaError as error:
             effects.replies.append((ticket, producer_error(error.code)))
             return effects
         if request.transactional_id not in self._entries:
-            self._keep(entry)
+            self._add_entry(entry)
         body = {
             "error_code": ErrorCode.NONE,
-            "producer_id": following.producer_id,
-            "producer_epoch": following.epoch,
+            "producer_id": next_state.producer_id,
+            "producer_epoch": next_state.epoch,
         }
-        self._write(entry, following, effects, ticket, body, producer_error)
+        self._write(entry, next_state, effects, ticket, body, producer_error)
         return effects
 
     def add_partitions(
@@ -232,15 +232,15 @@ class TransactionShard:
             entry.current.check_producer(producer)
             if entry.current.is_prepared:
                 entry.next_begun_by = producer
-            self._check_free(entry)
+            self._check_no_pending(entry)
             if entry.current.state is TransactionState.ONGOING and added <= entry.current.partitions:
                 effects.replies.append((ticket, error_only(ErrorCode.NONE)))
                 return effects
-            following = entry.current.with_partitions(added, client_version, now_ms)
+            next_state = entry.current.with_partitions(added, client_version, now_ms)
         except KafkaError as error:
             effects.replies.append((ticket, error_only(error.code)))
             return effects
-        self._write(entry, following, effects, ticket, error_only(ErrorCode.NONE), error_only)
+        self._write(entry, next_state, effects, ticket, error_only(ErrorCode.NONE), error_only)
         return effects
 
     def verify_partitions(
@@ -272,19 +272,21 @@ class TransactionShard:
         try:
             entry = self._entry(request.transactional_id)
             current = entry.current
-            following = _after_end(entry, request, new_id, now_ms)
-            if following is not None:
-                self._check_free(entry)
+            next_state = _after_end(entry, request, new_id, now_ms)
+            if next_state is not None:
+                self._check_no_pending(entry)
         except KafkaError as error:
-            self._refuse_end(ticket, request.transactional_id, error.code, effects)
+            self._reject_end(ticket, request.transactional_id, error.code, effects)
             return effects
-        if following is None:
-            effects.replies.append((ticket, _ended(current)))
+        if next_state is None:
+            effects.replies.append((ticket, _end_response(current)))
             return effects
-        self._write(entry, following, effects, ticket, _ended(following.completed(now_ms)), producer_error)
+        self._write(
+            entry, next_state, effects, ticket, _end_response(next_state.completed(now_ms)), producer_error
+        )
         return effects
 
-    def _refuse_end(self, ticket: Ticket, transactional_id: str, code: ErrorCode, effects: Effects) -> None:
+    def _reject_end(self, ticket: Ticket, transactional_id: str, code: ErrorCode, effects: Effects) -> None:
         """Reject EndTxn. If no transaction is open, first commit the unchanged state to prove that this is the coordinator.
 
         The rejection is fatal for clients. In transaction version 2, partition leaders add the partitions, so a client may
@@ -310,7 +312,7 @@ class TransactionShard:
         self._complete(entry, now_ms, effects)
         return effects
 
-    def _decide(self, entry: _Entry, now_ms: int, effects: Effects) -> None:
+    def _start_markers(self, entry: _Entry, now_ms: int, effects: Effects) -> None:
         """Send the markers of a transaction whose outcome is committed."""
         current = entry.current
         self._prepared[entry] = None
@@ -336,18 +338,18 @@ class TransactionShard:
     def append_committed(self, token: object, now_ms: int) -> Effects:
         """Apply the transitions of the `Effects` with this token, which are now committed."""
         effects = Effects()
-        for step in self._taken(token):
+        for step in self._pop_steps(token):
             entry = step.entry
             entry.pending = None
-            if step.following is None:
-                self._forget(entry.transactional_id)
+            if step.next_state is None:
+                self._remove_entry(entry.transactional_id)
                 continue
-            entry.current = step.following
+            entry.current = step.next_state
             entry.unmarked = None
             self._prepared.pop(entry, None)
             if entry.current.is_prepared:
                 self._announce(self._timers.cancel((_TIMEOUT, entry.transactional_id)), effects)
-                self._decide(entry, now_ms, effects)
+                self._start_markers(entry, now_ms, effects)
             elif entry.current.state is TransactionState.ONGOING:
                 entry.next_begun_by = None
                 self._arm_timeout(entry, effects)
@@ -357,19 +359,19 @@ class TransactionShard:
         """Discard the transitions of the `Effects` with this token, which could not be written."""
         effects = Effects()
         code = response_error(error)
-        for step in self._taken(token):
+        for step in self._pop_steps(token):
             entry = step.entry
             entry.pending = None
-            if step.ticket is not None and step.refusal is not None:
-                effects.replies.append((step.ticket, step.refusal(code)))
+            if step.ticket is not None and step.error_response is not None:
+                effects.replies.append((step.ticket, step.error_response(code)))
             if entry.current.epoch < 0:
-                self._forget(entry.transactional_id)  # it was never written
+                self._remove_entry(entry.transactional_id)  # it was never written
             elif entry.current.is_prepared or entry.current.state is TransactionState.ONGOING:
                 # Retry on a timer, because no client may ever repeat the request.
                 self._arm((_TIMEOUT, entry.transactional_id), now_ms + self.config.retry_interval_ms, effects)
         return effects
 
-    def _taken(self, token: object) -> list[_Step]:
+    def _pop_steps(self, token: object) -> list[_Step]:
         steps = token if isinstance(token, list) else []
         known = [step for step in steps if step in self._steps]
         for step in known:
@@ -490,11 +492,11 @@ class TransactionShard:
 
     # -- steps ---------------------------------------------------------------------------------------------------------
 
-    def _keep(self, entry: _Entry) -> None:
+    def _add_entry(self, entry: _Entry) -> None:
         self._entries[entry.transactional_id] = entry
         self.name_characters += len(entry.transactional_id)
 
-    def _forget(self, transactional_id: str) -> None:
+    def _remove_entry(self, transactional_id: str) -> None:
         if self._entries.pop(transactional_id, None) is not None:
             self.name_characters -= len(transactional_id)
 
@@ -505,28 +507,28 @@ class TransactionShard:
         return entry
 
     @staticmethod
-    def _check_free(entry: _Entry) -> None:
+    def _check_no_pending(entry: _Entry) -> None:
         if entry.pending is not None:
             raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)
 
     def _write(
         self,
         entry: _Entry,
-        following: Transaction | None,
+        next_state: Transaction | None,
         effects: Effects,
         ticket: Ticket | None = None,
         body: Body | None = None,
-        refusal: Callable[[ErrorCode], Body] | None = None,
+        error_response: Callable[[ErrorCode], Body] | None = None,
     ) -> None:
         """Append a transition. `ticket` receives `body` when the record is committed."""
-        step = _Step(entry, following, ticket, refusal)
+        step = _Step(entry, next_state, ticket, error_response)
         entry.pending = step
         self._steps[step] = None
         steps = effects.token
         if not isinstance(steps, list):
             steps = effects.token = []
         steps.append(step)
-        value = None if following is None else encode_value(following)
+        value = None if next_state is None else encode_value(next_state)
         effects.records.append((encode_key(entry.transactional_id), value))
         if ticket is not None and body is not None:
             effects.committed.append((ticket, body))
@@ -563,7 +565,7 @@ def _after_end(entry: _Entry, request: EndRequest, new_id: int, now_ms: int) -> 
     )
 
 
-def _ended(completed: Transaction) -> Body:
+def _end_response(completed: Transaction) -> Body:
     """Return the EndTxn response, with the producer id and epoch for the client's next transaction."""
     return {
         "error_code": ErrorCode.NONE,

@@ -173,7 +173,7 @@ class Transaction(NamedTuple):
         ):
             raise KafkaError(ErrorCode.PRODUCER_FENCED)
 
-    def check_newest(self, expected: ProducerEpoch | None) -> None:
+    def check_not_superseded(self, expected: ProducerEpoch | None) -> None:
         """Raise KafkaError(PRODUCER_FENCED) if a client with an old epoch would abort its successor's open transaction.
 
         Kafka differs here: it aborts that transaction and fences both producers.
@@ -232,8 +232,8 @@ class Transaction(NamedTuple):
         else:
             is_retry = self._check_end(producer)
         done = TransactionState.COMPLETE_COMMIT if commit else TransactionState.COMPLETE_ABORT
-        under_way = TransactionState.PREPARE_COMMIT if commit else TransactionState.PREPARE_ABORT
-        if self.state is under_way:
+        prepare_state = TransactionState.PREPARE_COMMIT if commit else TransactionState.PREPARE_ABORT
+        if self.state is prepare_state:
             raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)
         if self.state is done and is_retry:
             return None
@@ -246,10 +246,10 @@ class Transaction(NamedTuple):
         if self.state is not TransactionState.ONGOING and not may_be_empty:
             raise KafkaError(ErrorCode.INVALID_TXN_STATE)
         if client_version < EPOCH_PER_TRANSACTION:
-            return self._prepared(under_way, self.epoch, self.last_epoch, client_version, now_ms)
+            return self._prepared(prepare_state, self.epoch, self.last_epoch, client_version, now_ms)
         if self.is_exhausted and new_id == NO_ID:
             raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)  # the epochs ran out after the caller checked
-        prepared = self._prepared(under_way, self.epoch + 1, self.epoch, client_version, now_ms)
+        prepared = self._prepared(prepare_state, self.epoch + 1, self.epoch, client_version, now_ms)
         return prepared._replace(next_id=new_id) if self.is_exhausted else prepared
 
     def _check_end(self, producer: ProducerEpoch) -> bool:
@@ -269,8 +269,8 @@ class Transaction(NamedTuple):
             raise KafkaError(ErrorCode.INVALID_PRODUCER_ID_MAPPING)
         # The response to a retry contains the current epoch, and no client may receive MAX_EPOCH, which is reserved for
         # fencing.
-        may_learn = self.state in _COMPLETE and self.epoch != MAX_EPOCH
-        is_retry = is_rotated or (producer.epoch == self.epoch - 1 and (self.is_prepared or may_learn))
+        may_reveal_epoch = self.state in _COMPLETE and self.epoch != MAX_EPOCH
+        is_retry = is_rotated or (producer.epoch == self.epoch - 1 and (self.is_prepared or may_reveal_epoch))
         if not is_retry:
             self.check_producer(producer)
         if not is_retry and self.is_prepared:

@@ -38,7 +38,7 @@ class Driver:
     def init(self, name: str = "x", expected: ProducerEpoch | None = None, timeout_ms: int = 60_000) -> Any:
         """InitProducerId; returns (error, id, epoch), or None while there is no answer."""
         ticket, new_id = self._ticket(), -1
-        if self.shard.wants_producer_id(name):
+        if self.shard.needs_producer_id(name):
             self.next_id += 1
             new_id = self.next_id
         request = InitRequest(name, timeout_ms, expected)
@@ -57,7 +57,7 @@ class Driver:
     def end(self, producer: ProducerEpoch, *, commit: bool = True, name: str = "x", version: int = 0) -> Any:
         """EndTxn; returns (error, id, epoch)."""
         ticket, new_id = self._ticket(), -1
-        if self.shard.wants_producer_id(name):
+        if self.shard.needs_producer_id(name):
             self.next_id += 1
             new_id = self.next_id
         request = EndRequest(name, producer, commit, version)

@@ -43,7 +43,7 @@ class Coordinator:
 
     async def new_producer_id(self, name: str, *, may_begin: bool = False) -> int:
         self.driver.next_id += 1
-        return self.driver.next_id if self.driver.shard.wants_producer_id(name) else -1
+        return self.driver.next_id if self.driver.shard.needs_producer_id(name) else -1
 
     def run(self, _name: str, ticket: Ticket, operation: Callable[[TransactionShard, int], Effects]) -> None:
         effects = operation(self.driver.shard, self.driver.now_ms)

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from strandline_broker.coordinator import groups
-from strandline_broker.coordinator.groups import GroupRoom
+from strandline_broker.coordinator.groups import GroupMemoryLimits
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.group.config import GroupConfig
 from strandline_broker.group.requests import CommitRequest, JoinRequest, PartitionCommit, TopicCommit
@@ -20,7 +20,7 @@ class Bench:
 
     def __init__(self) -> None:
         self.shard = GroupShard(GroupConfig(), random.Random(1))
-        self.room = GroupRoom()
+        self.room = GroupMemoryLimits()
         self.members: dict[str, str] = {}
 
     def _run(self, effects: Any) -> None:
@@ -35,7 +35,7 @@ class Bench:
             group, member_id, 10_000, 10_000, "consumer", (("range", bytes(size)),), group_instance_id="i"
         )
         try:
-            self.room.take_member(self.shard, join)
+            self.room.reserve_member(self.shard, join)
         except KafkaError as refusal:
             return refusal.code
         self._run(self.shard.join_group(object(), join, 0))
@@ -45,7 +45,7 @@ class Bench:
         offsets = tuple(PartitionCommit(index, 5, metadata=metadata) for index in partitions)
         commit = CommitRequest(group, (TopicCommit("t", offsets),))
         try:
-            self.room.take_offsets(self.shard, commit)
+            self.room.reserve_offsets(self.shard, commit)
         except KafkaError as refusal:
             return refusal.code
         self._run(self.shard.commit_offsets(object(), commit, 0))

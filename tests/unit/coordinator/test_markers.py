@@ -268,7 +268,7 @@ def test_who_cannot_be_asked_is_not_available(monkeypatch: pytest.MonkeyPatch) -
             gate = gate_to(peer)
             assert await gate.admit("x", *PRODUCER, [TxnPartition("t", 0)], add=True) == away
             await gate.close()
-        monkeypatch.setattr(transaction_gate, "ANSWER_S", 0.001)
+        monkeypatch.setattr(transaction_gate, "REQUEST_TIMEOUT_S", 0.001)
         silent = Peer(admitted)
 
         async def never(*_: Any) -> memoryview:

@@ -217,7 +217,7 @@ def test_of_a_snapshot_a_shard_takes_what_it_lacks_as_it_was_committed() -> None
         },
         "h": {TopicPartition("a", 2): CommittedOffset(5, -1, "", 7, expires_at_ms=8)},
     }
-    records = list(shard.lacking_offsets(snapshot))
+    records = list(shard.missing_offset_records(snapshot))
     assert [(decode_key(key), decode_offset_value(value)) for key, value in records] == [
         (OffsetKey("g", "b", 0), OffsetValue(4, 2, "text", 6, topic_id=topic_id)),
         (OffsetKey("h", "a", 2), OffsetValue(5, -1, "", 7, 8)),
@@ -225,5 +225,5 @@ def test_of_a_snapshot_a_shard_takes_what_it_lacks_as_it_was_committed() -> None
     for position, (key, value) in enumerate(records, 2):
         shard.replay(key, value, offset=position, timestamp_ms=0)
     assert (fetch(shard, "a"), fetch(shard, "b")) == (7, 4)
-    assert list(shard.lacking_offsets(snapshot)) == []
+    assert list(shard.missing_offset_records(snapshot)) == []
     assert {group["group_id"] for group in shard.list_groups()} == {"g", "h"}
