@@ -158,7 +158,7 @@ class Prices:
     def __post_init__(self) -> None:
         for one in fields(self):
             if not 0 <= getattr(self, one.name) < float("inf"):
-                raise ValueError(f"{one.name} is no price: {getattr(self, one.name)}")
+                raise ValueError(f"{one.name} is not a valid price: {getattr(self, one.name)}")
 
     @classmethod
     def parse(cls, text: str) -> Prices:

@@ -125,14 +125,14 @@ class Fields:
         """Consume a string."""
         value = self._take(name)
         if not isinstance(value, str):
-            raise FormatError(f"{self._where}.{name}: {value!r} is no string")
+            raise FormatError(f"{self._where}.{name}: {value!r} is not a string")
         return value
 
     def mapping(self, name: str) -> dict[str, Any]:
         """Consume an object with arbitrary keys."""
         value = self._take(name)
         if not isinstance(value, dict):
-            raise FormatError(f"{self._where}.{name}: {value!r} is no object")
+            raise FormatError(f"{self._where}.{name}: {value!r} is not an object")
         return value
 
     def end(self) -> None:
@@ -144,7 +144,7 @@ class Fields:
 def number(value: object, where: str, *, least: int = 0) -> int:
     """Return `value` if it is an integer of at least `least`. Raises FormatError."""
     if not isinstance(value, int) or isinstance(value, bool) or not least <= value <= _MAX_INT:
-        raise FormatError(f"{where}: {value!r} is no integer from {least} on")
+        raise FormatError(f"{where}: {value!r} is not an integer of at least {least}")
     return value
 
 
@@ -155,5 +155,5 @@ def uuid(value: object, where: str) -> UUID:
     except ValueError:
         found = None
     if found is None or str(found) != value:
-        raise FormatError(f"{where}: {value!r} is no UUID")
+        raise FormatError(f"{where}: {value!r} is not a UUID")
     return found

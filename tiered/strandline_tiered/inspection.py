@@ -85,7 +85,7 @@ async def read_manifest(store: ObjectStore, keys: PartitionKeys, name: ManifestN
     """Read a manifest. Raises ObjectStoreError, or FormatError if it is corrupt or does not match its key."""
     manifest = decode_manifest(await store.get(keys.key(name)))
     if manifest.name != name:
-        raise FormatError(f"it calls itself {manifest.name}")
+        raise FormatError(f"its content identifies it as {manifest.name}")
     if (manifest.topic_id, manifest.partition) != (keys.topic_id, keys.partition):
         raise FormatError(f"it is of {manifest.topic_id}, partition {manifest.partition}")
     return manifest

@@ -108,7 +108,7 @@ def decode_manifest(data: bytes) -> Manifest:
     except FormatError:
         raise
     except ValueError as error:
-        raise FormatError(f"a manifest that contradicts itself: {error}") from error
+        raise FormatError(f"a manifest that is inconsistent: {error}") from error
     return manifest
 
 
@@ -133,7 +133,7 @@ def decode_page(data: bytes) -> tuple[Entry, ...]:
     except FormatError:
         raise
     except ValueError as error:
-        raise FormatError(f"a page that contradicts itself: {error}") from error
+        raise FormatError(f"a page that is inconsistent: {error}") from error
     return entries
 
 

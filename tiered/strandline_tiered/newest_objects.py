@@ -114,7 +114,7 @@ def offsets_of(keys: PartitionKeys, name: OffsetsName, data: bytes) -> OffsetsSn
     """Decode the snapshot stored under `name`. Raises FormatError if it is corrupt or does not match its key."""
     snapshot = decode_offsets(data)
     if (snapshot.name, snapshot.partition) != (name, keys.partition):
-        raise FormatError(f"it calls itself {snapshot.name} of partition {snapshot.partition}")
+        raise FormatError(f"its content identifies it as {snapshot.name} of partition {snapshot.partition}")
     return snapshot
 
 
@@ -146,7 +146,7 @@ def topic_manifest_of(topic: TopicKeys, name: TopicManifestName, data: bytes) ->
     manifest = decode_topic_manifest(data)
     if (manifest.name, manifest.topic, manifest.topic_id) != (name, topic.topic, topic.topic_id):
         raise FormatError(
-            f"it calls itself {manifest.name} of {manifest.topic}, topic id {manifest.topic_id}"
+            f"its content identifies it as {manifest.name} of {manifest.topic}, topic id {manifest.topic_id}"
         )
     return manifest
 

@@ -90,7 +90,7 @@ class ObjectInfo(NamedTuple):
 def check_key(key: str) -> None:
     """Raise InvalidKey if any store would reject the key or confuse it with another."""
     if not key or len(key.encode()) > MAX_KEY_BYTES or "\\" in key or "\0" in key:
-        raise InvalidKey(f"{key!r} is no object key")
+        raise InvalidKey(f"{key!r} is not a valid object key")
     if any(part in ("", ".", "..") for part in key.split("/")):
         raise InvalidKey(f"{key!r} has an empty part, or one of dots")
 

@@ -154,7 +154,7 @@ def _offsets(group: str, topics: object) -> dict[TopicPartition, CommittedOffset
             if not _PARTITION.fullmatch(text) or int(text) > MAX_PARTITION:
                 raise FormatError(f"SLGO.{where}: no partition")
             if not isinstance(committed, list) or len(committed) != len(CommittedOffset._fields):
-                raise FormatError(f"SLGO.{where}: {committed!r} is no committed offset")
+                raise FormatError(f"SLGO.{where}: {committed!r} is not a committed offset")
             offset, leader_epoch, metadata, committed_at_ms, expires_at_ms, topic_id = committed
             if not isinstance(metadata, str):
                 raise FormatError(f"SLGO.{where}: metadata {metadata!r}")
@@ -171,5 +171,5 @@ def _offsets(group: str, topics: object) -> dict[TopicPartition, CommittedOffset
 
 def _object(value: object, where: str) -> dict[str, object]:
     if not isinstance(value, dict) or not value:
-        raise FormatError(f"SLGO.{where}: {value!r} is no object with content")
+        raise FormatError(f"SLGO.{where}: {value!r} is not a non-empty object")
     return value

@@ -191,7 +191,9 @@ class RemoteReader:
 
     def _check_waiting(self, name: ChunkName) -> None:
         if len(self._fetches) >= self._config.max_waiting and name not in self._fetches:
-            raise Unavailable(f"get {name.key}: {len(self._fetches)} reads of the bucket wait already")
+            raise Unavailable(
+                f"get {name.key}: {len(self._fetches)} reads from the bucket are already queued"
+            )
 
     def _start(self, name: ChunkName, fetch: Callable[[], Coroutine[Any, Any, T]]) -> asyncio.Task[T]:
         """Return the running fetch of `name`, or start one."""

@@ -95,7 +95,7 @@ class FoundTopic:
         """The problems that prevent the topic's restore."""
         found = [self.problem, *(partition.problem for partition in self.partitions)]
         if self.manifest is None and not self.problem:
-            found.append(f"{self.label} has no topic manifest: its configuration is not known")
+            found.append(f"{self.label} has no topic manifest: its configuration is unknown")
         return [problem for problem in found if problem]
 
     @property
@@ -208,7 +208,7 @@ def plan_topics(
         if topic.is_deleted and not _is_requested(topic, choice, live_names):
             skipped.append((topic.label, DELETED))
         elif not choice.takes(topic):
-            skipped.append((topic.label, "it was not asked for"))
+            skipped.append((topic.label, "it was not selected"))
         else:
             wanted.append(topic)
             problems += topic.damage

@@ -174,7 +174,7 @@ class RetryingStore:
             except TimeoutError:
                 if not limit.expired():
                     raise
-                failure = Unavailable(f"{what}: no answer in time")
+                failure = Unavailable(f"{what}: timed out")
             except Unavailable as error:
                 failure = error
             failures += 1

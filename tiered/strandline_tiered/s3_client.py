@@ -148,7 +148,7 @@ class S3Config:
 
     def __post_init__(self) -> None:
         if not self.bucket or "/" in self.bucket:
-            raise ValueError(f"{self.bucket!r} is no name of a bucket")
+            raise ValueError(f"{self.bucket!r} is not a valid bucket name")
         if self.prefix:
             check_key(self.prefix)
         if not MIN_PART_BYTES <= self.part_bytes <= 5 << 30:
@@ -160,9 +160,7 @@ class S3Config:
             if address.scheme not in ("http", "https") or not address.hostname:
                 raise ValueError("an endpoint is http://HOST[:PORT] or https://HOST[:PORT]")
             if address.username or address.password:
-                raise ValueError(
-                    "credentials do not belong into the endpoint's address: use the AWS environment"
-                )
+                raise ValueError("the endpoint URL must not contain credentials: use the AWS environment")
 
     @classmethod
     def of_url(cls, url: str, **options: Any) -> S3Config:
@@ -197,7 +195,7 @@ def foreign_errors(operation: str, key: str) -> Iterator[None]:
         if reason is not None:
             raise Rejected(reason, f"{operation} {key}: {reason} ({_shorten(str(error))})") from None
         if "CERTIFICATE_VERIFY_FAILED" in str(error):
-            message = "the server's certificate comes from nobody who is trusted here: name its CA in tiering_ca_file"
+            message = "the server's certificate is not trusted: put its CA in tiering_ca_file"
             raise Rejected("UntrustedCertificate", f"{operation} {key}: {message}") from None
         raise Unavailable(f"{operation} {key}: {type(error).__name__}{_host_of(error)}") from None
     except (HttpError, TimeoutError, OSError) as error:
@@ -319,7 +317,7 @@ class ClientHolder:
         except ObjectStoreError as error:
             if former is None:
                 raise
-            logger.warning("the bucket's credentials stay as they were: %s", error)
+            logger.warning("cannot reload the bucket's credentials, keeping the current ones: %s", error)
             former.made_at = self._now()
             return
         if former is not None:
@@ -497,7 +495,7 @@ def read_directory(directory: str) -> Credentials:
             break
     missing = [name for name, value in zip(KEY_FILES[:2], found, strict=False) if not value]
     if missing:
-        raise Rejected("NoCredentials", f"{directory} has no {' and no '.join(missing)}: look at the Secret")
+        raise Rejected("NoCredentials", f"{directory} has no {' and no '.join(missing)}: check the Secret")
     return found
 
 

@@ -146,7 +146,7 @@ class S3Store:
                 return
             token = page.get("NextContinuationToken")
             if not token or token == params.get("ContinuationToken"):
-                raise CorruptResponse(f"list {prefix}: a page that has no next one and is not the last")
+                raise CorruptResponse(f"list {prefix}: a truncated listing has no new continuation token")
             params = {"ContinuationToken": token}
 
     async def copy(self, source: ObjectInfo, key: str) -> None:
@@ -225,7 +225,7 @@ def _expected_length(key: str, response: Any, start: int, end: int | None, *, ra
         raise Rejected("NoRangeReads", f"get {key}: the server sends whole objects instead of ranges")
     total = params.rpartition("/")[2]
     if not params.startswith(f"bytes {start}-") or not total.isdecimal():
-        raise CorruptResponse(f"get {key}: an answer for {params!r} instead of bytes {start}-")
+        raise CorruptResponse(f"get {key}: a response for {params!r} instead of bytes {start}-")
     expected = (int(total) if end is None else min(end, int(total))) - start
     if length != expected:
         raise CorruptResponse(f"get {key}: {length} bytes from {start} on instead of {expected}")
@@ -370,7 +370,7 @@ class _BodyUpload:
                 f"{' '.join(self._what)}: the server has a checksum of {theirs} instead of {ours}"
             )
         if not response.get("ETag"):
-            raise CorruptResponse(f"{' '.join(self._what)}: an answer without ETag")
+            raise CorruptResponse(f"{' '.join(self._what)}: the response has no ETag")
 
 
 class UploadBody:
@@ -485,5 +485,5 @@ async def _copy_parts(
 def _etag(result: dict[str, Any] | None, target: str) -> str:
     etag: str = (result or {}).get("ETag", "")
     if not etag:
-        raise CorruptResponse(f"copy to {target}: an answer without ETag")
+        raise CorruptResponse(f"copy to {target}: the response has no ETag")
     return etag

@@ -147,7 +147,7 @@ def parse_footer(data: Buffer, object_bytes: int) -> Footer:
         raise UnsupportedVersion(f"version {version} with a footer of {length} bytes is not known here")
     body = data[: -_END.size]
     if crc32c(body) != checksum:
-        raise FormatError("the footer does not fit its checksum")
+        raise FormatError("the footer fails its checksum")
     topic_id, *numbers, log_bytes, block_bytes = _HEAD.unpack_from(body)
     position = log_bytes
     ranges = []
@@ -226,7 +226,7 @@ class Tail:
                 return
             (expected,) = _CHECKSUM.unpack_from(self._sections[0], block * _CHECKSUM.size)
             if crc32c(view[begin - start : end - start]) != expected:
-                raise FormatError(f"the log's bytes [{begin}, {end}) do not fit their checksum")
+                raise FormatError(f"the log's bytes [{begin}, {end}) fail their checksum")
 
 
 def _field(entry: struct.Struct, index: memoryview, field: int) -> Callable[[int], int]:
@@ -247,7 +247,7 @@ def parse_tail(data: Buffer, object_bytes: int) -> Tail:
     sections = tuple(view[start - skipped : end - skipped] for start, end, _ in footer.section_ranges)
     for section, (start, _, checksum) in zip(sections, footer.section_ranges, strict=True):
         if crc32c(section) != checksum:
-            raise FormatError(f"the section at {start} does not fit its checksum")
+            raise FormatError(f"the section at {start} fails its checksum")
     _history(sections[4])
     return Tail(footer, sections, len(data))
 

@@ -170,9 +170,7 @@ class Verifier:
         try:
             manifest = await read_manifest(self._store, keys, name)
         except FormatError as error:
-            result.damage(
-                key, f"damaged manifest, nothing says what the partition has in the bucket: {error}"
-            )
+            result.damage(key, f"damaged manifest, the partition's objects cannot be located: {error}")
         except NoSuchObject:
             result.damage(key, "the manifest was listed and is gone")
         else:

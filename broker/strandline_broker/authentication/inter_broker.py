@@ -160,7 +160,7 @@ class InterBroker:
     async def close_plaintext_connections(self) -> None:
         """Close plaintext connections once all brokers use TLS. The peers then reconnect with TLS."""
         if self._plain and self.tls is not None and not self.tls.accepts_plain:
-            logger.info("all brokers encrypt now: %d connections begin anew", len(self._plain))
+            logger.info("all brokers use TLS now; closing %d plaintext connections", len(self._plain))
             for connection in list(self._plain):
                 connection.drain(_RESPONSE_TIMEOUT_S, CloseReason.PLAIN_ON_TLS, "all brokers encrypt now")
             self._plain.clear()
@@ -251,7 +251,7 @@ def parse_token(data: bytes) -> str:
     if not MIN_TOKEN_CHARACTERS <= len(token) <= MAX_TOKEN_CHARACTERS:
         raise TokenError(
             f"{len(token)} characters, where {MIN_TOKEN_CHARACTERS} to {MAX_TOKEN_CHARACTERS} random ones are needed; "
-            "`openssl rand -hex 32` makes some"
+            "`openssl rand -hex 32` generates a token"
         )
     if not token.isprintable() or " " in token:
         raise TokenError("more than one word")
@@ -284,7 +284,7 @@ class TokenFile:
         except (OSError, TokenError) as error:
             if signature is not None or self._signature is not None:
                 logger.error(
-                    "the token between brokers stays as it was, %s cannot be used: %s",
+                    "keeping the current inter-broker token, because %s cannot be used: %s",
                     self._path,
                     _text(error),
                 )

@@ -107,7 +107,7 @@ class PeerTls:
             )
         if isinstance(error, ssl.SSLCertVerificationError):
             self.look_again()
-            return "its certificate is in no Lease of this cluster; a new broker gets in as soon as its Lease is seen here"
+            return "its certificate is in no Lease of this cluster; a new broker is accepted once its Lease is visible"
         return f"TLS handshake failed: {error}"
 
     def look_again(self) -> None:
@@ -139,9 +139,7 @@ class PeerTls:
             try:
                 context.load_verify_locations(cadata=base64.b64decode(certificate, validate=True))
             except (ssl.SSLError, ValueError) as error:
-                logger.error(
-                    "a Lease names something that is no certificate, %.40s...: %s", certificate, error
-                )
+                logger.error("a Lease contains an invalid certificate, %.40s...: %s", certificate, error)
         return context
 
 

@@ -126,15 +126,15 @@ class SaslService:
         mechanisms = listener.sasl_mechanisms
         if not len(self._users.current) and OAUTHBEARER not in mechanisms:
             logger.warning(
-                "there are no users yet, so nobody can log in on listener %s: make some with kafka-configs on a listener "
-                "without a login, or with a users file (sasl_users_file)",
+                "there are no users yet for listener %s: create some with kafka-configs on a listener "
+                "without SASL, or with a users file (sasl_users_file)",
                 listener.name,
             )
         if listener.security_protocol == SASL_PLAINTEXT:
             for mechanism, secrets in ((PLAIN, "passwords"), (OAUTHBEARER, "tokens")):
                 if mechanism in mechanisms:
                     logger.warning(
-                        "listener %s takes %s without TLS: everybody on the way can read the %s",
+                        "listener %s accepts %s without TLS, so eavesdroppers can read the %s",
                         listener.name,
                         mechanism,
                         secrets,
@@ -205,7 +205,7 @@ class KnownUsers:
         if self._data is None and self._backup is not None:
             await self._load(await asyncio.to_thread(_read_directory, self._backup))
             logger.warning(
-                "the cluster's users are those of %s until the cluster store answers", self._backup
+                "the cluster's users are those of %s until the cluster store is reachable", self._backup
             )
 
     async def check_file(self) -> None:
@@ -224,7 +224,7 @@ class KnownUsers:
                 unavailable = False
             except Unavailable as error:
                 if not unavailable:
-                    logger.warning("the cluster's users stay as they were, they cannot be read: %s", error)
+                    logger.warning("cannot reload the cluster's users, keeping the current ones: %s", error)
                 unavailable, wait_s = True, _RETRY_S
             await self._wait_for_change(version, wait_s)
 
@@ -287,7 +287,7 @@ class UsersFile:
         self._signature: _Signature | None = self._stat()
         document = self._read()
         if "users" not in document:
-            logger.warning("%s holds no users: nobody can log in until it does", path)
+            logger.warning("%s holds no users: add some with `strandline users add`", path)
         self.current = self._users(document)
 
     def check(self) -> bool:
@@ -302,13 +302,11 @@ class UsersFile:
                 return False
             document = self._read()
             if "users" not in document:
-                raise UsersError(
-                    f"{self._path}: holds no users; `users: {{}}` is how to say that nobody may log in"
-                )
+                raise UsersError(f"{self._path}: holds no users; `users: {{}}` removes all users explicitly")
             self.current = self._users(document)
         except (OSError, UsersError) as error:
             if signature is not None or self._signature is not None:
-                logger.error("users stay as they were, the changed file cannot be used: %s", error)
+                logger.error("keeping the current users, because the changed file cannot be used: %s", error)
             self._signature = signature
             return False
         self._signature = signature
@@ -341,7 +339,7 @@ class UsersFile:
         if users.clear_passwords:
             logger.warning(
                 "%s holds %d clear passwords: this is for development only; `strandline users add` makes entries "
-                "that nobody can log in with",
+                "that do not reveal the password",
                 self._path,
                 users.clear_passwords,
             )

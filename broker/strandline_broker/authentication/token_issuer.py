@@ -104,18 +104,18 @@ class TokenIssuer:
             self._use(found)
         except (TokenIssuerError, ValueError) as error:
             until = (
-                "logins by OAUTHBEARER use the keys that are known"
+                "OAUTHBEARER uses the cached keys"
                 if self.verifier
-                else "nobody can log in by OAUTHBEARER"
+                else "OAUTHBEARER authentication is unavailable"
             )
-            logger.warning("the token issuer's keys are not there, %s: %s", until, error)
+            logger.warning("cannot fetch the token issuer's keys; %s: %s", until, error)
             return
         if found != self._known:
             self._known = found
             try:
                 await asyncio.to_thread(self._disk.write_atomic, self._file, orjson.dumps(found))
             except OSError as error:
-                logger.warning("the token issuer's keys are not kept for the next start: %s", error)
+                logger.warning("the token issuer's keys could not be cached on disk: %s", error)
 
     def _identity(self) -> list[str | None]:
         return [self._settings.issuer, self._settings.keys_url]
@@ -200,12 +200,12 @@ async def _get(
         # Redirects are not followed, because they could leak the bearer token.
         async with session.get(url, headers=headers, ssl=tls or True, allow_redirects=False) as response:
             if response.status != 200:
-                raise TokenIssuerError(f"{url} answers {response.status}")
+                raise TokenIssuerError(f"{url} returned HTTP {response.status}")
             data = bytearray()
             async for piece in response.content.iter_chunked(_MAX_RESPONSE_BYTES):
                 data += piece
                 if len(data) > _MAX_RESPONSE_BYTES:
-                    raise TokenIssuerError(f"{url} answers more than {_MAX_RESPONSE_BYTES} bytes")
+                    raise TokenIssuerError(f"{url} returned more than {_MAX_RESPONSE_BYTES} bytes")
             return _object(url, data)
     except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:
         raise TokenIssuerError(f"{url}: {error or type(error).__name__}") from None

@@ -100,9 +100,9 @@ class TieringConfig:
 
     tiering_bucket: str | None = key(
         None,
-        "Where sealed segments go: `s3://NAME[/PREFIX]`, or `dir:PATH`, a directory that all brokers share. Unset: all "
-        "records stay on the brokers' volumes. Credentials come from `tiering_credentials_directory`, or the usual AWS "
-        "environment or files.",
+        "Destination of sealed segments: `s3://NAME[/PREFIX]`, or `dir:PATH` for a directory that all brokers share. If "
+        "unset, all records stay on the brokers' volumes. Credentials come from `tiering_credentials_directory` or the "
+        "standard AWS sources.",
     )
     tiering_endpoint_url: str | None = key(None, "Address of an S3-compatible server; unset means AWS.")
     tiering_force_bucket: bool = key(
@@ -110,23 +110,25 @@ class TieringConfig:
         doc="Start although this volume was used with another bucket, and `tiering_bucket` is unset or lacks that "
         "bucket's objects. Records that are only in the former bucket are unavailable.",
     )
-    tiering_region: str | None = key(None, "Region of the bucket; unset: what the AWS environment says.")
+    tiering_region: str | None = key(
+        None, "Region of the bucket. If unset, it comes from the AWS environment."
+    )
     tiering_path_style: str = key(
         "auto",
-        "Whether the bucket's name is in the path of addresses (`endpoint/bucket`) instead of the host "
-        "(`bucket.endpoint`). `auto`: if there is a `tiering_endpoint_url`.",
+        "Whether to use path-style URLs (`endpoint/bucket`) instead of `bucket.endpoint`. `auto` uses them if "
+        "`tiering_endpoint_url` is set.",
         choices=("auto", "true", "false"),
     )
     tiering_ca_file: str | None = key(
         None,
-        "PEM file of the authorities that may have signed the certificate of the bucket's server; unset: the public ones. "
-        "Reloaded when it changes.",
+        "PEM file with the CAs to trust for the bucket's server. If unset, the public CAs are trusted. Reloaded when it "
+        "changes.",
     )
     tiering_credentials_directory: str | None = key(
         None,
         "Directory with the files `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and, for temporary keys, "
-        "`AWS_SESSION_TOKEN`; or with `credentials`, a file like `~/.aws/credentials`. Reloaded when they change or are "
-        "refused. Unset: the usual AWS environment or files.",
+        "`AWS_SESSION_TOKEN`, or with `credentials` in the format of `~/.aws/credentials`. Reloaded when the keys change "
+        "or are rejected. If unset, the standard AWS sources apply.",
     )
     tiering_max_unuploaded_age_ms: int = key(
         600_000,
@@ -134,38 +136,40 @@ class TieringConfig:
         "the brokers' volumes for about that long.",
         minimum=1000,
     )
-    tiering_uploads_max: int = key(4, "Segments that this broker uploads at once.", minimum=1, maximum=64)
+    tiering_uploads_max: int = key(
+        4, "Maximum number of concurrent segment uploads per broker.", minimum=1, maximum=64
+    )
     tiering_upload_max_bytes_per_second: int = key(
         0, "Bytes per second that this broker uploads at most, on average; 0 for no limit.", minimum=0
     )
     tiering_cache_memory_bytes: int = key(
-        64 << 20, "Memory for records that were read from the bucket.", minimum=24 << 20
+        64 << 20, "Size of the memory cache for records read from the bucket.", minimum=24 << 20
     )
     tiering_cache_disk_bytes: int = key(
         1 << 30,
-        "Space on the broker's volume for records that were read from the bucket; 0 for none.",
+        "Size of the disk cache for records read from the bucket. 0 disables it.",
         minimum=0,
     )
     tiering_scrub_interval_ms: int = key(
-        6 * 3_600_000, "Time between two searches for objects in the bucket that nothing needs.", minimum=1000
+        6 * 3_600_000, "Interval between searches for unreferenced objects in the bucket.", minimum=1000
     )
     tiering_offsets_snapshot_interval_ms: int = key(
         60_000,
-        "Time between two copies of the committed group offsets to the bucket, if they changed. Newer ones are only on the "
-        "brokers' volumes.",
+        "Interval between snapshots of changed group offsets to the bucket. Newer commits exist only on the brokers' "
+        "volumes.",
         minimum=1000,
     )
     tiering_disk_throttle_percent: int = key(
         85,
-        "Used share of the volume, in percent, at which the broker begins to slow producers down, because records cannot "
-        "move to the bucket fast enough. 100: never.",
+        "Volume usage in percent at which the broker throttles producers because uploads cannot keep up. 100 disables "
+        "throttling.",
         minimum=1,
         maximum=100,
     )
     tiering_disk_refuse_percent: int = key(
         95,
-        "Used share of the volume, in percent, at which producers get KAFKA_STORAGE_ERROR, which they retry. The rest is "
-        "for replication and for the cluster's own topics. 100: never.",
+        "Volume usage in percent at which producers get the retriable KAFKA_STORAGE_ERROR. The remaining space is "
+        "reserved for replication and internal topics. 100 disables this.",
         minimum=1,
         maximum=100,
     )
@@ -224,14 +228,15 @@ class BrokerConfig(TieringConfig):
 
     # Identity
     broker_id: int = key(
-        -1, "Number of this broker in its cluster.", kafka="node.id", minimum=0, maximum=INT_MAX
+        -1, "Id of this broker, unique within its cluster.", kafka="node.id", minimum=0, maximum=INT_MAX
     )
     cluster_name: str = key("dev", "Name of the Cluster object that this broker belongs to.")
     cluster_id: str | None = key(
         None,
-        "Id of the cluster. The broker refuses a volume with another id. Unset: that of the volume or the cluster store.",
+        "Id of the cluster. The broker rejects a volume with a different id. If unset, it comes from the volume or the "
+        "cluster store.",
     )
-    data_dir: str = key("", "Directory for everything that this broker keeps.", kafka="log.dirs")
+    data_dir: str = key("", "Directory for this broker's logs and other data.", kafka="log.dirs")
     store: str = key("", "Where cluster state lives: `sqlite:PATH`, or `kubernetes`.")
     namespace: str = key("default", "Kubernetes namespace of the Cluster, with store=kubernetes.")
     rack: str | None = key(
@@ -243,13 +248,14 @@ class BrokerConfig(TieringConfig):
     )
     placement_file: str | None = key(
         None,
-        "JSON file with rack and advertised addresses, which win over the other settings. Reloaded when it changes.",
+        "JSON file with the rack and advertised addresses, which override the other settings. Reloaded when it changes.",
     )
     placement_wait_ms: int = key(
         0, "Time that a starting broker waits until placement_file has content.", minimum=0, maximum=INT_MAX
     )
     termination_message_file: str | None = key(
-        None, "File into which the broker writes its incarnation, for the program that sees it end."
+        None,
+        "File to which the broker writes its incarnation, so that its supervisor can tell which one exited.",
     )
 
     # Listeners
@@ -271,13 +277,13 @@ class BrokerConfig(TieringConfig):
     )
     inter_broker_token_file: str | None = key(
         None,
-        "File with the secret by which brokers know each other: at least 32 random characters, the same for all brokers. "
-        "Reloaded when it changes.",
+        "File with the secret that authenticates brokers to each other: at least 32 random characters, the same for all "
+        "brokers. Reloaded when it changes.",
     )
     inter_broker_encryption: bool = key(
         default=True,
-        doc="Whether brokers encrypt what they send each other (TLS), by certificates that they make themselves. Switch it "
-        "off only where something else encrypts, such as a service mesh.",
+        doc="Whether brokers use TLS with self-signed certificates between each other. Disable it only if something else "
+        "encrypts the traffic, such as a service mesh.",
     )
     ssl_certificate_file: str | None = key(
         None, "PEM certificate chain of SSL listeners: one path, or NAME=path,... Reloaded when it changes."
@@ -294,34 +300,35 @@ class BrokerConfig(TieringConfig):
     )
     sasl_enabled_mechanisms: str = key(
         "SCRAM-SHA-256,SCRAM-SHA-512",
-        "How clients of SASL listeners may log in: PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER; or "
+        "Mechanisms enabled on SASL listeners: PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER; or "
         "NAME=PLAIN+SCRAM-SHA-256,...",
         kafka="sasl.enabled.mechanisms",
     )
     sasl_users_file: str | None = key(
         None,
-        "YAML or JSON file of users of SASL listeners, made by `strandline users add`, beside those that the cluster has. "
-        "Reloaded when it changes.",
+        "YAML or JSON file with SASL users in addition to the cluster's, created by `strandline users add`. Reloaded when"
+        " it changes.",
     )
     sasl_users_directory: str | None = key(
         None,
-        "Folder with a copy of the cluster's users, for a start while the cluster store is away. Set by the operator.",
+        "Directory with a copy of the cluster's users, used if the cluster store is unavailable at startup. Set by the "
+        "operator.",
     )
     sasl_oauthbearer_expected_audience: str | None = key(
         None,
-        "Whom tokens must be meant for, for logins by OAUTHBEARER: a name of this cluster's own, or tokens for others let "
-        "their bearers in.",
+        "Audience that OAUTHBEARER tokens must have. Use a name unique to this cluster, or tokens issued for other "
+        "services will be accepted.",
         kafka="sasl.oauthbearer.expected.audience",
     )
     sasl_oauthbearer_expected_issuer: str | None = key(
         None,
-        "Who signs tokens, as its discovery document says. Unset: the Kubernetes cluster that the broker runs in, so that "
-        "clients log in with the token of their service account.",
+        "Issuer of the tokens, as named in its discovery document. If unset, the issuer is the broker's Kubernetes "
+        "cluster, and clients authenticate with service account tokens.",
         kafka="sasl.oauthbearer.expected.issuer",
     )
     sasl_oauthbearer_jwks_endpoint_url: str | None = key(
         None,
-        "Where the issuer's keys are, also a file:// URL. Unset: where its discovery document says.",
+        "URL of the issuer's keys, which may be a file:// URL. If unset, it comes from the discovery document.",
         kafka="sasl.oauthbearer.jwks.endpoint.url",
     )
     sasl_oauthbearer_ca_file: str | None = key(
@@ -344,7 +351,7 @@ class BrokerConfig(TieringConfig):
     )
     connection_failed_authentication_delay_ms: int = key(
         100,
-        "Time after which a failed authentication is answered and its connection closed.",
+        "Delay before the broker responds to a failed authentication and closes the connection.",
         kafka="connection.failed.authentication.delay.ms",
         minimum=0,
         maximum=INT_MAX,
@@ -357,41 +364,41 @@ class BrokerConfig(TieringConfig):
     )
     authorizer_class_name: str | None = key(
         None,
-        f"`{STANDARD_AUTHORIZER}`: clients need rights for what they do. Unset: everybody may do everything. "
+        f"`{STANDARD_AUTHORIZER}`: enables ACLs. If unset, all operations are allowed. "
         "`Cluster.spec.authorization` replaces this setting and the next two.",
         kafka="authorizer.class.name",
     )
     super_users: str | None = key(
         None,
-        "Principals that may do everything, such as `User:alice;User:CN=ops,O=Example`.",
+        "Principals that bypass ACLs, such as `User:alice;User:CN=ops,O=Example`.",
         kafka="super.users",
     )
     allow_everyone_if_no_acl_found: bool = key(
         default=False,
-        doc="Whether everybody may use what no rule names, instead of super users alone.",
+        doc="Whether all users, instead of only super users, may access a resource that has no ACLs.",
         kafka="allow.everyone.if.no.acl.found",
     )
     http_host: str = key("127.0.0.1", "Address of the HTTP port (health, metrics, /v1/partitions).")
     http_port: int = key(
-        -1, "HTTP port; 0 takes any free one, -1 switches it off.", minimum=-1, maximum=65535
+        -1, "HTTP port. 0 picks a free port, and -1 disables the server.", minimum=-1, maximum=65535
     )
 
     # Topics
     auto_create_topics_enable: bool = key(
         default=True,
-        doc="Whether a client that asks for an unknown topic creates it.",
+        doc="Whether a topic is created automatically when a client requests it.",
         kafka="auto.create.topics.enable",
     )
     num_partitions: int = key(
         1,
-        "Partitions of a topic created without a number.",
+        "Default number of partitions of a new topic.",
         kafka="num.partitions",
         minimum=1,
         maximum=10_000,
     )
     default_replication_factor: int = key(
         1,
-        "Replicas of a topic created without a number; no more than the cluster has brokers.",
+        "Default replication factor of a new topic, capped at the number of brokers.",
         kafka="default.replication.factor",
         minimum=1,
         maximum=32767,
@@ -406,19 +413,19 @@ class BrokerConfig(TieringConfig):
     )
     log_retention_check_interval_ms: int = key(
         300_000,
-        "Time between two searches for segments to delete.",
+        "Interval between checks for segments to delete.",
         kafka="log.retention.check.interval.ms",
         minimum=1,
     )
     log_flush_offset_checkpoint_interval_ms: int = key(
         60_000,
-        "Time between two writes of the recovery points.",
+        "Interval between checkpoints of the recovery points.",
         kafka="log.flush.offset.checkpoint.interval.ms",
         minimum=1,
     )
     replica_high_watermark_checkpoint_interval_ms: int = key(
         5_000,
-        "Time between two writes of the high watermarks.",
+        "Interval between checkpoints of the high watermarks.",
         kafka="replica.high.watermark.checkpoint.interval.ms",
         minimum=1,
     )
@@ -430,7 +437,7 @@ class BrokerConfig(TieringConfig):
     )
     log_open_files_max: int = key(
         16_000,
-        "Files that logs keep open at once, including those being written. Fewer if the process may open only few.",
+        "Maximum number of open log files, including those being written. Reduced if the process's file limit is low.",
         minimum=64,
     )
     log_cleaner_enable: bool = key(
@@ -459,7 +466,7 @@ class BrokerConfig(TieringConfig):
     )
     log_cleaner_backoff_ms: int = key(
         15_000,
-        "Time until the log cleaner looks again after it found nothing to do.",
+        "Time that the log cleaner sleeps when there is nothing to clean.",
         kafka="log.cleaner.backoff.ms",
         minimum=1,
     )
@@ -473,14 +480,14 @@ class BrokerConfig(TieringConfig):
     )
     replica_fetch_max_bytes: int = key(
         1 << 20,
-        "Bytes of one partition in one answer to a follower; a larger batch is sent whole.",
+        "Maximum bytes per partition in a response to a follower. A larger batch is sent whole.",
         kafka="replica.fetch.max.bytes",
         minimum=0,
         maximum=INT_MAX,
     )
     replica_fetch_response_max_bytes: int = key(
         10 << 20,
-        "Bytes in one answer to a follower; a larger batch is sent whole.",
+        "Maximum bytes in a response to a follower. A larger batch is sent whole.",
         kafka="replica.fetch.response.max.bytes",
         minimum=0,
         maximum=INT_MAX,
@@ -494,7 +501,7 @@ class BrokerConfig(TieringConfig):
     )
     replica_fetch_min_bytes: int = key(
         1,
-        "Accepted, and without effect: a follower's fetch never waits for more bytes, because producers wait for it.",
+        "Accepted but ignored. A follower's fetch never waits for more bytes, because that would delay producers.",
         kafka="replica.fetch.min.bytes",
         minimum=0,
         maximum=INT_MAX,
@@ -523,43 +530,45 @@ class BrokerConfig(TieringConfig):
     )
     queued_max_request_bytes: int = key(
         256 << 20,
-        "Memory for requests that have begun to arrive; when it is used up, connections are not read.",
+        "Memory for incoming requests. When it is exhausted, the broker stops reading from connections.",
         kafka="queued.max.request.bytes",
         minimum=1 << 20,
     )
     socket_backlog_max_bytes: int = key(
-        8 << 20, "Bytes of unsent answers of one connection; above, it is not read.", minimum=1 << 16
+        8 << 20,
+        "Unsent response bytes per connection above which the broker stops reading from it.",
+        minimum=1 << 16,
     )
     max_connections: int = key(
         10_000,
-        "Connections of clients at once. Fewer if the process may open only few files.",
+        "Maximum number of client connections. Reduced if the process's file limit is low.",
         kafka="max.connections",
         minimum=1,
         maximum=INT_MAX,
     )
     max_connections_per_ip: int = key(
         5_000,
-        "Connections of clients at once from one address.",
+        "Maximum number of client connections from one IP address.",
         kafka="max.connections.per.ip",
         minimum=1,
         maximum=INT_MAX,
     )
     max_connections_before_login: int = key(
         1_000,
-        "Connections of clients that have not logged in or finished their TLS handshake; as many again between brokers. "
-        "The oldest makes room for a new one.",
+        "Maximum number of connections that have not finished authentication or their TLS handshake, counted separately "
+        "for clients and brokers. At the limit, the oldest is closed.",
         minimum=4,
         maximum=INT_MAX,
     )
     max_connection_creation_rate: int = key(
         1_000,
-        "New connections of clients per second; above, they wait for their turn.",
+        "Maximum number of new client connections per second. Further connections wait.",
         kafka="max.connection.creation.rate",
         minimum=1,
         maximum=INT_MAX,
     )
     max_requests_in_flight_per_connection: int = key(
-        1_000, "Unanswered requests of one connection; above, it is not read.", minimum=1
+        1_000, "In-flight requests per connection above which the broker stops reading from it.", minimum=1
     )
     connections_max_idle_ms: int = key(
         600_000, "Idle time after which a connection is closed.", kafka="connections.max.idle.ms", minimum=1
@@ -570,22 +579,22 @@ class BrokerConfig(TieringConfig):
     tls_handshake_timeout_ms: int = key(10_000, "Time that a TLS handshake may take.", minimum=1)
     fetch_max_bytes: int = key(
         55 << 20,
-        "Largest answer to a fetch, in bytes.",
+        "Maximum size of a fetch response in bytes.",
         kafka="fetch.max.bytes",
         minimum=1024,
         maximum=INT_MAX,
     )
     fetch_parked_max: int = key(
-        20_000, "Fetches that may wait for data at once; above, they are answered empty."
+        20_000, "Maximum number of fetches that wait for data. Further fetches get an empty response."
     )
     max_incremental_fetch_session_cache_slots: int = key(
         1_000,
-        "Fetch sessions kept (KIP-227); above, clients get answers without a session.",
+        "Maximum number of cached fetch sessions (KIP-227). Further clients fetch without a session.",
         kafka="max.incremental.fetch.session.cache.slots",
         minimum=0,
     )
     request_timeout_max_ms: int = key(
-        600_000, "Longest time that a request may wait, whatever it asks for.", minimum=1
+        600_000, "Maximum time that a request may wait, regardless of its own timeout.", minimum=1
     )
 
     # Groups
@@ -611,7 +620,7 @@ class BrokerConfig(TieringConfig):
         maximum=INT_MAX,
     )
     group_max_size: int = key(
-        INT_MAX, "Members of one group.", kafka="group.max.size", minimum=1, maximum=INT_MAX
+        INT_MAX, "Maximum number of members in a group.", kafka="group.max.size", minimum=1, maximum=INT_MAX
     )
     offset_metadata_max_bytes: int = key(
         4_096,
@@ -629,7 +638,7 @@ class BrokerConfig(TieringConfig):
     )
     offsets_retention_check_interval_ms: int = key(
         600_000,
-        "Time between two searches for offsets to delete.",
+        "Interval between checks for expired offsets.",
         kafka="offsets.retention.check.interval.ms",
         minimum=1,
         maximum=INT_MAX,
@@ -645,14 +654,14 @@ class BrokerConfig(TieringConfig):
     # Transactions
     transaction_max_timeout_ms: int = key(
         900_000,
-        "Longest time that a producer may ask for its transactions to stay open; then they are aborted.",
+        "Maximum transaction timeout that a producer may request.",
         kafka="transaction.max.timeout.ms",
         minimum=1,
         maximum=INT_MAX,
     )
     transactional_id_expiration_ms: int = key(
         604_800_000,
-        "Time after which a transactional id that nobody uses is forgotten.",
+        "Time after which an unused transactional id expires.",
         kafka="transactional.id.expiration.ms",
         minimum=1,
         maximum=INT_MAX,
@@ -660,9 +669,9 @@ class BrokerConfig(TieringConfig):
 
     # Cluster membership
     lease_duration_ms: int = key(
-        10_000, "Time without renewal after which the broker counts as dead.", minimum=100
+        10_000, "Time without a Lease renewal after which the broker is considered dead.", minimum=100
     )
-    lease_renew_ms: int = key(3_000, "Time between two renewals of the Lease.", minimum=10)
+    lease_renew_ms: int = key(3_000, "Interval between Lease renewals.", minimum=10)
     shutdown_timeout_ms: int = key(
         30_000,
         "Time that a stopping broker waits for its leaderships to move before it stops anyway.",
@@ -672,7 +681,9 @@ class BrokerConfig(TieringConfig):
         default=False,
         doc="Whether a crash may leave a core dump, which holds records, tokens and keys.",
     )
-    log_level: str = key("INFO", "What is logged.", choices=("DEBUG", "INFO", "WARNING", "ERROR"))
+    log_level: str = key(
+        "INFO", "Minimum severity of logged messages.", choices=("DEBUG", "INFO", "WARNING", "ERROR")
+    )
 
     def __post_init__(self) -> None:
         """Validate required keys and the constraints between keys."""
@@ -706,7 +717,7 @@ class BrokerConfig(TieringConfig):
                 f"authorizer_class_name: {self.authorizer_class_name!r} is not {STANDARD_AUTHORIZER}, the only one there is"
             )
         problems += [
-            f"super_users: {user!r} is no principal; write User:{user}"
+            f"super_users: {user!r} is not a principal; write User:{user}"
             for user in self._super_users
             if not user.startswith("User:")
         ]
@@ -738,7 +749,7 @@ class BrokerConfig(TieringConfig):
             if OAUTHBEARER in listener.sasl_mechanisms and not self.sasl_oauthbearer_expected_audience:
                 raise ValueError(
                     f"sasl_oauthbearer_expected_audience: needed for OAUTHBEARER on listener {listener.name}; without it, "
-                    "tokens for others would let their bearers in"
+                    "tokens for others would be accepted"
                 )
             if listener.internal and not self.inter_broker_token_file:
                 raise ValueError(

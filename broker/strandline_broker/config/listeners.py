@@ -219,7 +219,7 @@ def resolve(settings: ListenerSettings, default_host: str) -> tuple[ResolvedList
     internal = settings.inter_broker_listener_name
     if internal is not None and internal.upper() not in names:
         raise ValueError(
-            f"inter_broker_listener_name: {internal!r} is none of the listeners {', '.join(names)}"
+            f"inter_broker_listener_name: {internal!r} is not one of the listeners {', '.join(names)}"
         )
     certificates = parse_per_listener(settings.certificate_files, "ssl_certificate_file", names)
     keys = parse_per_listener(settings.key_files, "ssl_key_file", names)
@@ -232,7 +232,7 @@ def resolve(settings: ListenerSettings, default_host: str) -> tuple[ResolvedList
     protocols = {name: protocols[name] for name in names}
     if internal is not None and protocols[internal.upper()] != PLAINTEXT:
         raise ValueError(
-            f"listener {internal.upper()} is between brokers, which log in and encrypt in their own way "
+            f"listener {internal.upper()} is between brokers, which have their own authentication and encryption "
             "(inter_broker_token_file, inter_broker_encryption): leave it out of listener_security_protocol_map"
         )
     client_auth = parse_client_auth(settings.client_auth, protocols)
@@ -284,7 +284,7 @@ def _advertised(text: str | None, endpoints: tuple[ListenAddress, ...]) -> Mappi
     for shown in parse_endpoints(text or "", "advertised_listeners"):
         if shown.name not in advertised:
             raise ValueError(
-                f"advertised_listeners: {shown.name} is none of the listeners {', '.join(advertised)}"
+                f"advertised_listeners: {shown.name} is not one of the listeners {', '.join(advertised)}"
             )
         advertised[shown.name] = shown
     for shown in advertised.values():

@@ -274,7 +274,7 @@ class HttpServer:
             lags = await self._lags.get()
         except Exception:
             # The other metrics are needed most when something is wrong.
-            logger.exception("the lags of groups cannot be told")
+            logger.exception("cannot compute consumer lag")
         snapshot = begin_snapshot(self._broker)
         async for some in _slices(self._broker.replicas):
             count_partitions(snapshot, some)

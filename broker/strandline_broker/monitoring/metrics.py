@@ -88,7 +88,7 @@ _BROKER: Final[tuple[_Row[Broker], ...]] = (
     _Row(
         "strandline_broker",
         _INFO,
-        "Which broker this is.",
+        "The id and cluster id of this broker.",
         lambda broker: {"broker_id": str(broker.config.broker_id), "cluster_id": broker.cluster_id},
     ),
     _Row(
@@ -97,7 +97,7 @@ _BROKER: Final[tuple[_Row[Broker], ...]] = (
     _Row(
         "strandline_hanging_transaction_seconds",
         _GAUGE,
-        "How long a transaction has been open that should have ended; it holds back its partition.",
+        "Age of a hanging transaction, which blocks its partition's last stable offset.",
         lambda broker: {
             (one.topic, str(one.partition), str(one.producer_id)): one.open_s
             for one in broker.transaction_watch.hanging
@@ -107,25 +107,25 @@ _BROKER: Final[tuple[_Row[Broker], ...]] = (
     _Row(
         "strandline_broker_control_plane_away",
         _GAUGE,
-        "1 while the cluster store cannot be reached and the broker goes on with what it knew last.",
+        "1 while the cluster store is unreachable and the broker uses its last known state.",
         lambda broker: broker.view.fresh_since is None,
     ),
     _Row(
         "strandline_broker_storage_writable",
         _GAUGE,
-        "0 while the disk takes no writes and the others do without this broker as far as they can.",
+        "1 if the disk accepts writes, 0 if it does not.",
         lambda broker: broker.storage.health.writable,
     ),
     _Row(
         "strandline_broker_storage_failures",
         _COUNTER,
-        "Times that the disk stopped taking writes.",
+        "Times that the disk stopped accepting writes.",
         lambda broker: broker.storage.health.failures,
     ),
     _Row(
         "strandline_background_failures",
         _COUNTER,
-        "Times that background work failed in an unexpected way and began again; the log says why.",
+        "Times that a background task failed unexpectedly and was restarted. The log has the cause.",
         lambda broker: broker.tasks.failures,
         "work",
     ),
@@ -139,17 +139,22 @@ _DISK: Final[tuple[_Row[DiskSpace], ...]] = (
         "Size of the broker's volume.",
         lambda disk: disk.pressure.total_bytes,
     ),
-    _Row("strandline_disk_free_bytes", _GAUGE, "What is free of it.", lambda disk: disk.pressure.free_bytes),
+    _Row(
+        "strandline_disk_free_bytes",
+        _GAUGE,
+        "Free space on the broker's volume.",
+        lambda disk: disk.pressure.free_bytes,
+    ),
     _Row(
         "strandline_disk_pressure",
         _GAUGE,
-        "0 while producers may write as they like, 1 while they are slowed down, 2 while they are refused.",
+        "0 if producers are unrestricted, 1 if they are throttled, 2 if they are rejected.",
         lambda disk: _PRESSURE[disk.pressure.level],
     ),
     _Row(
         "strandline_disk_produce_limit_bytes_per_second",
         _GAUGE,
-        "What producers may write while they are slowed down.",
+        "Rate limit for producers while they are throttled.",
         lambda disk: disk.pressure.rate,
     ),
     _Row(
@@ -161,13 +166,13 @@ _DISK: Final[tuple[_Row[DiskSpace], ...]] = (
     _Row(
         "strandline_disk_refused_batches",
         _COUNTER,
-        "Batches that were refused because the disk is too full.",
+        "Batches rejected because the disk is too full.",
         lambda disk: disk.pressure.refused,
     ),
     _Row(
         "strandline_disk_released_bytes",
         _COUNTER,
-        "Bytes deleted here soon after they were in the bucket.",
+        "Bytes deleted locally soon after their upload to the bucket.",
         lambda disk: disk.retention.freed_bytes,
     ),
 )
@@ -183,7 +188,7 @@ _SERVICE: Final[tuple[_Row[Broker], ...]] = (
     _Row(
         "strandline_net_connections_closed",
         _COUNTER,
-        "Connections that ended or were refused.",
+        "Connections that were closed or rejected.",
         lambda broker: {reason.value: count for reason, count in broker.server.metrics.closed.items()},
         "reason",
     ),
@@ -220,14 +225,14 @@ _SERVICE: Final[tuple[_Row[Broker], ...]] = (
     _Row(
         "strandline_request_duration_seconds",
         _HISTOGRAM,
-        "Time from a client's complete request to its complete answer. A Fetch does not count while it waits for records.",
+        "Time from a complete request to its complete response, excluding a Fetch's wait for records.",
         lambda broker: _durations(broker.server.metrics),
         "api",
     ),
     _Row(
         "strandline_net_request_bursts",
         _COUNTER,
-        "Runs of requests handled together.",
+        "Bursts of requests that were handled together.",
         lambda broker: broker.server.metrics.bursts,
     ),
     _Row(
@@ -239,7 +244,7 @@ _SERVICE: Final[tuple[_Row[Broker], ...]] = (
     _Row(
         "strandline_net_certificate_reloads",
         _COUNTER,
-        "Times that a changed certificate was taken into use.",
+        "Successful reloads of a changed certificate.",
         lambda broker: broker.server.metrics.certificate_reloads,
     ),
     _Row(
@@ -251,7 +256,7 @@ _SERVICE: Final[tuple[_Row[Broker], ...]] = (
     _Row(
         "strandline_net_pauses",
         _COUNTER,
-        "Times that a connection was not read because a limit was reached.",
+        "Times that reading from a connection was paused because a limit was reached.",
         lambda broker: {
             "request_memory": broker.server.metrics.memory_waits,
             "unsent_answers": broker.server.metrics.backlog_pauses,
@@ -263,33 +268,33 @@ _SERVICE: Final[tuple[_Row[Broker], ...]] = (
     _Row(
         "strandline_net_request_memory_bytes",
         _GAUGE,
-        "Memory held by requests that have not arrived in full or wait.",
+        "Memory held by incomplete or waiting requests.",
         lambda broker: broker.server.metrics.request_memory_in_use_bytes,
     ),
     _Row(
         "strandline_net_unsent_bytes",
         _GAUGE,
-        "Memory held by answers that clients do not take.",
+        "Memory held by responses that clients have not read yet.",
         lambda broker: broker.server.metrics.unsent_bytes,
     ),
     _Row(
         "strandline_limits_reached",
         _COUNTER,
-        "Requests, or parts of them, refused because of a limit; docs/operations.md lists them.",
+        "Requests, or parts of requests, rejected because of a limit.",
         lambda _: limits.reached,
         "limit",
     ),
     _Row(
         "strandline_authorization_refusals",
         _COUNTER,
-        "Times that a client lacked the right to do something, by operation and type of resource.",
+        "Operations denied by authorization, by operation and resource type.",
         lambda broker: broker.access.denials,
         ("operation", "resource_type"),
     ),
     _Row(
         "strandline_quota_delays",
         _COUNTER,
-        "Times that a quota slowed a client down, by the quota.",
+        "Times that a client was throttled, by quota.",
         lambda broker: {
             (limit.value, *entity.labels()): count for (limit, entity), count in broker.quotas.delays.items()
         },
@@ -304,7 +309,7 @@ _SERVICE: Final[tuple[_Row[Broker], ...]] = (
     _Row(
         "strandline_fetch_sessions",
         _GAUGE,
-        "Fetch sessions kept.",
+        "Cached fetch sessions.",
         lambda broker: len(broker.handlers.sessions),
     ),
     _Row(
@@ -316,7 +321,7 @@ _SERVICE: Final[tuple[_Row[Broker], ...]] = (
     _Row(
         "strandline_transactions_open",
         _GAUGE,
-        "Transactions among them that are neither committed nor aborted yet.",
+        "Open transactions that this broker coordinates.",
         lambda broker: sum(shard.open_count for shard in broker.transactions.shards()),
     ),
     _Row(
@@ -341,13 +346,13 @@ _SERVICE: Final[tuple[_Row[Broker], ...]] = (
     _Row(
         "strandline_transaction_markers_waiting",
         _GAUGE,
-        "Partitions that have to learn how a transaction ended, and whose leaders cannot be asked now.",
+        "Partitions that are waiting for a transaction marker because their leader is unavailable.",
         lambda broker: broker.transactions.markers.waiting,
     ),
     _Row(
         "strandline_transaction_marker_retries",
         _COUNTER,
-        "Times that a partition had to be told again.",
+        "Retried writes of transaction markers.",
         lambda broker: broker.transactions.markers.retries,
     ),
     _Row(
@@ -359,19 +364,19 @@ _SERVICE: Final[tuple[_Row[Broker], ...]] = (
     _Row(
         "strandline_replication_followed_partitions",
         _GAUGE,
-        "Partitions copied from other brokers.",
+        "Partitions for which this broker is a follower.",
         lambda broker: broker.replication.fetchers.followed_count,
     ),
     _Row(
         "strandline_replication_leaders_followed",
         _GAUGE,
-        "Brokers that they are copied from.",
+        "Leaders from which this broker replicates.",
         lambda broker: broker.replication.fetchers.leader_count,
     ),
     _Row(
         "strandline_replication_connections",
         _COUNTER,
-        "Connections made to leaders.",
+        "Connections opened to leaders.",
         lambda broker: broker.replication.fetchers.counters.connections,
     ),
     _Row(
@@ -383,7 +388,7 @@ _SERVICE: Final[tuple[_Row[Broker], ...]] = (
     _Row(
         "strandline_replication_fetch_errors",
         _COUNTER,
-        "Times that a partition could not be copied, because of its leader's answer or of this disk.",
+        "Failures to replicate a partition, caused by the leader's response or the local disk.",
         lambda broker: broker.replication.fetchers.counters.refusals,
     ),
     _Row(
@@ -395,19 +400,19 @@ _SERVICE: Final[tuple[_Row[Broker], ...]] = (
     _Row(
         "strandline_replication_isr_shrinks",
         _COUNTER,
-        "Replicas that leaders here took out of ISRs.",
+        "Replicas that this broker, as leader, removed from an ISR.",
         lambda broker: broker.replication.keeper.shrinks,
     ),
     _Row(
         "strandline_replication_isr_expansions",
         _COUNTER,
-        "Replicas that leaders here took into ISRs.",
+        "Replicas that this broker, as leader, added to an ISR.",
         lambda broker: broker.replication.keeper.expansions,
     ),
     _Row(
         "strandline_replication_copy_limit_bytes_per_second",
         _GAUGE,
-        "Limit for replicas that are not in sync, in each direction, where no throttle is set; it follows produce latency.",
+        "Automatic rate limit per direction for out-of-sync replicas without a throttle. It adapts to produce latency.",
         lambda broker: broker.replication.copying.pace.rate,
     ),
     _Row(
@@ -422,7 +427,7 @@ _SERVICE: Final[tuple[_Row[Broker], ...]] = (
     _Row(
         "strandline_replication_copy_waits",
         _COUNTER,
-        "Times that the automatic limit held such a replica back.",
+        "Times that the automatic rate limit delayed an out-of-sync replica.",
         lambda broker: {
             direction: one.held_back for direction, one in broker.replication.copying.directions.items()
         },
@@ -442,7 +447,7 @@ _SERVICE: Final[tuple[_Row[Broker], ...]] = (
     _Row(
         "strandline_replication_throttle_bytes",
         _COUNTER,
-        "Bytes of throttled replicas.",
+        "Bytes transferred for throttled replicas.",
         lambda broker: {
             direction: one.passed_bytes for direction, one in broker.replication.throttles._asdict().items()
         },
@@ -475,7 +480,7 @@ _CLEANER: Final[tuple[_Row[CleanerMetrics], ...]] = (
     _Row(
         "strandline_log_cleaner_last_duration_seconds",
         _GAUGE,
-        "Time of the last cleaning.",
+        "Duration of the last cleaning.",
         lambda cleaner: cleaner.last_duration_s,
     ),
     _Row(
@@ -490,7 +495,7 @@ _CLEANER: Final[tuple[_Row[CleanerMetrics], ...]] = (
     _Row(
         "strandline_log_cleaner_aborts",
         _COUNTER,
-        "Cleanings ended by a change of the log.",
+        "Cleanings aborted because the log changed.",
         lambda cleaner: cleaner.aborted,
     ),
     _Row(
@@ -502,13 +507,13 @@ _CLEANER: Final[tuple[_Row[CleanerMetrics], ...]] = (
     _Row(
         "strandline_log_cleaner_read_bytes",
         _COUNTER,
-        "Bytes read to clean.",
+        "Bytes read by the log cleaner.",
         lambda cleaner: cleaner.bytes_read,
     ),
     _Row(
         "strandline_log_cleaner_written_bytes",
         _COUNTER,
-        "Bytes of cleaned segments.",
+        "Bytes written by the log cleaner.",
         lambda cleaner: cleaner.bytes_written,
     ),
     _Row(
@@ -555,56 +560,56 @@ _TOPIC: Final[tuple[_Row[TopicTotals], ...]] = (
     _Row(
         "strandline_topic_under_replicated_partitions",
         _GAUGE,
-        "Led partitions with replicas that are not in sync.",
+        "Leader partitions with out-of-sync replicas.",
         lambda topic: topic.under_replicated,
         "topic",
     ),
     _Row(
         "strandline_topic_under_min_isr_partitions",
         _GAUGE,
-        "Led partitions that refuse acks=all because too few replicas are in sync.",
+        "Leader partitions that reject acks=all because too few replicas are in sync.",
         lambda topic: topic.under_min_isr,
         "topic",
     ),
     _Row(
         "strandline_topic_at_min_isr_partitions",
         _GAUGE,
-        "Led partitions that would refuse acks=all if one more replica were lost.",
+        "Leader partitions with exactly min.insync.replicas in-sync replicas.",
         lambda topic: topic.at_min_isr,
         "topic",
     ),
     _Row(
         "strandline_topic_recovering_partitions",
         _GAUGE,
-        "Led partitions that lost records, or were restored, and are brought in line with the bucket.",
+        "Leader partitions that are being reconciled with the bucket after data loss or a restore.",
         lambda topic: topic.recovering,
         "topic",
     ),
     _Row(
         "strandline_topic_offline_partitions",
         _GAUGE,
-        "Partitions here that nobody leads.",
+        "Partitions on this broker that have no leader.",
         lambda topic: topic.offline,
         "topic",
     ),
     _Row(
         "strandline_topic_max_lag_records",
         _GAUGE,
-        "Most that a replica here lacks of what its leader has committed.",
+        "Largest lag of a replica on this broker behind its leader's high watermark.",
         lambda topic: topic.max_lag,
         "topic",
     ),
     _Row(
         "strandline_topic_max_follower_lag_records",
         _GAUGE,
-        "Most that a follower lacks of a partition that is led here.",
+        "Largest lag of a follower of a partition that this broker leads.",
         lambda topic: topic.max_follower_lag,
         "topic",
     ),
     _Row(
         "strandline_topic_failed_partitions",
         _GAUGE,
-        "Replicas whose log cannot be used, or opened.",
+        "Replicas whose log has failed or cannot be opened.",
         lambda topic: topic.failed,
         "topic",
     ),
@@ -669,7 +674,7 @@ _BUCKET: Final[tuple[_Row[Tiering], ...]] = (
     _Row(
         "strandline_tier_failures",
         _COUNTER,
-        "Steps of archiving that failed and are tried again.",
+        "Archiver operations that failed and are retried.",
         lambda tiering: tiering.failures + sum(archiver.failures for archiver in tiering),
     ),
     _Row(
@@ -687,55 +692,55 @@ _BUCKET: Final[tuple[_Row[Tiering], ...]] = (
     _Row(
         "strandline_tier_read_failures",
         _COUNTER,
-        "Reads that failed for good.",
+        "Reads from the bucket that failed after all retries.",
         lambda tiering: tiering.reader.segments.counters.failures,
     ),
     _Row(
         "strandline_tier_damaged",
         _COUNTER,
-        "Answers that did not fit their checksum.",
+        "Responses from the bucket that failed their checksum.",
         lambda tiering: tiering.reader.segments.counters.damaged,
     ),
     _Row(
         "strandline_tier_read_ahead",
         _COUNTER,
-        "Chunks read before anybody asked for them.",
+        "Chunks prefetched from the bucket.",
         lambda tiering: tiering.reader.segments.counters.read_ahead,
     ),
     _Row(
         "strandline_tier_read_ahead_unused",
         _COUNTER,
-        "Those that nobody asked for.",
+        "Prefetched chunks that were evicted without being read.",
         lambda tiering: tiering.reader.segments.counters.unused,
     ),
     _Row(
         "strandline_tier_cache_hits",
         _COUNTER,
-        "Chunks that were in memory when asked for.",
+        "Requested chunks that were already in memory or being fetched.",
         lambda tiering: tiering.reader.segments.counters.hits,
     ),
     _Row(
         "strandline_tier_cache_disk_hits",
         _COUNTER,
-        "Chunks that were on the disk.",
+        "Chunks served from the disk cache.",
         lambda tiering: tiering.reader.segments.counters.disk_hits,
     ),
     _Row(
         "strandline_tier_cache_bytes",
         _GAUGE,
-        "Memory of what was read and is kept.",
+        "Memory used to cache data from the bucket.",
         lambda tiering: tiering.reader.kept_bytes,
     ),
     _Row(
         "strandline_tier_bucket_usable",
         _GAUGE,
-        "1 if the bucket can do all that is needed.",
+        "1 if the bucket supports all required operations.",
         lambda tiering: tiering.capabilities.usable if tiering.capabilities is not None else None,
     ),
     _Row(
         "strandline_tier_requests",
         _COUNTER,
-        "Requests that reached the bucket.",
+        "Requests sent to the bucket, including retries.",
         lambda tiering: {
             "put": tiering.counts.puts,
             "get": tiering.counts.gets,
@@ -747,14 +752,14 @@ _BUCKET: Final[tuple[_Row[Tiering], ...]] = (
     _Row(
         "strandline_tier_request_bytes",
         _COUNTER,
-        "Bytes sent and received.",
+        "Bytes sent to and received from the bucket.",
         lambda tiering: {"put": tiering.counts.bytes_put, "get": tiering.counts.bytes_got},
         "kind",
     ),
     _Row(
         "strandline_tier_request_failures",
         _COUNTER,
-        "Requests that failed.",
+        "Failed requests to the bucket.",
         lambda tiering: tiering.counts.failures,
     ),
 )
@@ -763,7 +768,7 @@ _COST: Final[tuple[_Row[MonthlyCost], ...]] = (
     _Row(
         "strandline_tier_monthly_cost",
         _GAUGE,
-        "Estimate of 30 days, for what is led here, in the currency of tiering_prices.",
+        "Estimated 30-day cost of the partitions that this broker leads, in the currency of tiering_prices.",
         lambda cost: {"storage": cost.storage, "requests": cost.requests, "traffic": cost.traffic},
         "part",
     ),
@@ -780,7 +785,7 @@ _TOPIC_TIER: Final[tuple[_Row[TopicTier], ...]] = (
     _Row(
         "strandline_tier_object_bytes",
         _GAUGE,
-        "Bytes of the objects that hold them.",
+        "Size of the topic's objects in the bucket, including indexes.",
         lambda tier: tier.object_bytes,
         "topic",
     ),
@@ -794,28 +799,28 @@ _TOPIC_TIER: Final[tuple[_Row[TopicTier], ...]] = (
     _Row(
         "strandline_tier_unprotected_age_seconds",
         _GAUGE,
-        "Age of the oldest segment that is not in the bucket.",
+        "Age of the oldest record that is not in the bucket yet.",
         lambda tier: tier.unprotected_age_s,
         "topic",
     ),
     _Row(
         "strandline_tier_not_loaded_partitions",
         _GAUGE,
-        "Led partitions whose part in the bucket is not known yet.",
+        "Leader partitions whose manifest has not been loaded yet.",
         lambda tier: tier.not_loaded,
         "topic",
     ),
     _Row(
         "strandline_tier_stuck_partitions",
         _GAUGE,
-        "Led partitions that are not tiered until somebody looks after them.",
+        "Leader partitions whose tiering has stopped until an administrator intervenes.",
         lambda tier: tier.stuck,
         "topic",
     ),
     _Row(
         "strandline_tier_lost_partitions",
         _GAUGE,
-        "Led partitions of which objects are gone from the bucket.",
+        "Leader partitions with objects missing from the bucket.",
         lambda tier: tier.lost,
         "topic",
     ),
@@ -832,7 +837,7 @@ _GROUPS: Final[tuple[_Row[Lags], ...]] = (
     _Row(
         "strandline_group_lags_left_out",
         _GAUGE,
-        "Groups' topics that strandline_group_lag_records leaves out: it shows the 10,000 that are most behind.",
+        "Pairs of group and topic omitted from strandline_group_lag_records, which has the 10,000 largest lags.",
         lambda lags: lags.left_out,
     ),
 )
@@ -848,19 +853,19 @@ _KEEPER: Final[tuple[_Row[BucketKeeper], ...]] = (
     _Row(
         "strandline_tier_offsets_snapshot_bytes",
         _COUNTER,
-        "Bytes of them.",
+        "Bytes written in snapshots of group offsets.",
         lambda keeper: keeper.snapshots.written_bytes,
     ),
     _Row(
         "strandline_tier_offsets_snapshot_failures",
         _COUNTER,
-        "Snapshots of group offsets, or collections of older ones, that failed and are tried again.",
+        "Failed writes and collections of group offset snapshots.",
         lambda keeper: keeper.snapshots.failures,
     ),
     _Row(
         "strandline_tier_offsets_unprotected_age_seconds",
         _GAUGE,
-        "For how long committed offsets of a partition led here have waited for a snapshot, at most.",
+        "Longest time that committed offsets on this coordinator have been waiting for a snapshot.",
         lambda keeper: keeper.snapshots.stale_s,
     ),
     _Row(
@@ -872,19 +877,19 @@ _KEEPER: Final[tuple[_Row[BucketKeeper], ...]] = (
     _Row(
         "strandline_tier_topic_manifest_failures",
         _COUNTER,
-        "Topic manifests, or collections of older ones, that failed.",
+        "Failed writes and collections of topic manifests.",
         lambda keeper: keeper.topics.failures,
     ),
     _Row(
         "strandline_tier_topic_manifests_pending",
         _GAUGE,
-        "Topics that the bucket does not know as they are now, of those that this broker tells of.",
+        "Topics whose manifest this broker has yet to update in the bucket.",
         lambda keeper: keeper.topics.pending,
     ),
     _Row(
         "strandline_tier_sweeps",
         _COUNTER,
-        "Looks for what is left of deleted topics.",
+        "Completed sweeps of the bucket for objects of purged topics.",
         lambda keeper: keeper.sweeper.sweeps,
     ),
     _Row(
@@ -896,7 +901,7 @@ _KEEPER: Final[tuple[_Row[BucketKeeper], ...]] = (
     _Row(
         "strandline_tier_sweep_failures",
         _COUNTER,
-        "Such looks that failed and are tried again.",
+        "Sweeps that failed and are retried.",
         lambda keeper: keeper.sweeper.failures,
     ),
 )

@@ -77,17 +77,17 @@ POSITIVE: Final = ("TieringReachable", "TieringProtected")
 _SUMMARIES = ("Ready", "Reconciling", "Stalled")
 
 NEXT_STEPS: Final[Mapping[str, str]] = {
-    "Applying": "Wait: the operator is at work.",
+    "Applying": "Wait: the operator is applying the change.",
     "ClusterNotFound": "Create the Cluster that the Topic names, or correct clusterRef.",
     "NamespaceNotAllowed": "Add the User's namespace to allowedNamespaces of its Cluster.",
-    "Creating": "Wait: it is being made.",
+    "Creating": "Wait: it is being created.",
     "Deleting": "Wait: it is being deleted.",
     "DiskPressure": "Delete a topic, lower a retention, or add space.",
-    "InternalError": "Look at the operator's log.",
+    "InternalError": "Check the operator's log.",
     "InvalidConfig": "Correct the setting that the message names.",
-    "AccessRulesIgnored": "Set spec.image to a newer version: until then everybody may do everything on these brokers.",
+    "AccessRulesIgnored": "Set spec.image to a newer version: until then these brokers do not enforce ACLs.",
     "MachinesShared": "Add machines, or accept that one failure may take two copies.",
-    "NoListener": "Add a listener with a login to the Cluster, or remove the password from the User.",
+    "NoListener": "Add a listener with authentication to the Cluster, or remove the password from the User.",
     "NotEnoughBrokers": "Add brokers, or lower the topic's number of replicas.",
     "NotSupported": "Change the field that the message names.",
     "NotUndeleted": "Choose one of the topics that the message lists.",
@@ -95,24 +95,24 @@ NEXT_STEPS: Final[Mapping[str, str]] = {
     "PartitionsOffline": "Start the broker that has an in-sync replica.",
     "PartitionsUnderMinIsr": "Start the missing broker, or lower min.insync.replicas.",
     "PartitionsUnderReplicated": "If it lasts, look for a broker that is dead, slow or throttled.",
-    "Paused": "Take the pause out of the Cluster's spec when you are done.",
+    "Paused": "Remove the pause from the Cluster's spec when you are done.",
     "PodFieldsIgnored": "Remove the fields that the message names from spec.pod.",
     "PodTemplateRejected": "Correct the fields of spec.pod that the message names.",
-    "PodsNotRunning": "Look at the pods that the message names: kubectl describe pod.",
+    "PodsNotRunning": "Inspect the pods that the message names: kubectl describe pod.",
     "ProducersRefused": "Delete a topic, lower a retention, or add space.",
-    "Reassigning": "Nothing has to be done.",
-    "Rebalancing": "Nothing has to be done.",
+    "Reassigning": "No action is needed.",
+    "Rebalancing": "No action is needed.",
     "RecordsLost": "Find out who deleted objects from the bucket; DeleteRecords gives the records up.",
-    "RequestRefused": "Do what the message says about the API server's refusal.",
+    "RequestRefused": "Fix the API server error in the message.",
     "ResourceConflict": "Rename or delete the object that shows this condition; the other one may be in use.",
     "ReplicasOverridden": "Reassign the partitions again, or change spec.replicas.",
     "RollingUpdate": "Wait: brokers restart one after the other.",
     "ScaleDownRefused": "Lower the number of replicas of the topics that the message names, or keep the brokers.",
     "SecretNotFound": "Create the Secret that the message names.",
-    "TieringProtected": "See whether the bucket answers, and whether uploads are limited too much.",
+    "TieringProtected": "Check that the bucket is reachable and the upload rate limit is high enough.",
     "TieringReachable": "Check the bucket, its address, the credentials and the network.",
     "TieringStuck": "Compare the bucket with the log of the partition that the message names.",
-    "TooManyPartitions": "Ask for fewer partitions, or delete topics.",
+    "TooManyPartitions": "Request fewer partitions, or delete topics.",
     "TopologyKeyRefused": "Allow the node label in the operator's values, or choose another.",
     "TransactionHangs": "Abort the transaction with the command in the message, if its application has ended.",
     "TransactionsStuck": "Bring back the brokers of the partition that the message names.",
@@ -287,10 +287,10 @@ class Overview:
                 async for piece in response.content.iter_chunked(_PIECE_BYTES):
                     body += piece
                     if len(body) > MAX_SHARE_BYTES:
-                        raise ValueError("the answer is too long")
+                        raise ValueError("the response is too large")
             share = await asyncio.to_thread(Share.from_json, body)
         except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:
-            logger.debug("broker %d does not tell its share: %r", lease.broker_id, error)
+            logger.debug("broker %d did not return its share: %r", lease.broker_id, error)
             self._silent.add(lease.broker_id)
             return None
         self._silent.discard(lease.broker_id)

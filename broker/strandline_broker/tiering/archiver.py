@@ -269,7 +269,7 @@ class Archiver:
                 partition.end_transactions(end, aborted, self._clock.now_ms())
                 break
             except (RemoteError, KafkaError) as error:
-                self.problem = f"it is not known yet how transactions ended: {error}"
+                self.problem = f"cannot determine the outcome of open transactions yet: {error}"
                 logger.warning("%r: %s", partition, self.problem)
             await asyncio.sleep(backoff.next_s())
         self.problem = ""
@@ -366,7 +366,9 @@ class Archiver:
         if not task.cancelled() and task.exception() is not None:
             self.has_died = True
             self.failures += 1
-            logger.error("%r: tiering failed, it begins again", self.partition, exc_info=task.exception())
+            logger.error(
+                "%r: tiering failed and will be restarted", self.partition, exc_info=task.exception()
+            )
 
     def _release(self, release: Release) -> None:
         """Allow this broker and its followers to delete local data that the confirmed manifest covers."""
@@ -377,7 +379,7 @@ class Archiver:
         try:
             self.partition.raise_log_start(release.log_start)
         except KafkaError as error:
-            logger.error("%r: its log start stays: %s", self.partition, error)
+            logger.error("%r: cannot raise the log start offset: %s", self.partition, error)
         self._tier.authorise(release.tiered_through, segment_key)
 
     async def _run_bucket_effect(self, effect: Any) -> None:
@@ -441,7 +443,9 @@ class Archiver:
                 self.poll_log()
             self._tier.start = await self._start_here()
         except (OSError, CorruptBatch, KafkaError) as error:
-            logger.warning("%r: new replicas ask the bucket where to begin: %s", self.partition, error)
+            logger.warning(
+                "%r: new replicas must load their initial state from the bucket: %s", self.partition, error
+            )
             self._tier.start = None
         finally:
             self._is_preparing = False
@@ -507,7 +511,9 @@ class Archiver:
                 try:
                     parts += await self._reader.page(part.key(self.keys), part)
                 except (ObjectStoreError, FormatError) as error:
-                    logger.info("%r: not looked for losses in %s: %s", self.partition, part.name, error)
+                    logger.info(
+                        "%r: cannot check for lost objects in %s: %s", self.partition, part.name, error
+                    )
             else:
                 parts.append(part)
         published = self.state.published
@@ -608,7 +614,7 @@ class SegmentUploader:
         segment = log.segments[number]
         if segment is log.active or segment.base_offset != wanted.base_offset:
             raise KafkaError(
-                ErrorCode.KAFKA_STORAGE_ERROR, f"{log.directory}: {wanted} is no sealed segment any more"
+                ErrorCode.KAFKA_STORAGE_ERROR, f"{log.directory}: {wanted} is no longer a sealed segment"
             )
         leader_epoch = partition.leader_epoch
         # Capture everything from the log before the first await, because the log may change or close afterwards.

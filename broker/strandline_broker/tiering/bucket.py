@@ -367,7 +367,7 @@ class Tiering:
                     logger.error("%r: %s", archiver.partition, error)
                 except Exception:
                     archiver.has_died = True
-                    logger.exception("%r: tiering failed, it begins again", archiver.partition)
+                    logger.exception("%r: tiering failed and will be restarted", archiver.partition)
 
     def _restart(self, key: TopicIdPartition, archiver: Archiver) -> None:
         """Replace a failed archiver. As after a broker restart, writing resumes only in a new epoch."""

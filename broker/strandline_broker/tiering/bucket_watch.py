@@ -168,7 +168,7 @@ class BucketWatch:
             self.findings.record_failure(_UNAVAILABLE, str(error))
         except TimeoutError:
             # The store is still retrying, so report its most recent error.
-            why = tiering.counts.last_failure or f"no answer within {PING_TIMEOUT_S:.0f} s"
+            why = tiering.counts.last_failure or f"no response within {PING_TIMEOUT_S:.0f} s"
             self.findings.record_failure(_UNAVAILABLE, why)
         self.findings.record_responses(tiering.counts.responses, clock.monotonic(), clock.now_ms())
 
@@ -186,20 +186,22 @@ class BucketWatch:
 
     def _log(self, former: StorageReport, report: StorageReport) -> None:
         if report.away_since and not former.away_since:
-            logger.error("no answer from the bucket since %s: %s", report.away_since, report.message)
+            logger.error("no response from the bucket since %s: %s", report.away_since, report.message)
         elif former.away_since and not report.away_since:
-            logger.warning("the bucket answers again")
+            logger.warning("the bucket is reachable again")
         if report.unprotected_since and not former.unprotected_since:
-            logger.error("records of %s should be in the bucket by now", report.unprotected_since)
+            logger.error(
+                "uploads are late: records written at %s are not in the bucket yet", report.unprotected_since
+            )
         elif former.unprotected_since and not report.unprotected_since:
-            logger.warning("records come into the bucket in time again")
+            logger.warning("uploads are up to date again")
 
     async def _announce(self, report: StorageReport) -> None:
         try:
             async with asyncio.timeout(_ANNOUNCE_TIMEOUT_S):
                 await self._lease_keeper.update(storage=report)
         except TimeoutError:
-            logger.warning("the Lease does not say yet how the bucket is; its next renewal will")
+            logger.warning("publishing the bucket's status timed out; the next Lease renewal includes it")
         except LeaseLost:
             pass  # this process is about to exit
 

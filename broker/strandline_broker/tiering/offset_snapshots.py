@@ -112,14 +112,14 @@ class OffsetSnapshots:
             except ObjectStoreError as error:
                 delay_s = self._defer(progress)
                 logger.warning(
-                    "%r: no snapshot of its offsets, tried again in %.0f s: %s",
+                    "%r: cannot write the offsets snapshot, retrying in %.0f s: %s",
                     slot.partition,
                     delay_s,
                     error,
                 )
             except Exception:
                 self._defer(progress)
-                logger.exception("%r: no snapshot of its offsets", slot.partition)
+                logger.exception("%r: cannot write the offsets snapshot", slot.partition)
 
     def _defer(self, progress: _Progress) -> float:
         self.failures += 1
@@ -201,7 +201,7 @@ class OffsetSnapshots:
             progress.collect = False
         except ObjectStoreError as error:
             self.failures += 1
-            logger.info("%r: older snapshots of its offsets stay for now: %s", slot.partition, error)
+            logger.info("%r: cannot delete older offsets snapshots: %s", slot.partition, error)
 
     async def _encode(
         self, slot: Slot[GroupShard], progress: _Progress, name: OffsetsName
@@ -233,7 +233,7 @@ class OffsetSnapshots:
         if left_out and not progress.warned:
             progress.warned = True
             logger.warning(
-                "%r: %d committed offsets are no positions, and not saved", slot.partition, left_out
+                "%r: %d committed offsets are invalid and were not saved", slot.partition, left_out
             )
         encoder = OffsetsEncoder(slot.partition.index, name, end_offset, written_at_ms=self._clock.now_ms())
         async for group in _in_order(groups, time_slice):

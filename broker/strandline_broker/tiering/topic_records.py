@@ -154,7 +154,7 @@ class TopicRecorder:
             await write_topic_manifest(self._store, keys, manifest)
         except ObjectStoreError as error:
             self.failures += 1
-            logger.warning("topic %s is not in the bucket as it is now: %s", wanted.topic, error)
+            logger.warning("cannot write the manifest of topic %s: %s", wanted.topic, error)
             return
         self.written += 1
         self._stored[wanted.topic_id] = manifest
@@ -163,7 +163,7 @@ class TopicRecorder:
         except ObjectStoreError as error:
             # The next manifest collects them.
             self.failures += 1
-            logger.info("older manifests of topic %s stay for now: %s", wanted.topic, error)
+            logger.info("cannot delete older manifests of topic %s: %s", wanted.topic, error)
 
 
 def topics_to_record(
@@ -276,7 +276,7 @@ class TopicSweeper:
         except ObjectStoreError as error:
             self.failures += 1
             delay_s = self._backoff.next_s()
-            logger.warning("deleted topics are not swept yet, tried again in %.0f s: %s", delay_s, error)
+            logger.warning("cannot sweep purged topics, retrying in %.0f s: %s", delay_s, error)
         else:
             self.sweeps += 1
             self.deleted += count

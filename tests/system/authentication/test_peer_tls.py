@@ -254,7 +254,7 @@ def test_what_is_no_certificate_shuts_nobody_else_out(
             assert await two.ask(one)
 
     run(scenario())
-    assert caplog.text.count("a Lease names something that is no certificate") == 4
+    assert caplog.text.count("a Lease contains an invalid certificate") == 4
     assert len(caplog.text) < 4_000
 
 

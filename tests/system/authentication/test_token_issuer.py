@@ -93,4 +93,4 @@ def test_answers_that_are_no_keys(tmp_path: Path, answer: str, caplog: pytest.Lo
             assert issuer.verifier is None
 
     idle_clock.run(scenario())
-    assert "nobody can log in by OAUTHBEARER" in caplog.text
+    assert "OAUTHBEARER authentication is unavailable" in caplog.text

@@ -285,7 +285,7 @@ def test_metrics_are_there_when_the_lags_of_groups_are_not(caplog: pytest.LogCap
         assert "strandline_group_lag" not in text
 
     run(main())
-    assert "the lags of groups cannot be told" in caplog.text
+    assert "cannot compute consumer lag" in caplog.text
 
 
 def test_two_brokers_in_one_process_do_not_share_metrics() -> None:

@@ -73,7 +73,7 @@ def test_a_file_that_cannot_be_used_changes_nothing_and_is_told_once(
             assert not file.check()
         assert [record.levelname for record in caplog.records] == ["ERROR"]
         assert why in caplog.text
-        assert "stays as it was" in caplog.text
+        assert "keeping the current" in caplog.text
         assert "geheim" not in caplog.text
         assert file.current == TOKEN
     written.write(OTHER_TOKEN)

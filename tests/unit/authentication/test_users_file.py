@@ -79,7 +79,7 @@ def test_that_nobody_may_log_in_has_to_be_said(written: Written, caplog: pytest.
     assert len(users.current) == 0
     written.write("")
     assert len(opened(written).current) == 0
-    assert "holds no users: nobody can log in" in caplog.text
+    assert "holds no users: add some" in caplog.text
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
@@ -156,7 +156,7 @@ def test_without_the_store_a_start_takes_the_users_that_the_pod_has(
         assert "bob" not in users.current
         following = asyncio.create_task(users.follow_cluster())
         async with asyncio.timeout(10):
-            while "they cannot be read: away" not in caplog.text:
+            while "keeping the current ones: away" not in caplog.text:
                 await asyncio.sleep(0.01)
             away.back = store
             while "bob" not in users.current:

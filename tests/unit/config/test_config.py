@@ -80,7 +80,7 @@ def test_who_needs_rights_is_said_as_in_kafka(tmp_path: Path) -> None:
     assert load_with(on, "allow.everyone.if.no.acl.found=true").authorization == Authorization(
         allow_if_no_rule=True
     )
-    with pytest.raises(ConfigError, match="is no principal; write User:alice"):
+    with pytest.raises(ConfigError, match="is not a principal; write User:alice"):
         load_with(on, "super.users=alice")
     with pytest.raises(ConfigError, match="the only one there is"):
         load_with("authorizer.class.name=com.example.Authorizer")
@@ -185,7 +185,7 @@ def test_the_defaults_make_limits_for_the_network() -> None:
 def test_kafka_configs_show_kafkas_names_and_defaults() -> None:
     shown = load_with("num_partitions=2").kafka_configs()
     assert shown["node.id"][0] == "3"
-    partitions = "Partitions of a topic created without a number."
+    partitions = "Default number of partitions of a new topic."
     assert shown["num.partitions"] == ("2", "INT", partitions, "1")
     assert shown["auto.create.topics.enable"][:2] == ("true", "BOOLEAN")
     assert shown["auto.create.topics.enable"][3] == "true"

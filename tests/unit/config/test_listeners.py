@@ -76,8 +76,8 @@ def test_the_listener_between_brokers_needs_a_token_and_no_protocol() -> None:
         ({"listener_security_protocol_map": "A:KERBEROS"}, "not supported"),
         ({"listener_security_protocol_map": "A"}, "is not NAME:PROTOCOL"),
         ({"listeners": "PLAINTEXT://0.0.0.0:1"}, "cannot connect to 0.0.0.0"),
-        ({"advertised_listeners": "SSL://h:1"}, "SSL is none of the listeners"),
-        ({"inter_broker_listener_name": "X"}, "none of the listeners"),
+        ({"advertised_listeners": "SSL://h:1"}, "SSL is not one of the listeners"),
+        ({"inter_broker_listener_name": "X"}, "not one of the listeners"),
         ({"inter_broker_listener_name": "PLAINTEXT"}, "clients need one as well"),
         (
             {"listeners": "PLAINTEXT://h:1,SSL://h:2", "inter_broker_listener_name": "SSL"},

@@ -273,7 +273,7 @@ def test_a_failure_is_counted_and_tried_again_under_another_name(
         )
         with caplog.at_level(logging.WARNING):
             await world.look(INTERVAL_S)
-        assert "tried again in" in caplog.text
+        assert "retrying in" in caplog.text
         assert world.snapshots.failures == 1
         await world.look()
         assert world.snapshots.failures == 1, "not at once"
@@ -334,7 +334,7 @@ def test_offsets_that_are_no_positions_are_left_out_and_said(
         with caplog.at_level(logging.WARNING):
             await world.look(INTERVAL_S)
         assert (await world.newest()).groups.keys() == {"h"}
-        assert "2 committed offsets are no positions" in caplog.text
+        assert "2 committed offsets are invalid" in caplog.text
 
     scenario(tmp_path, test)
 

@@ -138,7 +138,7 @@ def test_it_serves_nobody_before_it_knows_how_they_ended() -> None:
         world.store.plan = Always("get")
         await asyncio.sleep(100)
         assert partition.recovery is Recovery.LOG
-        assert "how transactions ended" in archiver.problem
+        assert "outcome of open transactions" in archiver.problem
         world.store.plan = None
         await settled(archiver)
         assert partition.recovery is Recovery.NONE

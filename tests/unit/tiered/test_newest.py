@@ -100,7 +100,7 @@ def test_a_snapshot_that_calls_itself_something_else_is_an_error(change: dict[st
     async def test() -> None:
         store = MemoryStore()
         store.objects[KEYS.key(SNAPSHOT.name)] = encode_offsets(replace(SNAPSHOT, **change))
-        with pytest.raises(FormatError, match="calls itself"):
+        with pytest.raises(FormatError, match="identifies it as"):
             await load_newest_offsets(store, KEYS)
 
     run(test())
@@ -180,7 +180,7 @@ def test_a_topic_manifest_of_something_else_is_an_error(wrong: Any) -> None:
     async def test() -> None:
         store = MemoryStore()
         store.objects[TOPIC.key(MANIFEST.name)] = encode_topic_manifest(wrong)
-        with pytest.raises(FormatError, match="calls itself"):
+        with pytest.raises(FormatError, match="identifies it as"):
             await load_newest_topic_manifest(store, TOPIC)
         store.objects[TOPIC.key(MANIFEST.name)] = b"nonsense that is long enough"
         with pytest.raises(FormatError, match=TOPIC.key(MANIFEST.name)):

@@ -180,9 +180,7 @@ def test_damage_of_the_old_object_is_found(can_copy: bool) -> None:
     key = next(key for key in sorted(store.objects) if key.endswith(".seg"))
     whole = store.objects[key]
     store.objects[key] = whole[:300] + b"?" + whole[301:]
-    with pytest.raises(
-        FormatError, match=key.rpartition("/")[2] if can_copy else "do not fit their checksum"
-    ):
+    with pytest.raises(FormatError, match=key.rpartition("/")[2] if can_copy else "fail their checksum"):
         restore(store, deep=True)
     del store.objects[key]
     with pytest.raises(NoSuchObject):

@@ -181,7 +181,7 @@ def test_deleted_and_unwanted_topics_are_skipped() -> None:
     assert result.skipped == ((found[0].label, "it is deleted"),)
     result = plan(found, "b", "a")
     assert [topic.keys.topic for topic in result.topics] == ["a", "b"]
-    assert (found[2].label, "it was not asked for") in result.skipped
+    assert (found[2].label, "it was not selected") in result.skipped
     assert [topic.keys.topic for topic in plan(found, left_out=("b",)).topics] == ["c"]
     assert plan(found, "nothing").problems == ("there is no topic nothing in the bucket",)
 

@@ -82,7 +82,7 @@ def flipped(data: bytes, at: int) -> bytes:
         (lambda data: data + b"x", "it is longer than"),
         (lambda data: b"", "it is shorter than"),
         (lambda data: flipped(data, len(data) - 1), "does not end with the magic"),
-        (lambda data: flipped(data, len(data) - 100), "the footer does not fit its checksum"),
+        (lambda data: flipped(data, len(data) - 100), "the footer fails its checksum"),
     ],
 )
 def test_a_segment_that_is_not_as_its_entry_says_is_damage(
@@ -114,7 +114,7 @@ def test_only_a_deep_check_sees_a_flipped_bit_in_the_log() -> None:
     assert damaged(store) == []
     ((found, said),) = damaged(store, deep=True)
     assert found == key
-    assert "do not fit their checksum" in said
+    assert "fail their checksum" in said
 
 
 def test_batches_are_checked_for_themselves() -> None:
@@ -123,7 +123,7 @@ def test_batches_are_checked_for_themselves() -> None:
     log = log_of(0, 20, 4)
     at = len(log_of(0, 5, 4))
     cases = {
-        flipped(log, at + 80): "does not fit its checksum",
+        flipped(log, at + 80): "fails its checksum",
         log[at:] + log[:at]: "where",
         log[:-1]: "ends within the batch",
         log_of(0, 10, 4) + log_of(10, 20, 3): "is of leader epoch 3, after 4",
