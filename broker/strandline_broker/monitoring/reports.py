@@ -173,17 +173,17 @@ def _tier(partition: Partition, tiering: Tiering | None) -> dict[str, Any]:
         "localLogStartOffset": partition.local_log_start_offset,
         "tieredThrough": partition.tier.tiered_through,
     }
-    figures = tiering.stats(partition) if tiering is not None else None
-    if figures is not None:
+    stats = tiering.stats(partition) if tiering is not None else None
+    if stats is not None:
         shown["tier"] = {
-            "state": figures.phase,
-            "remoteBytes": figures.remote_bytes,
-            "remoteLogStartOffset": figures.remote_log_start,
-            "remoteEndOffset": figures.remote_end,
-            "unprotectedBytes": figures.unprotected_bytes,
-            "unprotectedAgeMs": figures.unprotected_age_ms,
-            **({"problem": figures.problem} if figures.problem else {}),
-            **({"troubles": [one.row() for one in figures.troubles]} if figures.troubles else {}),
+            "state": stats.phase,
+            "remoteBytes": stats.remote_bytes,
+            "remoteLogStartOffset": stats.remote_log_start,
+            "remoteEndOffset": stats.remote_end,
+            "unprotectedBytes": stats.unprotected_bytes,
+            "unprotectedAgeMs": stats.unprotected_age_ms,
+            **({"problem": stats.problem} if stats.problem else {}),
+            **({"troubles": [one.row() for one in stats.troubles]} if stats.troubles else {}),
         }
     return shown
 
@@ -213,19 +213,19 @@ class TopicTier:
     lost: int = 0
     troubles: list[TierProblem] = field(default_factory=list)
 
-    def add(self, figures: TierStats) -> None:
+    def add(self, stats: TierStats) -> None:
         """Count a partition."""
-        self.stuck += figures.phase == ArchiverPhase.STUCK.value
-        self.lost += bool(figures.troubles) and figures.phase != ArchiverPhase.STUCK.value
-        self.troubles += figures.troubles[: MAX_TOPIC_TROUBLES - len(self.troubles)]
-        self.unprotected_age_s = max(self.unprotected_age_s, figures.unprotected_age_ms / 1000)
-        if figures.remote_end < 0:
+        self.stuck += stats.phase == ArchiverPhase.STUCK.value
+        self.lost += bool(stats.troubles) and stats.phase != ArchiverPhase.STUCK.value
+        self.troubles += stats.troubles[: MAX_TOPIC_TROUBLES - len(self.troubles)]
+        self.unprotected_age_s = max(self.unprotected_age_s, stats.unprotected_age_ms / 1000)
+        if stats.remote_end < 0:
             self.not_loaded += 1
             return
         self.partitions += 1
-        self.remote_bytes += figures.remote_bytes
-        self.object_bytes += figures.object_bytes
-        self.unprotected_bytes += figures.unprotected_bytes
+        self.remote_bytes += stats.remote_bytes
+        self.object_bytes += stats.object_bytes
+        self.unprotected_bytes += stats.unprotected_bytes
 
     def row(self) -> dict[str, Any]:
         """Return the topic's fields for `/v1/tiers`."""
@@ -280,8 +280,8 @@ class TierReport:
             if partition.tier is None or self._tiering is None:
                 count, size = self._untiered.get(key, (0, 0))
                 self._untiered[key] = count + 1, size + partition.log.size_bytes
-            elif (figures := self._tiering.stats(partition)) is not None:
-                self._tiered.setdefault(key, TopicTier()).add(figures)
+            elif (stats := self._tiering.stats(partition)) is not None:
+                self._tiered.setdefault(key, TopicTier()).add(stats)
 
     def body(self) -> dict[str, Any]:
         """Return the report, with topics sorted by name."""

@@ -198,7 +198,7 @@ class Listener:
 
 
 class Connection:
-    """Serves one client. The API layer owns `context`, `rights` and `quotas`, and may also set `principal`."""
+    """Serves one client. The API layer owns `context`, `permissions` and `quotas`, and may also set `principal`."""
 
     __slots__ = (
         "__weakref__",
