@@ -934,7 +934,7 @@ class BrokerLease:
 
     `transaction_version` is the highest version that the broker supports, or 0 if it does not support transactions.
 
-    `stuck_transactions` describes, for people, the transactions that this broker coordinates and cannot complete.
+    `format_version` is the highest format version that the broker supports. It stays valid while the broker is down.
 
     `certificate` identifies the broker to its peers (DER in base64). It is empty if inter-broker traffic is unencrypted.
 
