@@ -57,7 +57,7 @@ def fake_broker(*partitions: Any) -> Any:
     view.fresh_since = 1.0
     return SimpleNamespace(
         config=SimpleNamespace(broker_id=0),
-        access=SimpleNamespace(refusals={("Write", "Topic"): 8}),
+        access=SimpleNamespace(denials={("Write", "Topic"): 8}),
         quotas=SimpleNamespace(delays={(Limit.PRODUCE, Entity("alice", DEFAULT)): 4}),
         own_ref=ReplicaRef(0, 7),
         cluster_id="abc",

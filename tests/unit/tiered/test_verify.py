@@ -123,7 +123,7 @@ def test_batches_are_checked_for_themselves() -> None:
     log = log_of(0, 20, 4)
     at = len(log_of(0, 5, 4))
     cases = {
-        flipped(log, at + 80): "fails its checksum",
+        flipped(log, at + 80): "its checksum",
         log[at:] + log[:at]: "where",
         log[:-1]: "ends within the batch",
         log_of(0, 10, 4) + log_of(10, 20, 3): "is of leader epoch 3, after 4",
