@@ -38,7 +38,7 @@ def test_the_coordinator_knows_the_lag_of_partitions_that_others_lead(tmp_path: 
                     assert replicas == 3 or not found.shown, "leaders were asked, so it is exact at once"
                     await asyncio.sleep(0.01)
             others = [GroupLags(one) for one in three.brokers.values() if one is not broker]
-            assert [await one.look() for one in others] == [Lags([], 0)] * 2
+            assert [await one.compute() for one in others] == [Lags([], 0)] * 2
 
             if replicas == 1:
                 gone = next(
