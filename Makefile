@@ -16,13 +16,13 @@ unexport PYTHONDONTWRITEBYTECODE
 .DEFAULT_GOAL := help
 
 .PHONY: help
-help: ## show this page
+help: ## list the targets
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z0-9-]+:.*## / {printf "  %-17s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 # Install this directory with the extras in $(1). Prints each package's name as pip reaches it, and any errors.
 define install
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "Strandline needs Python 3.11 or newer; set PYTHON=...")'
-	@echo 'making $(VENV) with Strandline and what it needs; the first time takes a minute'
+	@echo 'creating $(VENV) with Strandline and its dependencies; this takes about a minute'
 	@$(PYTHON) -m venv $(VENV)
 	@{ $(BIN)/pip install --disable-pip-version-check --editable '.$(1)' || echo failed; } | { \
 	  while read -r word name _; do case "$$word $$name" in \
@@ -62,7 +62,7 @@ WORKERS ?= auto
 # Tests with real processes wait for about half of their time, so two of them share a core.
 WAITING_WORKERS = $(if $(filter auto,$(WORKERS)),$$((2 * $$(nproc))),$(WORKERS))
 .PHONY: test
-test: $(STAMP) ## unit tests, replays, clusters on virtual time and a smoke test; WORKERS=0 runs them one by one
+test: $(STAMP) ## unit tests, replays, clusters on virtual time and a smoke test; WORKERS=0 runs them serially
 	PYTHONHASHSEED=0 $(BIN)/python -m pytest tests/unit tests/replay tests/cluster tests/smoke --numprocesses $(WORKERS) --maxprocesses 8 --dist worksteal
 
 .PHONY: test-system
@@ -72,16 +72,16 @@ test-system: $(STAMP) ## real processes, sockets, TLS, clients and commands
 # The slice is for CI, so its seed is fixed. Otherwise each run searches from a new seed.
 SEED ?= $(if $(SLICE),1,$(shell $(PYTHON) -c 'import random; print(random.randrange(2, 1_000_000))'))
 .PHONY: test-deep
-test-deep: $(STAMP) ## the searches: Hypothesis, simulator seeds, model worlds, mutants; SEED=n repeats a run, SLICE=1 runs a part
+test-deep: $(STAMP) ## randomized and exhaustive tests: Hypothesis, simulator, model checker, mutants; SEED=n repeats a run, SLICE=1 runs a part
 	seed=$(SEED); STRANDLINE_DEPTH=$(if $(SLICE),slice,full) STRANDLINE_SEED=$$seed PYTHONHASHSEED=$$seed \
 	  $(BIN)/python -m pytest tests/deep tests/unit -m 'deep or hypothesis' --numprocesses $(WORKERS) --maxprocesses 8 --dist worksteal
 
 .PHONY: test-package
-test-package: $(STAMP) ## the wheel of the source distribution, installed and used [a package index]
+test-package: $(STAMP) ## build a wheel from the source distribution, install it and test it [a package index]
 	$(BIN)/python -m pytest tests/packaging -m package
 
 .PHONY: test-kubernetes
-test-kubernetes: $(STAMP) ## what needs a real API server [micromamba; or KUBECONFIG]
+test-kubernetes: $(STAMP) ## tests against a real API server [micromamba; or KUBECONFIG]
 	$(BIN)/python -m e2e.lab.with_server kubernetes $(BIN)/python -m pytest tests/kubernetes -m kubernetes
 
 .PHONY: test-s3
@@ -89,7 +89,7 @@ test-s3: $(STAMP) ## the object store against a real S3 server [micromamba; or A
 	$(BIN)/python -m e2e.lab.with_server s3 $(BIN)/python -m pytest tests/s3 -m s3
 
 .PHONY: test-browser
-test-browser: $(STAMP) ## the page about the cluster, clicked through in a browser [chromium; a package index]
+test-browser: $(STAMP) ## test the cluster's web page in a browser [chromium; a package index]
 	@$(BIN)/pip install --quiet --disable-pip-version-check '$(shell grep -o 'playwright>=[0-9.]*' pyproject.toml)'
 	$(BIN)/python -m pytest tests/browser -m browser
 
@@ -110,37 +110,37 @@ lint: $(STAMP) ## ruff, mypy --strict, import contracts, and the rules in tests/
 	$(BIN)/python -m tests.lint
 
 .PHONY: format
-format: $(STAMP) ## let ruff format and fix
+format: $(STAMP) ## format the code and apply ruff's fixes
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
 
 .PHONY: bench
-bench: $(STAMP) ## CPU, latency, memory; beside Apache Kafka [java, mvn: skipped without]; then bench-tiering
+bench: $(STAMP) ## CPU, latency, memory, compared with Apache Kafka [java, mvn: skipped without]; then bench-tiering
 	$(BIN)/python -m benchmarks.run
 	$(BIN)/python -m benchmarks.rights
 	$(BIN)/python -m benchmarks.tiering
 
 .PHONY: bench-tiering
-bench-tiering: $(STAMP) ## what tiered storage gives and costs; on S3, too, where a server is named [AWS_ENDPOINT_URL_S3 and AWS credentials]
+bench-tiering: $(STAMP) ## benefits and costs of tiered storage; also on S3 if configured [AWS_ENDPOINT_URL_S3 and AWS credentials]
 	$(BIN)/python -m benchmarks.tiering
 
 .PHONY: bench-replication
-bench-replication: $(STAMP) ## failover, rolling restart, cost of replication at factor 3; beside Kafka [java, mvn]
+bench-replication: $(STAMP) ## failover, rolling restart, cost of replication at factor 3, compared with Kafka [java, mvn]
 	$(BIN)/python -m benchmarks.replication
 
 .PHONY: bench-scale
-bench-scale: $(STAMP) ## 100, 1,000 and 10,000 partitions; millions of small records a second, beside Kafka [java, mvn: skipped without]
+bench-scale: $(STAMP) ## 100, 1,000 and 10,000 partitions; millions of small records a second, compared with Kafka [java, mvn: skipped without]
 	$(BIN)/python -m benchmarks.partitions $(if $(PARTITIONS),--partitions $(PARTITIONS))
 	$(BIN)/python -m benchmarks.manifests $(if $(PARTITIONS),--manifests $(PARTITIONS))
 	$(BIN)/python -m benchmarks.standstill
 	$(BIN)/python -m benchmarks.replication --only without-keys --only with-keys
 
 .PHONY: foreign
-foreign: $(STAMP) ## real clients from elsewhere: kcat, Kafka's Java tools, Debezium; FACTOR=3 [kcat, java, mvn, postgres]
+foreign: $(STAMP) ## third-party clients: kcat, Kafka's Java tools, Debezium; FACTOR=3 [kcat, java, mvn, postgres]
 	FOREIGN_FACTOR=$(FACTOR) $(BIN)/python -m pytest tests/foreign -m foreign --numprocesses $(WAITING_WORKERS) --maxprocesses 4 --dist worksteal
 
 .PHONY: conformance
-conformance: $(STAMP) ## suites written by others, each with its allow-list; FACTOR=3 [openssl; kcat, node, npm]
+conformance: $(STAMP) ## third-party test suites, each with its allow-list; FACTOR=3 [openssl; kcat, node, npm]
 	$(BIN)/python -m tests.conformance.run --factor $(FACTOR)
 
 .PHONY: crash
@@ -164,11 +164,11 @@ simulate: $(STAMP) ## clusters on virtual time under faults drawn from SEEDS=fir
 	$(BIN)/python -m tests.simulation.run --$(MODE) --seeds $(SEEDS) --jobs $$(nproc) $(if $(RECORD),--record $(RECORD))
 
 .PHONY: storm
-storm: $(STAMP) ## 200 consumers join, leave and die for 10 minutes while the broker is killed
+storm: $(STAMP) ## 200 consumers join, leave and crash for 10 minutes while the broker is killed
 	$(BIN)/python -m tests.crash.rebalance_storm --minutes 10 --consumers 200 --kills 3
 
 .PHONY: neighbours
-neighbours: $(STAMP) ## an ordinary producer and consumer, 30 s alone and 30 s beside clients that do all they can to stop them
+neighbours: $(STAMP) ## an ordinary producer and consumer, 30 s alone and 30 s alongside abusive clients
 	$(BIN)/python -m tests.crash.neighbours --seconds 30
 
 .PHONY: nemesis
@@ -181,7 +181,7 @@ scaling: $(STAMP) ## 3, 5, 3, 2 and 3 brokers under load, while a leader, the bu
 	$(BIN)/python -m tests.crash.scaling_run
 
 .PHONY: model
-model: $(STAMP) ## every schedule of small worlds: all rules on, then each one off [25 minutes]
+model: $(STAMP) ## model-check every schedule of small clusters, with all rules and then without each rule [25 minutes]
 	$(BIN)/python -m tests.model.run
 
 .PHONY: fuzz
@@ -190,12 +190,12 @@ fuzz: $(STAMP) ## coverage-guided fuzzing of every decoder, 60 s each [installs 
 	$(BIN)/python -m tests.fuzz.run --seconds 60
 
 .PHONY: docs
-docs: $(STAMP) ## rewrite the generated pages
+docs: $(STAMP) ## regenerate the generated documentation pages
 	$(BIN)/python docs/generate.py
 
 HELM ?= helm
 .PHONY: manifests
-manifests: $(STAMP) ## rewrite the rules for settings in crds/, copy them into the chart; rewrite manifests/install.yaml [helm]
+manifests: $(STAMP) ## regenerate the config rules in crds/, the chart's CRDs and manifests/install.yaml [helm]
 	$(BIN)/python -c 'from strandline_operator.validation.config_rules import write_rules; write_rules()'
 	rm -rf charts/strandline/crds
 	cp -r crds charts/strandline/crds
@@ -216,5 +216,5 @@ lock: ## pin the image's dependencies in requirements.lock; OPTIONS=--upgrade ta
 	  --custom-compile-command 'make lock' --output-file requirements.lock $(OPTIONS)
 
 .PHONY: clean
-clean: ## remove what `run` and the tools left behind
+clean: ## remove the files that `run` and the tools created
 	rm -rf .strandline .cache .mypy_cache .ruff_cache .pytest_cache .hypothesis

@@ -1,4 +1,4 @@
-# Rules about who may do what, as Kafka's ACLs; each object holds those of one source.
+# Kafka ACLs and quotas. Each object holds those of one source.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -20,7 +20,7 @@ spec:
       additionalPrinterColumns:
         - name: Managed-By
           type: string
-          description: Who writes these rules.
+          description: The source that manages these rules.
           jsonPath: .spec.managedBy
         - name: Age
           type: date
@@ -28,8 +28,8 @@ spec:
       schema:
         openAPIV3Schema:
           description: >-
-            AccessRules holds rules about who may do what in a Cluster. It is not for users to edit: Kafka's tools change the
-            rules of kafka-admin, and a User object those of its user.
+            AccessRules stores ACLs and quotas of a Cluster. Do not edit it. Use Kafka's tools for the rules of
+            kafka-admin, and a User object for the rules of that user.
           type: object
           required: [spec]
           properties:
@@ -40,25 +40,26 @@ spec:
             metadata:
               type: object
             spec:
-              description: The rules of one source. Brokers obey those of all objects together.
+              description: The rules of one source. Brokers enforce the rules of all objects together.
               type: object
               required: [managedBy, rules]
               properties:
                 managedBy:
                   description: >-
-                    Who alone writes the object: kafka-admin for rules that Kafka clients make, or User/ and the name of a
-                    User object, after its namespace if that is another one.
+                    The only writer of this object: kafka-admin for rules from Kafka clients, or User/ followed by the
+                    name of a User object (preceded by its namespace, if that differs).
                   type: string
                   pattern: ^(kafka-admin|[A-Z][A-Za-z]*/.+)$
                   maxLength: 330
                 part:
-                  description: Which of several objects of the same source this is.
+                  description: Index of this object among those of the same source.
                   type: integer
                   format: int32
                   minimum: 0
                   maximum: 100
                 rules:
-                  description: The rules, in no order. Deny wins over Allow, and what no rule allows is refused.
+                  description: >-
+                    The ACLs, in any order. Deny overrides Allow, and an operation that no ACL allows is denied.
                   type: array
                   maxItems: 500
                   x-kubernetes-list-type: atomic
@@ -67,7 +68,7 @@ spec:
                     required: [principal, permission, operation, resourceType, resourceName, patternType, host]
                     properties:
                       principal:
-                        description: User:alice for the user alice; User:* for everybody.
+                        description: The principal, such as User:alice. User:* matches all users.
                         type: string
                         pattern: ^[^:]+:.+$
                         maxLength: 512
@@ -76,7 +77,7 @@ spec:
                         type: string
                         enum: [Allow, Deny]
                       operation:
-                        description: What is allowed or denied.
+                        description: Operation to allow or deny.
                         type: string
                         enum:
                           - All
@@ -94,16 +95,16 @@ spec:
                           - DescribeTokens
                           - TwoPhaseCommit
                       resourceType:
-                        description: What it is about.
+                        description: Type of the resource.
                         type: string
                         enum: [Topic, Group, Cluster, TransactionalId, DelegationToken, User]
                       resourceName:
-                        description: Name of the resource, or how names begin; * means all.
+                        description: Name or name prefix of the resource; * matches all.
                         type: string
                         minLength: 1
                         maxLength: 512
                       patternType:
-                        description: Whether resourceName is a whole name (Literal) or the beginning of names (Prefixed).
+                        description: Whether resourceName is a full name (Literal) or a prefix (Prefixed).
                         type: string
                         enum: [Literal, Prefixed]
                       host:
@@ -113,8 +114,7 @@ spec:
                         maxLength: 64
                 quotas:
                   description: >-
-                    How much clients may use of each broker before it slows them down. Of all that name a client, the most
-                    specific counts.
+                    Per-broker limits above which clients are throttled. The most specific matching quota applies.
                   type: array
                   maxItems: 500
                   x-kubernetes-list-type: atomic
@@ -122,11 +122,11 @@ spec:
                     type: object
                     properties:
                       user:
-                        description: Name of the user; empty for each user without a quota of its own.
+                        description: Name of the user. Empty means the default for users without their own quota.
                         type: string
                         maxLength: 512
                       clientId:
-                        description: Client id; empty for each one without a quota of its own.
+                        description: Client id. Empty means the default for client ids without their own quota.
                         type: string
                         maxLength: 512
                       producerByteRate:
@@ -140,7 +140,7 @@ spec:
                         format: int64
                         minimum: 1
                       requestPercentage:
-                        description: Percent of a processor's time that requests may take.
+                        description: Percentage of one CPU that requests may use.
                         type: number
                         minimum: 0
                       controllerMutationRate:

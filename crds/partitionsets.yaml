@@ -1,5 +1,5 @@
-# The operator's working record of up to 100 partitions of one topic. No CEL on purpose: it would make every ISR change and
-# election up to twice as expensive for the API server; the pure functions that make the changes validate them.
+# Internal state of up to 100 partitions of one topic. It has no CEL rules, because they would up to double the API
+# server's cost of every ISR change and election. The functions that compute the changes validate them instead.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -44,8 +44,8 @@ spec:
       schema:
         openAPIV3Schema:
           description: >-
-            A PartitionSet is to a Topic what a ReplicaSet is to a Deployment: the operator's working record, not for users
-            to edit. It is owned by the Cluster, so that losing a Topic object loses no records.
+            A PartitionSet stores the state of a topic's partitions. Like a Deployment's ReplicaSet, it is internal, so
+            do not edit it. The Cluster owns it, so deleting a Topic object by accident loses no records.
           type: object
           required: [spec]
           properties:
@@ -71,29 +71,32 @@ spec:
                   minLength: 1
                   maxLength: 249
                 slice:
-                  description: Number of this slice; its first partition is 100 times that. Slice 0 speaks for the topic.
+                  description: >-
+                    Index of this slice. Its first partition is 100 times the index. Slice 0 is authoritative for
+                    topic-wide fields.
                   type: integer
                   format: int32
                   minimum: 0
                   maximum: 1000
                 config:
                   description: >-
-                    Configuration in effect for the topic - the Cluster's defaults under the Topic's own; what is unset
-                    has Kafka's default.
+                    Effective topic configuration, which is the Cluster's defaults overridden by the Topic's config.
+                    Unset keys have Kafka's defaults.
                   type: object
                   maxProperties: 128
                   additionalProperties:
                     type: string
                     maxLength: 1024
                 deleting:
-                  description: Whether the topic is hidden from clients and waits to be erased.
+                  description: Whether the topic is hidden from clients and waiting to be purged.
                   type: boolean
                 deletingSince:
                   description: When deleting was set; the grace period counts from here.
                   type: string
                   format: date-time
                 topicEpoch:
-                  description: Rises with every change outside the partitions; writers test it.
+                  description: >-
+                    Incremented by every change outside partitions. Writers use it for optimistic concurrency.
                   type: integer
                   format: int64
                   minimum: 0
@@ -136,7 +139,7 @@ spec:
                           format: int32
                           minimum: 0
                       target:
-                        description: Replicas that a reassignment asks for which has not begun.
+                        description: Target replicas of a reassignment that has not started yet.
                         type: array
                         maxItems: 64
                         x-kubernetes-list-type: atomic
@@ -168,23 +171,24 @@ spec:
                         format: int32
                         minimum: -1
                       leaderEpoch:
-                        description: Rises with every change of leader or of the leader's incarnation.
+                        description: Incremented when the leader or its incarnation changes.
                         type: integer
                         format: int32
                         minimum: 0
                       leaderIncarnation:
-                        description: Start of the leader that the epoch was given to.
+                        description: Incarnation of the leader to which this epoch was assigned.
                         type: string
                         maxLength: 64
                       partitionEpoch:
-                        description: Rises with every change of this partition; writers test it.
+                        description: >-
+                          Incremented by every change of this partition. Writers use it for optimistic concurrency.
                         type: integer
                         format: int32
                         minimum: 0
                       recovering:
                         description: >-
-                          Whether an election may have lost records that the bucket holds, or the partition was restored from
-                          there, and no leader has brought its log in line with the bucket since. Until then it takes no records.
+                          Whether the leader must reconcile its log with the bucket before it accepts records. Set after
+                          a restore, and after an election that may have lost records that are in the bucket.
                         type: boolean
                       isr:
                         description: In-sync replicas.
@@ -201,12 +205,14 @@ spec:
                               format: int32
                               minimum: 0
                             generation:
-                              description: Log generation; a broker with another one does not count.
+                              description: Log generation. The entry does not apply if the broker has a different one.
                               type: integer
                               format: int64
                               minimum: 1
                       elr:
-                        description: Former in-sync replicas that still have every acknowledged record (KIP-966).
+                        description: >-
+                          Eligible leader replicas, which left the ISR but still have every acknowledged record
+                          (KIP-966).
                         type: array
                         maxItems: 64
                         x-kubernetes-list-type: atomic
@@ -220,7 +226,7 @@ spec:
                               format: int32
                               minimum: 0
                             generation:
-                              description: Log generation; a broker with another one does not count.
+                              description: Log generation. The entry does not apply if the broker has a different one.
                               type: integer
                               format: int64
                               minimum: 1

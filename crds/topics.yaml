@@ -31,15 +31,15 @@ spec:
           jsonPath: .status.partitions
         - name: Under-Replicated
           type: integer
-          description: Partitions whose in-sync replicas are fewer than their replicas.
+          description: Number of partitions with at least one replica out of sync.
           jsonPath: .status.underReplicated
         - name: Offline
           type: integer
-          description: Partitions without a leader.
+          description: Number of partitions without a leader.
           jsonPath: .status.offline
         - name: Unprotected
           type: string
-          description: Bytes that are only on broker volumes, not in the bucket yet; rounded up to a power of two.
+          description: Bytes not yet uploaded to the bucket, rounded up to a power of two.
           jsonPath: .status.unprotected
         - name: Stored
           type: string
@@ -50,7 +50,7 @@ spec:
           jsonPath: .metadata.creationTimestamp
         - name: Size
           type: string
-          description: Bytes of one copy of the topic's records, on broker volumes and in the bucket.
+          description: Size of one replica of the topic, including data in the bucket.
           jsonPath: .status.size
         - name: Cluster
           type: string
@@ -69,8 +69,8 @@ spec:
       schema:
         openAPIV3Schema:
           description: >-
-            A Topic is a named, partitioned log of a Cluster. Where Kubernetes does not allow its name (user_events),
-            spec.topicName has it. Deleting a Topic object keeps its records unless deletionPolicy says Delete.
+            A Topic is a named, partitioned log in a Cluster. If Kubernetes does not allow its name (user_events), set
+            spec.topicName. Deleting a Topic object keeps its records unless deletionPolicy is Delete.
           type: object
           required: [spec]
           x-kubernetes-validations:
@@ -80,14 +80,14 @@ spec:
               fieldPath: .spec.topicName
               reason: FieldValueInvalid
               message: >-
-                topicName is immutable, because records are stored under it; make a new Topic with the other name and
+                topicName is immutable, because records are stored under it; create a new Topic with the other name and
                 copy the records
             - rule: >-
                 !((has(self.spec.topicName) ? self.spec.topicName : self.metadata.name)
                 in ['__consumer_offsets', '__transaction_state', '__share_group_state'])
               fieldPath: .spec.topicName
               reason: FieldValueForbidden
-              message: this topic is internal and made with the Cluster; choose another name
+              message: this topic is internal and is created by the Cluster; choose another name
           properties:
             apiVersion:
               type: string
@@ -100,7 +100,7 @@ spec:
                   type: string
                   maxLength: 249
             spec:
-              description: What the topic should be.
+              description: Desired state of the topic.
               type: object
               required: [clusterRef]
               x-kubernetes-validations:
@@ -139,12 +139,12 @@ spec:
                         - rule: self == oldSelf
                           reason: FieldValueInvalid
                           message: >-
-                            clusterRef is immutable, because records do not move between clusters; make a new Topic for
-                            the other cluster
+                            clusterRef is immutable, because records do not move between clusters; create a new Topic
+                            for the other cluster
                 topicName:
                   description: >-
-                    Name that Kafka clients use; unset means metadata.name. It is for names that Kubernetes does not
-                    allow, such as those with capitals or underscores: for user_events say "name: user-events" in metadata
+                    Name that Kafka clients use. Defaults to metadata.name. Use it for names that Kubernetes does not
+                    allow, such as those with capitals or underscores. For example, set "name: user-events" in metadata
                     and "topicName: user_events" here. Immutable.
                   type: string
                   pattern: ^[a-zA-Z0-9._-]+$
@@ -155,7 +155,7 @@ spec:
                       reason: FieldValueInvalid
                       message: "a topic cannot be named '.' or '..'; choose another name"
                 partitions:
-                  description: Number of partitions. It can grow and never shrinks.
+                  description: Number of partitions. It can be increased but not decreased.
                   type: integer
                   format: int32
                   minimum: 1
@@ -165,21 +165,19 @@ spec:
                     - rule: self >= oldSelf
                       reason: FieldValueInvalid
                       message: >-
-                        partitions cannot be decreased, because the records of the removed ones would be lost; make a
+                        partitions cannot be decreased, because the records of the removed ones would be lost; create a
                         new Topic with fewer partitions and copy the records
                 replicas:
-                  description: >-
-                    Copies of each partition, each on another broker (Kafka's replication factor). Unset means 1 for a new
-                    topic, and no change for an existing one.
+                  description: Replication factor. If unset, a new topic gets 1 and an existing topic is not changed.
                   type: integer
                   format: int32
                   minimum: 1
                   maximum: 32767
                 config:
                   description: >-
-                    Topic configurations under Kafka's names. Settings in ms also take times (7d, 12h, 1h30m), those in
-                    bytes sizes (64MiB in steps of 1024, 1GB in steps of 1000). true, false and 0.5 need quotes. What is unset
-                    comes from the Cluster's config, then from Kafka's defaults.
+                    Topic configuration, with Kafka's names. Millisecond settings also accept durations (7d, 12h,
+                    1h30m), and byte settings accept sizes (64MiB, 1GB). Quote true, false and fractions. Unset keys
+                    default to the Cluster's config, and then to Kafka's defaults.
                   type: object
                   maxProperties: 64
                   additionalProperties:
@@ -609,22 +607,22 @@ spec:
                   # (end of what is written)
                 deletionPolicy:
                   description: >-
-                    What happens to the records when this object is deleted. Retain leaves the topic alive; re-applying
-                    the Topic adopts it again. Delete hides it from clients at once and erases it after
+                    What happens to the records when this object is deleted. Retain keeps the topic, and re-applying the
+                    Topic adopts it again. Delete hides it from clients immediately and purges it after
                     deletionGracePeriod.
                   type: string
                   enum: [Retain, Delete]
                   default: Retain
                 deletionGracePeriod:
                   description: >-
-                    How long a deleted topic can be brought back, by re-applying it with the annotation
+                    How long a deleted topic can be restored by re-applying it with the annotation
                     strandline.io/undelete. A duration such as 24h, 90m or 7d.
                   type: string
                   pattern: ^([0-9]{1,6}(ms|s|m|h|d))+$
                   maxLength: 32
                   default: 24h
             status:
-              description: What the operator observed. Written on change, at most every 15 s unless a condition flips.
+              description: Observed state. Updated at most every 15 s, or immediately when a condition changes.
               type: object
               properties:
                 observedGeneration:
@@ -635,47 +633,46 @@ spec:
                   description: Name that Kafka clients use.
                   type: string
                 topicId:
-                  description: Identity of the topic (a UUID); a topic made again under the same name has another one.
+                  description: Id of the topic (a UUID). A topic that is recreated under the same name gets a new id.
                   type: string
                 partitions:
-                  description: Partitions that exist.
+                  description: Current number of partitions.
                   type: integer
                   format: int32
                 replicas:
-                  description: Copies of each partition.
+                  description: Current replication factor.
                   type: integer
                   format: int32
                 underReplicated:
-                  description: Partitions whose in-sync replicas are fewer than their replicas.
+                  description: Number of partitions with at least one replica out of sync.
                   type: integer
                   format: int32
                 underMinIsr:
-                  description: Partitions that refuse acks=all because too few replicas are in sync.
+                  description: Number of partitions that reject acks=all writes because too few replicas are in sync.
                   type: integer
                   format: int32
                 offline:
-                  description: Partitions without a leader.
+                  description: Number of partitions without a leader.
                   type: integer
                   format: int32
                 reassigning:
-                  description: Partitions that move to other brokers, or wait for that.
+                  description: Number of partitions with a running or queued reassignment.
                   type: integer
                   format: int32
                 size:
                   description: >-
-                    Bytes of one copy of the topic's records, on broker volumes and in the bucket, in two digits. Copies on other
-                    brokers do not count. About a minute old.
+                    Size of one replica of the topic, including data in the bucket, to two significant digits. Updated
+                    about once a minute.
                   type: string
                 unprotected:
                   description: >-
-                    Bytes that should go to the bucket and are only on broker volumes, rounded up to a power of two. Unset where
-                    nothing is tiered.
+                    Bytes not yet uploaded to the bucket, rounded up to a power of two. Unset if nothing is tiered.
                   type: string
                 stored:
-                  description: Bytes in the bucket, in two digits. Unset where nothing is tiered.
+                  description: Bytes in the bucket, to two significant digits. Unset if nothing is tiered.
                   type: string
                 conditions:
-                  description: Ready, Reconciling, Stalled, and what names a particular problem.
+                  description: Ready, Reconciling, Stalled, and conditions for specific problems.
                   type: array
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [type]
@@ -688,7 +685,7 @@ spec:
                         type: string
                         maxLength: 316
                       status:
-                        description: Whether the condition holds.
+                        description: Status of the condition.
                         type: string
                         enum: ["True", "False", Unknown]
                       observedGeneration:
@@ -700,11 +697,11 @@ spec:
                         type: string
                         format: date-time
                       reason:
-                        description: One word for programs.
+                        description: Machine-readable reason in CamelCase.
                         type: string
                         pattern: ^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$
                         maxLength: 1024
                       message:
-                        description: One sentence for people, with what to do next.
+                        description: Human-readable explanation, with the next step.
                         type: string
                         maxLength: 32768

@@ -5,7 +5,7 @@ metadata:
   name: strandline-system
 ---
 # Source: strandline/crds/accessrules.yaml
-# Rules about who may do what, as Kafka's ACLs; each object holds those of one source.
+# Kafka ACLs and quotas. Each object holds those of one source.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -27,7 +27,7 @@ spec:
       additionalPrinterColumns:
         - name: Managed-By
           type: string
-          description: Who writes these rules.
+          description: The source that manages these rules.
           jsonPath: .spec.managedBy
         - name: Age
           type: date
@@ -35,8 +35,8 @@ spec:
       schema:
         openAPIV3Schema:
           description: >-
-            AccessRules holds rules about who may do what in a Cluster. It is not for users to edit: Kafka's tools change the
-            rules of kafka-admin, and a User object those of its user.
+            AccessRules stores ACLs and quotas of a Cluster. Do not edit it. Use Kafka's tools for the rules of
+            kafka-admin, and a User object for the rules of that user.
           type: object
           required: [spec]
           properties:
@@ -47,25 +47,26 @@ spec:
             metadata:
               type: object
             spec:
-              description: The rules of one source. Brokers obey those of all objects together.
+              description: The rules of one source. Brokers enforce the rules of all objects together.
               type: object
               required: [managedBy, rules]
               properties:
                 managedBy:
                   description: >-
-                    Who alone writes the object: kafka-admin for rules that Kafka clients make, or User/ and the name of a
-                    User object, after its namespace if that is another one.
+                    The only writer of this object: kafka-admin for rules from Kafka clients, or User/ followed by the
+                    name of a User object (preceded by its namespace, if that differs).
                   type: string
                   pattern: ^(kafka-admin|[A-Z][A-Za-z]*/.+)$
                   maxLength: 330
                 part:
-                  description: Which of several objects of the same source this is.
+                  description: Index of this object among those of the same source.
                   type: integer
                   format: int32
                   minimum: 0
                   maximum: 100
                 rules:
-                  description: The rules, in no order. Deny wins over Allow, and what no rule allows is refused.
+                  description: >-
+                    The ACLs, in any order. Deny overrides Allow, and an operation that no ACL allows is denied.
                   type: array
                   maxItems: 500
                   x-kubernetes-list-type: atomic
@@ -74,7 +75,7 @@ spec:
                     required: [principal, permission, operation, resourceType, resourceName, patternType, host]
                     properties:
                       principal:
-                        description: User:alice for the user alice; User:* for everybody.
+                        description: The principal, such as User:alice. User:* matches all users.
                         type: string
                         pattern: ^[^:]+:.+$
                         maxLength: 512
@@ -83,7 +84,7 @@ spec:
                         type: string
                         enum: [Allow, Deny]
                       operation:
-                        description: What is allowed or denied.
+                        description: Operation to allow or deny.
                         type: string
                         enum:
                           - All
@@ -101,16 +102,16 @@ spec:
                           - DescribeTokens
                           - TwoPhaseCommit
                       resourceType:
-                        description: What it is about.
+                        description: Type of the resource.
                         type: string
                         enum: [Topic, Group, Cluster, TransactionalId, DelegationToken, User]
                       resourceName:
-                        description: Name of the resource, or how names begin; * means all.
+                        description: Name or name prefix of the resource; * matches all.
                         type: string
                         minLength: 1
                         maxLength: 512
                       patternType:
-                        description: Whether resourceName is a whole name (Literal) or the beginning of names (Prefixed).
+                        description: Whether resourceName is a full name (Literal) or a prefix (Prefixed).
                         type: string
                         enum: [Literal, Prefixed]
                       host:
@@ -120,8 +121,7 @@ spec:
                         maxLength: 64
                 quotas:
                   description: >-
-                    How much clients may use of each broker before it slows them down. Of all that name a client, the most
-                    specific counts.
+                    Per-broker limits above which clients are throttled. The most specific matching quota applies.
                   type: array
                   maxItems: 500
                   x-kubernetes-list-type: atomic
@@ -129,11 +129,11 @@ spec:
                     type: object
                     properties:
                       user:
-                        description: Name of the user; empty for each user without a quota of its own.
+                        description: Name of the user. Empty means the default for users without their own quota.
                         type: string
                         maxLength: 512
                       clientId:
-                        description: Client id; empty for each one without a quota of its own.
+                        description: Client id. Empty means the default for client ids without their own quota.
                         type: string
                         maxLength: 512
                       producerByteRate:
@@ -147,7 +147,7 @@ spec:
                         format: int64
                         minimum: 1
                       requestPercentage:
-                        description: Percent of a processor's time that requests may take.
+                        description: Percentage of one CPU that requests may use.
                         type: number
                         minimum: 0
                       controllerMutationRate:
@@ -157,7 +157,7 @@ spec:
 
 ---
 # Source: strandline/crds/clusters.yaml
-# A Kafka-compatible cluster: brokers, their volumes, and what clients may change.
+# A Kafka-compatible cluster with its brokers, volumes and listeners.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -187,11 +187,11 @@ spec:
       additionalPrinterColumns:
         - name: Ready
           type: string
-          description: Whether every broker runs and every partition can be written.
+          description: Whether all brokers are running and all partitions accept writes.
           jsonPath: .status.conditions[?(@.type=="Ready")].status
         - name: Brokers
           type: integer
-          description: Brokers that are running.
+          description: Number of running brokers.
           jsonPath: .status.readyReplicas
         - name: Topics
           type: integer
@@ -201,15 +201,15 @@ spec:
           jsonPath: .status.partitions
         - name: Under-Replicated
           type: integer
-          description: Partitions whose in-sync replicas are fewer than their replicas.
+          description: Number of partitions with at least one replica out of sync.
           jsonPath: .status.underReplicated
         - name: Offline
           type: integer
-          description: Partitions without a leader.
+          description: Number of partitions without a leader.
           jsonPath: .status.offline
         - name: Unprotected
           type: string
-          description: Bytes that are only on broker volumes, not in the bucket yet; rounded up to a power of two.
+          description: Bytes not yet uploaded to the bucket, rounded up to a power of two.
           jsonPath: .status.unprotected
         - name: Stored
           type: string
@@ -227,7 +227,7 @@ spec:
         openAPIV3Schema:
           description: >-
             A Cluster is a set of Strandline brokers that serve the Kafka protocol. The operator runs one broker per
-            replica, keeps its volume, and decides where partitions live.
+            replica, manages its volume, and assigns partitions to brokers.
           type: object
           required: [spec]
           x-kubernetes-validations:
@@ -235,8 +235,8 @@ spec:
               fieldPath: .metadata.name
               reason: FieldValueInvalid
               message: >-
-                the name of a Cluster is part of names of Services and pods; choose one of at most 40 letters, digits and
-                dashes, which must begin with a letter
+                the name of a Cluster is used in the names of Services and pods; it may have at most 40 letters, digits
+                and dashes, and must begin with a letter
           properties:
             apiVersion:
               type: string
@@ -249,7 +249,7 @@ spec:
                   type: string
                   maxLength: 253
             spec:
-              description: What the cluster should be.
+              description: Desired state of the cluster.
               type: object
               default: {}
               x-kubernetes-validations:
@@ -265,9 +265,7 @@ spec:
                 - rule: "!has(self.image) || self.upgradePolicy != 'WithOperator'"
                   fieldPath: .image
                   reason: FieldValueInvalid
-                  message: >-
-                    image names what brokers run, and upgradePolicy WithOperator lets the operator choose it; remove one
-                    of them
+                  message: image and upgradePolicy WithOperator both select the brokers' image; remove one of them
                 - rule: "!has(oldSelf.tiering) || has(self.tiering)"
                   reason: FieldValueForbidden
                   message: >-
@@ -276,8 +274,8 @@ spec:
               properties:
                 replicas:
                   description: >-
-                    Number of brokers. More start more brokers, and partitions spread to them (see rebalance). Fewer empty the
-                    brokers with the highest numbers first, and then remove them.
+                    Number of brokers. After an increase, partitions are rebalanced onto the new brokers (see
+                    rebalance). After a decrease, the brokers with the highest ids are drained and then removed.
                   type: integer
                   format: int32
                   minimum: 1
@@ -285,13 +283,13 @@ spec:
                   default: 3
                 rebalance:
                   description: >-
-                    Whether partitions spread to new brokers by themselves (Automatic), or only by a Rebalance that somebody
-                    makes (Manual). Brokers that leave are emptied in either case.
+                    Whether partitions move to new brokers automatically (Automatic) or only when you create a Rebalance
+                    (Manual). Brokers that are being removed are drained in either case.
                   type: string
                   enum: [Automatic, Manual]
                   default: Automatic
                 cordonedBrokers:
-                  description: Brokers that take no new partitions, by id. What they have stays.
+                  description: Ids of brokers that receive no new partitions. They keep their current partitions.
                   type: array
                   maxItems: 500
                   x-kubernetes-list-type: set
@@ -300,31 +298,33 @@ spec:
                     format: int32
                     minimum: 0
                 drainedBrokers:
-                  description: Brokers that are emptied and go on running, by id, for example before work on their machine.
+                  description: >-
+                    Ids of brokers that keep running but hold no partitions, for example during node maintenance.
                   type: array
                   maxItems: 500
                   x-kubernetes-list-type: set
                   items: *brokerId
                 podSpread:
                   description: >-
-                    Whether brokers share a machine when there are not enough others (Preferred), or wait for one so that all
-                    machines have equally many (Required). More brokers than machines use the cores of large ones.
+                    Whether spreading brokers evenly across nodes is best effort (Preferred), or a pod stays pending
+                    until it can be placed evenly (Required). Several brokers per node can use the cores of a large
+                    node.
                   type: string
                   enum: [Preferred, Required]
                   default: Preferred
                 pod:
                   description: >-
-                    What the brokers' pods ask of Kubernetes, with its own fields. Changes restart the brokers one by one.
+                    Settings of the broker pods, with Kubernetes' field names. A change causes a rolling restart.
                   type: object
                   properties:
                     resources:
                       description: >-
-                        Requests and limits of each broker. Unset means those of the installation (the chart's
-                        brokers.resources). One broker uses about one core.
+                        Resource requests and limits of each broker. Defaults to the chart's brokers.resources. A broker
+                        uses up to about one core.
                       type: object
                       properties:
                         requests:
-                          description: What a node needs to have left for a broker, such as cpu "2" and memory 4Gi.
+                          description: Resources reserved for each broker, such as cpu "2" and memory 4Gi.
                           type: object
                           maxProperties: 16
                           additionalProperties:
@@ -332,7 +332,8 @@ spec:
                             pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|Ei|m|k|M|G|T|P|E)?$
                             maxLength: 32
                         limits:
-                          description: What a broker gets at most. It is ended when it needs more memory.
+                          description: >-
+                            Maximum resources of each broker. A broker that exceeds its memory limit is killed.
                           type: object
                           maxProperties: 16
                           additionalProperties:
@@ -340,14 +341,14 @@ spec:
                             pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|Ei|m|k|M|G|T|P|E)?$
                             maxLength: 32
                     nodeSelector:
-                      description: Labels that a node needs to run a broker.
+                      description: Labels that a node must have to run a broker.
                       type: object
                       maxProperties: 32
                       additionalProperties:
                         type: string
                         maxLength: 63
                     tolerations:
-                      description: Taints of nodes that do not keep brokers away.
+                      description: Node taints that brokers tolerate.
                       type: array
                       x-kubernetes-list-type: atomic
                       maxItems: 32
@@ -355,11 +356,13 @@ spec:
                         type: object
                         properties:
                           key:
-                            description: Key of the taint; unset with operator Exists means every taint.
+                            description: Key of the taint. If unset with operator Exists, all taints match.
                             type: string
                             maxLength: 317
                           operator:
-                            description: Whether the taint has to have the value (Equal, the default) or any (Exists).
+                            description: >-
+                              Whether the taint must have the given value (Equal, the default) or may have any value
+                              (Exists).
                             type: string
                             enum: [Exists, Equal]
                           value:
@@ -367,31 +370,33 @@ spec:
                             type: string
                             maxLength: 63
                           effect:
-                            description: Effect of the taint; unset means every one.
+                            description: Effect of the taint. If unset, all effects match.
                             type: string
                             enum: [NoSchedule, PreferNoSchedule, NoExecute]
                           tolerationSeconds:
-                            description: How long a broker stays on a node that gets such a taint (NoExecute).
+                            description: How long a broker stays on a node after a matching NoExecute taint is added.
                             type: integer
                             format: int64
                     affinity:
                       description: >-
-                        Which nodes and neighbours brokers want. Brokers keep away from each other without it, see podSpread.
+                        Node and pod affinity of the brokers. Not needed to spread brokers across nodes; see podSpread.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                     priorityClassName:
-                      description: Who goes first when a node has too little room.
+                      description: PriorityClass of the broker pods.
                       type: string
                       maxLength: 253
                     labels:
-                      description: More labels of the pods; those of the operator win.
+                      description: Additional pod labels. The operator's own labels take precedence.
                       type: object
                       maxProperties: 32
                       additionalProperties:
                         type: string
                         maxLength: 63
                     annotations:
-                      description: More annotations of the pods, such as sidecar.istio.io/inject; those of the operator win.
+                      description: >-
+                        Additional pod annotations, such as sidecar.istio.io/inject. The operator's own annotations take
+                        precedence.
                       type: object
                       maxProperties: 32
                       additionalProperties:
@@ -565,9 +570,9 @@ spec:
                             maxLength: 253
                 brokerConfig:
                   description: >-
-                    Settings of the brokers, under the names of docs/configuration.md or Kafka's, such as
-                    tiering_uploads_max or max.connections. Not those that other fields of this object decide. Changes restart the
-                    brokers one by one.
+                    Broker settings, with the names in docs/configuration.md or Kafka's names, such as
+                    tiering_uploads_max or max.connections. Settings that other fields control are not allowed here. A
+                    change causes a rolling restart.
                   type: object
                   maxProperties: 64
                   additionalProperties:
@@ -575,29 +580,29 @@ spec:
                     maxLength: 1024
                 image:
                   description: >-
-                    Image of the brokers, for example ghcr.io/strandline/strandline:0.1.0. Unset means the one that they
-                    run; a new Cluster gets the operator's own.
+                    Image of the brokers, for example ghcr.io/strandline/strandline:0.1.0. If unset, brokers keep their
+                    current image, and a new Cluster uses the operator's image.
                   type: string
                   pattern: ^[a-zA-Z0-9][a-zA-Z0-9._:/@-]*$
                   maxLength: 512
                 upgradePolicy:
                   description: >-
-                    Whether an upgrade of the operator restarts the brokers with its image (WithOperator), or they keep
-                    theirs until image names another (Manual).
+                    Whether an operator upgrade also upgrades the brokers (WithOperator), or brokers keep their image
+                    until spec.image changes (Manual).
                   type: string
                   enum: [Manual, WithOperator]
                   default: Manual
                 flush:
                   description: >-
-                    When a record counts as written. Fsync acknowledges after the disk has it. Replicated acknowledges
-                    from memory on min.insync.replicas brokers, as Apache Kafka does.
+                    When a write is acknowledged. Fsync waits until the record is on disk. Replicated waits until it is
+                    in memory on min.insync.replicas brokers, as Apache Kafka does.
                   type: string
                   enum: [Fsync, Replicated]
                   default: Fsync
                 interBrokerEncryption:
                   description: >-
-                    Whether brokers encrypt what they send each other. Unset means Tls, by certificates that they make
-                    themselves. None is for networks that encrypt already, such as a service mesh.
+                    Encryption of inter-broker traffic. The default, Tls, uses certificates that the brokers generate.
+                    Use None if the network already encrypts traffic, as a service mesh does.
                   type: string
                   enum: [Tls, None]
                 rack:
@@ -607,8 +612,8 @@ spec:
                   properties:
                     topologyKey:
                       description: >-
-                        Label of a node whose value is the rack of the brokers on it. The operator's installation says which
-                        labels may be used (brokers.rackKeys).
+                        Node label whose value is the broker's rack. The chart's brokers.rackKeys lists the allowed
+                        labels.
                       type: string
                       minLength: 1
                       maxLength: 317
@@ -625,7 +630,7 @@ spec:
                     - rule: has(self.className) == has(oldSelf.className)
                       reason: FieldValueInvalid
                       message: >-
-                        className cannot be added or removed later, because existing volumes keep their class; make a
+                        className cannot be added or removed later, because existing volumes keep their class; create a
                         new cluster with the other class
                   properties:
                     size:
@@ -639,8 +644,7 @@ spec:
                       x-kubernetes-validations:
                         - rule: quantity(self).compareTo(quantity(oldSelf)) >= 0
                           reason: FieldValueInvalid
-                          message: >-
-                            a volume cannot shrink; keep the size, or make a new cluster with smaller volumes
+                          message: a volume cannot shrink; keep the size, or create a new cluster with smaller volumes
                     className:
                       description: StorageClass of the volumes; unset means the default class. Immutable.
                       type: string
@@ -652,14 +656,14 @@ spec:
                           message: className is immutable, because existing volumes keep their class
                 listeners:
                   description: >-
-                    Addresses that clients connect to. Unset means one plain-text listener named PLAIN on port 9092,
-                    reachable inside the Kubernetes cluster. The listener between brokers is not configured here.
+                    Client listeners. The default is one plaintext listener named PLAIN on port 9092, reachable inside
+                    the Kubernetes cluster. The inter-broker listener is not configured here.
                   type: array
                   maxItems: 8
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [name]
                   x-kubernetes-validations:
-                    # FieldValueDuplicate would fit; with it the API server shows no message.
+                    # The reason FieldValueDuplicate would fit, but the API server then omits the message.
                     - rule: self.all(a, self.filter(b, b.port == a.port).size() == 1)
                       reason: FieldValueInvalid
                       message: two listeners have the same port; give each its own
@@ -668,7 +672,7 @@ spec:
                         'oauth' || b.authentication.type != 'oauth' || (has(a.authentication.issuer) ?
                         a.authentication.issuer : '') == (has(b.authentication.issuer) ? b.authentication.issuer : '')))
                       reason: FieldValueInvalid
-                      message: listeners of type oauth need the same issuer; brokers take the tokens of one
+                      message: listeners of type oauth need the same issuer, because brokers support only one
                     - rule: >-
                         self.all(a, self.all(b, !has(a.authentication) || !has(b.authentication) || a.authentication.type !=
                         'oauth' || b.authentication.type != 'oauth' || a.authentication == b.authentication ||
@@ -685,7 +689,9 @@ spec:
                         message: authentication by tls needs an encrypted listener; add tls.secretName
                       - rule: "!has(self.authentication) || self.authentication.type != 'oauth' || has(self.tls)"
                         reason: FieldValueInvalid
-                        message: whoever sees a token has it, so type oauth needs an encrypted listener; add tls.secretName
+                        message: >-
+                          an intercepted token can be reused, so type oauth needs an encrypted listener; add
+                          tls.secretName
                       - rule: "!has(self.nodePort) || (has(self.type) && self.type == 'NodePort')"
                         reason: FieldValueInvalid
                         message: nodePort applies only to type NodePort; remove it, or change the type
@@ -697,7 +703,7 @@ spec:
                         message: advertisedPort must be forwarded to a fixed node port; set nodePort too
                     properties:
                       name:
-                        description: Name of the listener as the Kafka protocol knows it, in capitals.
+                        description: Kafka listener name, in upper case.
                         type: string
                         pattern: ^[A-Z][A-Z0-9_]*$
                         maxLength: 32
@@ -708,7 +714,7 @@ spec:
                         minimum: 1024
                         maximum: 65535
                       type:
-                        description: How the listener is reached from outside the pod network.
+                        description: Type of the Services that expose the listener.
                         type: string
                         enum: [ClusterIP, NodePort, LoadBalancer]
                         default: ClusterIP
@@ -720,8 +726,8 @@ spec:
                         enum: [Local, Cluster]
                       advertisedHost:
                         description: >-
-                          Host name or address that clients are told to use; "%d" is replaced by the broker id. Unset
-                          means the address of the Service.
+                          Host name or address to advertise to clients; "%d" is replaced by the broker id. Defaults to
+                          the address that follows from the listener's type.
                         type: string
                         pattern: ^([A-Za-z0-9._:-]|%d)+$
                         minLength: 1
@@ -743,46 +749,46 @@ spec:
                         minimum: 1
                         maximum: 65000
                       tls:
-                        description: Encrypt this listener.
+                        description: Enables TLS on this listener.
                         type: object
                         required: [secretName]
                         properties:
                           secretName:
                             description: >-
-                              Secret of type kubernetes.io/tls with tls.crt and tls.key; reloaded when it changes. Brokers
-                              are not restarted before it is there.
+                              Secret of type kubernetes.io/tls with tls.crt and tls.key. Brokers reload it when it
+                              changes. A rolling restart waits until the Secret exists.
                             type: string
                             minLength: 1
                             maxLength: 253
                       authentication:
-                        description: Who may connect. Unset means everybody who reaches the listener.
+                        description: Client authentication. If unset, any client that reaches the listener can connect.
                         type: object
                         required: [type]
                         x-kubernetes-validations:
                           - rule: self.type != 'tls' || has(self.clientCa)
                             reason: FieldValueInvalid
-                            message: say in clientCa.secretName which authority signs the certificates of clients
+                            message: set clientCa.secretName to the Secret with the CA that signs client certificates
                           - rule: self.type == 'tls' || !has(self.clientCa)
                             reason: FieldValueInvalid
-                            message: clientCa is for type tls alone; remove it, or change the type
+                            message: clientCa applies only to type tls; remove it, or change the type
                           - rule: self.type == 'oauth' || !has(self.issuer)
                             reason: FieldValueInvalid
-                            message: issuer is for type oauth alone; remove it, or change the type
+                            message: issuer applies only to type oauth; remove it, or change the type
                           - rule: has(self.issuer) || !(has(self.audience) || has(self.caBundle))
                             reason: FieldValueInvalid
                             message: audience and caBundle are for an external issuer; set issuer, or remove them
                         properties:
                           type:
                             description: >-
-                              none: everybody. scram-sha-512: users with a password, who are User objects or made with
-                              kafka-configs. tls: clients with a certificate of clientCa. oauth: clients with a token,
-                              such as that of their ServiceAccount.
+                              none: no authentication. scram-sha-512: passwords of User objects or of users created with
+                              kafka-configs. tls: client certificates signed by clientCa. oauth: bearer tokens, such as
+                              ServiceAccount tokens.
                             type: string
                             enum: [none, scram-sha-512, tls, oauth]
                           issuer:
                             description: >-
-                              Who signs the tokens of type oauth, as its discovery document says. Unset means this
-                              Kubernetes cluster.
+                              Issuer of the tokens for type oauth, exactly as in its discovery document. Defaults to
+                              this Kubernetes cluster.
                             type: string
                             pattern: ^https://[^\s]+$
                             maxLength: 1024
@@ -820,45 +826,46 @@ spec:
                                 maxLength: 253
                                 default: ca.crt
                           clientCa:
-                            description: The authority that signs the certificates of clients.
+                            description: The CA that signs client certificates.
                             type: object
                             required: [secretName]
                             properties:
                               secretName:
                                 description: >-
-                                  Secret with ca.crt, as cert-manager writes it; brokers get nothing else of it, and reload
-                                  it when it changes. Brokers are not restarted before it is there.
+                                  Secret with ca.crt, as cert-manager writes it. Only that key is mounted, and brokers
+                                  reload it when it changes. A rolling restart waits until the Secret exists.
                                 type: string
                                 minLength: 1
                                 maxLength: 253
                 networkPolicy:
                   description: >-
-                    Who reaches the brokers, where the network enforces NetworkPolicies. Each list is the "from" of a
-                    NetworkPolicy; unset means everybody, an empty list nobody.
+                    Sources that may reach the brokers, if the network enforces NetworkPolicies. Each list is the "from"
+                    field of a NetworkPolicy. An unset list allows all sources, and an empty list allows none.
                   type: object
                   properties:
                     clients:
-                      description: Who reaches the listeners.
+                      description: Sources that may reach the listeners.
                       type: array
                       x-kubernetes-list-type: atomic
                       maxItems: 64
                       items: &peer
-                        description: Pods by their labels and those of their namespace, or a range of addresses.
+                        description: >-
+                          A NetworkPolicy peer, which selects pods by pod and namespace labels, or an IP range.
                         type: object
                         properties:
                           podSelector: &selector
-                            description: Labels; an empty object means all.
+                            description: Label selector. An empty selector matches everything.
                             type: object
                             properties:
                               matchLabels:
-                                description: Labels with their values.
+                                description: Labels that must have these values.
                                 type: object
                                 maxProperties: 32
                                 additionalProperties:
                                   type: string
                                   maxLength: 63
                               matchExpressions:
-                                description: Conditions on labels.
+                                description: Label selector requirements.
                                 type: array
                                 x-kubernetes-list-type: atomic
                                 maxItems: 32
@@ -884,7 +891,7 @@ spec:
                                         maxLength: 63
                           namespaceSelector: *selector
                           ipBlock:
-                            description: A range of addresses, for clients outside.
+                            description: An IP range, for clients outside the Kubernetes cluster.
                             type: object
                             required: [cidr]
                             properties:
@@ -893,7 +900,7 @@ spec:
                                 type: string
                                 maxLength: 64
                               except:
-                                description: Ranges in it that are left out.
+                                description: IP ranges to exclude.
                                 type: array
                                 x-kubernetes-list-type: atomic
                                 maxItems: 64
@@ -902,14 +909,15 @@ spec:
                                   maxLength: 64
                     monitoring:
                       description: >-
-                        Who reaches the HTTP port (health, metrics, reports). The operator always does.
+                        Sources that may reach the HTTP port (health, metrics, reports). The operator is always allowed.
                       type: array
                       x-kubernetes-list-type: atomic
                       maxItems: 64
                       items: *peer
                 tiering:
                   description: >-
-                    The bucket that sealed segments move to. Unset means that all records stay on the brokers' volumes.
+                    Tiered storage, which uploads sealed segments to a bucket. If unset, all records stay on the
+                    brokers' volumes.
                   type: object
                   required: [bucket]
                   x-kubernetes-validations:
@@ -918,8 +926,8 @@ spec:
                       fieldPath: .prefix
                       reason: FieldValueInvalid
                       message: >-
-                        prefix is immutable, because records already lie below the old one; restore into a new cluster
-                        instead
+                        prefix is immutable, because records are already stored under the old one; restore into a new
+                        cluster instead
                   properties:
                     bucket:
                       description: Name of the bucket. Immutable.
@@ -930,8 +938,8 @@ spec:
                         - rule: self == oldSelf
                           reason: FieldValueInvalid
                           message: >-
-                            bucket is immutable, because records already lie in the old one; restore into a new cluster
-                            instead
+                            bucket is immutable, because records are already stored in the old one; restore into a new
+                            cluster instead
                     prefix:
                       description: Prefix of all keys, without a slash at either end. Immutable.
                       type: string
@@ -949,13 +957,13 @@ spec:
                       maxLength: 64
                     pathStyle:
                       description: >-
-                        Whether the bucket's name is in the path of addresses (endpoint/bucket) instead of the host
-                        (bucket.endpoint). Unset means true with an endpointUrl, false without.
+                        Whether to use path-style URLs (endpoint/bucket) instead of virtual-hosted URLs
+                        (bucket.endpoint). Defaults to true if endpointUrl is set.
                       type: boolean
                     caBundle:
                       description: >-
-                        Certificates that the server's must come from, in PEM form, in a Secret or a ConfigMap of this
-                        namespace. Unset means the public ones. A changed bundle is taken up without a restart.
+                        The CAs that sign the S3 server's certificate, in PEM form, in a Secret or a ConfigMap of this
+                        namespace. Defaults to the public CAs. Brokers reload a changed bundle.
                       type: object
                       x-kubernetes-validations:
                         - rule: has(self.secretName) != has(self.configMapName)
@@ -980,9 +988,9 @@ spec:
                           default: ca.crt
                     credentialsSecret:
                       description: >-
-                        Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, for temporary ones AWS_SESSION_TOKEN as
-                        well; or with credentials, a file in the form of ~/.aws/credentials. A changed Secret is taken up
-                        without a restart. Unset means the identity of the pod, see spec.serviceAccount.
+                        Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally AWS_SESSION_TOKEN, or with a
+                        key named credentials in the format of ~/.aws/credentials. Brokers reload it when it changes. If
+                        unset, brokers use the pod's identity; see spec.serviceAccount.
                       type: object
                       required: [name]
                       properties:
@@ -993,26 +1001,27 @@ spec:
                           maxLength: 253
                 serviceAccount:
                   description: >-
-                    The identity of the brokers' pods, by which a cloud lets them use the bucket without a Secret. Unset
-                    means a ServiceAccount of the Cluster's own. Changes restart the brokers one by one.
+                    ServiceAccount of the broker pods, through which a cloud provider can grant bucket access without a
+                    Secret. By default the operator creates one. A change causes a rolling restart.
                   type: object
                   x-kubernetes-validations:
                     - rule: "!(has(self.name) && has(self.annotations))"
                       reason: FieldValueInvalid
                       message: >-
-                        annotations are for the ServiceAccount that the operator makes; put those of your own there
-                        yourself
+                        annotations are for the ServiceAccount that the operator creates; annotate an existing
+                        ServiceAccount directly
                   properties:
                     name:
                       description: >-
-                        A ServiceAccount of this namespace that exists. It gets the rights of a broker; the operator
-                        changes nothing of it.
+                        An existing ServiceAccount in this namespace. The operator binds the broker Role to it and does
+                        not modify it.
                       type: string
                       pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
                       maxLength: 253
                     annotations:
                       description: >-
-                        Annotations of the ServiceAccount that the operator makes, such as eks.amazonaws.com/role-arn.
+                        Annotations for the ServiceAccount that the operator creates, such as
+                        eks.amazonaws.com/role-arn.
                       type: object
                       maxProperties: 32
                       additionalProperties:
@@ -1020,19 +1029,19 @@ spec:
                         maxLength: 2048
                 authorization:
                   description: >-
-                    What clients may do. Unset, everybody who reaches a listener may do everything. With it, each operation needs a
-                    right, as Kafka's ACLs grant it; kafkaAdmin limits clients all the same.
+                    Enables Kafka ACLs, so that each operation needs a permission. If unset, every connected client may
+                    do everything. kafkaAdmin applies in either case.
                   type: object
                   required: [type]
                   properties:
                     type:
-                      description: Who knows the rules; simple means the cluster itself, for its own clients and tools.
+                      description: Authorizer type. simple is the built-in authorizer, which stores ACLs in the cluster.
                       type: string
                       enum: [simple]
                     superUsers:
                       description: >-
-                        Users that may do everything, by name; for a client certificate its subject, such as CN=ops,O=Example.
-                        The first rules need one.
+                        Users that bypass ACLs. For a client certificate, use its subject, such as CN=ops,O=Example. A
+                        super user can create the first ACLs.
                       type: array
                       maxItems: 100
                       x-kubernetes-list-type: set
@@ -1042,14 +1051,14 @@ spec:
                         maxLength: 512
                     allowEveryoneIfNoAclFound:
                       description: >-
-                        Whether topics, groups and the rest are open to everybody as long as no rule names them; for the time in
-                        which a cluster is closed step by step.
+                        Whether all users may access a resource that has no ACL. Use it while introducing ACLs to a
+                        running cluster.
                       type: boolean
                       default: false
                 allowedNamespaces:
                   description: >-
-                    Other namespaces whose Users may belong to this Cluster. Whoever may write Users there can give any right in
-                    it.
+                    Other namespaces whose Users may belong to this Cluster. Anyone who can write Users there can grant
+                    any permission in this Cluster.
                   type: array
                   maxItems: 100
                   x-kubernetes-list-type: set
@@ -1060,21 +1069,21 @@ spec:
                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                 kafkaAdmin:
                   description: >-
-                    Which Topics Kafka clients may change: All; only those that Kafka clients created
-                    (CreatedByKafka); or None, with which they change nothing but records and committed offsets.
-                    Choose one of the latter two where Git owns the Topics.
+                    Which Topics Kafka clients may change: All, only those that Kafka clients created (CreatedByKafka),
+                    or None. With None, clients can change only records and committed offsets. Use CreatedByKafka or
+                    None if Topics are managed in Git.
                   type: string
                   enum: [All, CreatedByKafka, None]
                   default: All
                 config:
                   description: >-
-                    Defaults for topic configurations, under Kafka's names (retention.ms, min.insync.replicas, ...). A
-                    Topic's own config wins. Settings in ms also take times (7d, 12h, 1h30m), those in bytes sizes (64MiB in
-                    steps of 1024, 1GB in steps of 1000); true, false and 0.5 need quotes. Also how __consumer_offsets is made (offsets.topic.num.partitions,
-                    offsets.topic.segment.bytes when the cluster is new; offsets.topic.replication.factor, default 3, as far
-                    as there are brokers), whether and when leaderships return to preferred replicas
-                    (auto.leader.rebalance.enable, leader.imbalance.check.interval.seconds), and how many partitions are
-                    copied to other brokers at once (reassignment.max.partitions).
+                    Default topic configuration, with Kafka's names (retention.ms, min.insync.replicas, ...). A Topic's
+                    config overrides it. Millisecond settings also accept durations (7d, 12h, 1h30m), and byte settings
+                    accept sizes (64MiB, 1GB). Quote true, false and fractions. Cluster-wide settings also go here:
+                    offsets.topic.num.partitions and offsets.topic.segment.bytes (new clusters only),
+                    offsets.topic.replication.factor (default 3, limited by the number of brokers),
+                    auto.leader.rebalance.enable, leader.imbalance.check.interval.seconds, and
+                    reassignment.max.partitions (concurrent partition moves).
                   type: object
                   maxProperties: 64
                   additionalProperties:
@@ -1646,13 +1655,13 @@ spec:
                   # (end of what is written)
                 deletionPolicy:
                   description: >-
-                    What happens to volumes and partitions when this object is deleted: Retain keeps them, and
-                    re-applying the Cluster brings them back; Delete removes them.
+                    What happens to volumes and partitions when this object is deleted. Retain keeps them, so that
+                    re-applying the Cluster restores it. Delete removes them.
                   type: string
                   enum: [Retain, Delete]
                   default: Retain
             status:
-              description: What the operator observed. Written on change, at most every 15 s unless a condition flips.
+              description: Observed state. Updated at most every 15 s, or immediately when a condition changes.
               type: object
               properties:
                 observedGeneration:
@@ -1660,27 +1669,29 @@ spec:
                   type: integer
                   format: int64
                 replicas:
-                  description: Brokers that exist.
+                  description: Number of existing brokers.
                   type: integer
                   format: int32
                 readyReplicas:
-                  description: Brokers that are running.
+                  description: Number of running brokers.
                   type: integer
                   format: int32
                 selector:
                   description: Label selector of the brokers, for the scale subresource.
                   type: string
                 clusterId:
-                  description: By which clients and the bucket know the cluster. It stays when the Cluster is deleted and applied anew.
+                  description: >-
+                    Cluster id that clients see and the bucket uses. It is preserved if the Cluster is deleted and
+                    applied again.
                   type: string
                 image:
-                  description: Image that the brokers are to run.
+                  description: Desired image of the brokers.
                   type: string
                 bootstrap:
-                  description: Bootstrap address for clients inside the Kubernetes cluster, of the first listener for them.
+                  description: Bootstrap address of the first listener for clients inside the Kubernetes cluster.
                   type: string
                 listeners:
-                  description: Where clients of each listener connect first.
+                  description: Bootstrap addresses of each listener.
                   type: array
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [name]
@@ -1692,52 +1703,51 @@ spec:
                         description: Name of the listener.
                         type: string
                       type:
-                        description: How it is reached.
+                        description: Service type of the listener.
                         type: string
                       bootstrap:
-                        description: Bootstrap addresses; unset while it has none.
+                        description: Bootstrap addresses. Unset until the listener has an address.
                         type: string
                 topics:
-                  description: Topics of this cluster, without those that it makes for itself.
+                  description: Number of topics, excluding internal topics.
                   type: integer
                   format: int32
                 internalTopics:
-                  description: Partitions of each topic that the cluster made for itself.
+                  description: Number of partitions of each internal topic.
                   type: object
                   maxProperties: 8
                   additionalProperties:
                     type: integer
                     format: int32
                 partitions:
-                  description: Partitions of all these topics.
+                  description: Total number of partitions.
                   type: integer
                   format: int32
                 underReplicated:
-                  description: Partitions whose in-sync replicas are fewer than their replicas.
+                  description: Number of partitions with at least one replica out of sync.
                   type: integer
                   format: int32
                 underMinIsr:
-                  description: Partitions that refuse acks=all because too few replicas are in sync.
+                  description: Number of partitions that reject acks=all writes because too few replicas are in sync.
                   type: integer
                   format: int32
                 offline:
-                  description: Partitions without a leader.
+                  description: Number of partitions without a leader.
                   type: integer
                   format: int32
                 reassigning:
-                  description: Partitions that move to other brokers, or wait for that.
+                  description: Number of partitions with a running or queued reassignment.
                   type: integer
                   format: int32
                 unprotected:
                   description: >-
-                    Bytes that should go to the bucket and are only on broker volumes, rounded up to a power of two. Unset where
-                    nothing is tiered.
+                    Bytes not yet uploaded to the bucket, rounded up to a power of two. Unset if nothing is tiered.
                   type: string
                 stored:
-                  description: Bytes in the bucket, in two digits. Unset where nothing is tiered.
+                  description: Bytes in the bucket, to two significant digits. Unset if nothing is tiered.
                   type: string
                 conditions:
-                  description: Ready, Reconciling, Stalled, and what names a particular problem.
+                  description: Ready, Reconciling, Stalled, and conditions for specific problems.
                   type: array
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [type]
@@ -1750,7 +1760,7 @@ spec:
                         type: string
                         maxLength: 316
                       status:
-                        description: Whether the condition holds.
+                        description: Status of the condition.
                         type: string
                         enum: ["True", "False", Unknown]
                       observedGeneration:
@@ -1762,18 +1772,18 @@ spec:
                         type: string
                         format: date-time
                       reason:
-                        description: One word for programs.
+                        description: Machine-readable reason in CamelCase.
                         type: string
                         pattern: ^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$
                         maxLength: 1024
                       message:
-                        description: One sentence for people, with what to do next.
+                        description: Human-readable explanation, with the next step.
                         type: string
                         maxLength: 32768
 
 ---
 # Source: strandline/crds/clusterstates.yaml
-# The few facts of a cluster that belong to no topic and no broker.
+# Cluster-wide state that belongs to no topic or broker.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -1802,8 +1812,8 @@ spec:
       schema:
         openAPIV3Schema:
           description: >-
-            ClusterState holds what operator and brokers must agree on beyond topics. It is not for users to edit: deleting
-            it, or an id in it, can lose records or make producer ids repeat.
+            ClusterState stores the cluster-wide state that the operator and brokers share. Do not edit it. Deleting it,
+            or an id in it, can lose records or cause duplicate producer ids.
           type: object
           required: [spec]
           properties:
@@ -1814,23 +1824,23 @@ spec:
             metadata:
               type: object
             spec:
-              description: The state; every field is always there, so that writers can test it.
+              description: The state. Fields are always present, so that writers can use them in JSON Patch tests.
               type: object
               required: [nextProducerIdBlock, brokerConfigs, groupConfigs, purgedTopicIds]
               properties:
                 clusterId:
                   description: >-
-                    By which clients, volumes and the bucket know the cluster: the UID of its first Cluster object. Never
-                    changed once it is set.
+                    Cluster id that clients, volumes and the bucket use. It is the UID of the first Cluster object, and
+                    never changes.
                   type: string
                   maxLength: 64
                 nextProducerIdBlock:
-                  description: Number of the next block of producer ids to give out.
+                  description: Number of the next producer id block to allocate.
                   type: integer
                   format: int64
                   minimum: 0
                 brokerConfigs:
-                  description: Dynamic configurations by broker id; "default" holds for all brokers.
+                  description: Dynamic configurations by broker id; "default" applies to all brokers.
                   type: object
                   maxProperties: 1000
                   additionalProperties:
@@ -1850,7 +1860,9 @@ spec:
                       type: string
                       maxLength: 4096
                 purgedTopicIds:
-                  description: Ids of topics whose records brokers erase. Nothing that is merely absent is ever erased.
+                  description: >-
+                    Ids of topics whose records brokers must purge. Brokers never purge a topic only because its objects
+                    are missing.
                   type: array
                   maxItems: 10000
                   x-kubernetes-list-type: atomic
@@ -1858,7 +1870,7 @@ spec:
                     type: string
                     pattern: ^[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}$
                 leaving:
-                  description: Brokers that take nothing new and are emptied, by id. What names them moves away first.
+                  description: Brokers that are being drained, by id. They receive no new partitions.
                   type: object
                   maxProperties: 500
                   additionalProperties:
@@ -1866,15 +1878,16 @@ spec:
                     required: [round]
                     properties:
                       round:
-                        description: Number of this retirement; a broker that retired in another one has not in this.
+                        description: >-
+                          Number of this drain attempt. A broker's confirmation from another round does not apply.
                         type: integer
                         format: int64
                         minimum: 1
                       removing:
-                        description: Nothing is on the broker, and its pod may go for good.
+                        description: Whether the broker is empty and its pod may be removed permanently.
                         type: boolean
                 spreadOver:
-                  description: Brokers over which partitions were spread last; one that is not among them is new.
+                  description: Brokers that the last rebalance included. Any other broker is considered new.
                   type: array
                   maxItems: 1000
                   x-kubernetes-list-type: atomic
@@ -1885,8 +1898,8 @@ spec:
 
 ---
 # Source: strandline/crds/partitionsets.yaml
-# The operator's working record of up to 100 partitions of one topic. No CEL on purpose: it would make every ISR change and
-# election up to twice as expensive for the API server; the pure functions that make the changes validate them.
+# Internal state of up to 100 partitions of one topic. It has no CEL rules, because they would up to double the API
+# server's cost of every ISR change and election. The functions that compute the changes validate them instead.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -1931,8 +1944,8 @@ spec:
       schema:
         openAPIV3Schema:
           description: >-
-            A PartitionSet is to a Topic what a ReplicaSet is to a Deployment: the operator's working record, not for users
-            to edit. It is owned by the Cluster, so that losing a Topic object loses no records.
+            A PartitionSet stores the state of a topic's partitions. Like a Deployment's ReplicaSet, it is internal, so
+            do not edit it. The Cluster owns it, so deleting a Topic object by accident loses no records.
           type: object
           required: [spec]
           properties:
@@ -1958,29 +1971,32 @@ spec:
                   minLength: 1
                   maxLength: 249
                 slice:
-                  description: Number of this slice; its first partition is 100 times that. Slice 0 speaks for the topic.
+                  description: >-
+                    Index of this slice. Its first partition is 100 times the index. Slice 0 is authoritative for
+                    topic-wide fields.
                   type: integer
                   format: int32
                   minimum: 0
                   maximum: 1000
                 config:
                   description: >-
-                    Configuration in effect for the topic - the Cluster's defaults under the Topic's own; what is unset
-                    has Kafka's default.
+                    Effective topic configuration, which is the Cluster's defaults overridden by the Topic's config.
+                    Unset keys have Kafka's defaults.
                   type: object
                   maxProperties: 128
                   additionalProperties:
                     type: string
                     maxLength: 1024
                 deleting:
-                  description: Whether the topic is hidden from clients and waits to be erased.
+                  description: Whether the topic is hidden from clients and waiting to be purged.
                   type: boolean
                 deletingSince:
                   description: When deleting was set; the grace period counts from here.
                   type: string
                   format: date-time
                 topicEpoch:
-                  description: Rises with every change outside the partitions; writers test it.
+                  description: >-
+                    Incremented by every change outside partitions. Writers use it for optimistic concurrency.
                   type: integer
                   format: int64
                   minimum: 0
@@ -2023,7 +2039,7 @@ spec:
                           format: int32
                           minimum: 0
                       target:
-                        description: Replicas that a reassignment asks for which has not begun.
+                        description: Target replicas of a reassignment that has not started yet.
                         type: array
                         maxItems: 64
                         x-kubernetes-list-type: atomic
@@ -2055,23 +2071,24 @@ spec:
                         format: int32
                         minimum: -1
                       leaderEpoch:
-                        description: Rises with every change of leader or of the leader's incarnation.
+                        description: Incremented when the leader or its incarnation changes.
                         type: integer
                         format: int32
                         minimum: 0
                       leaderIncarnation:
-                        description: Start of the leader that the epoch was given to.
+                        description: Incarnation of the leader to which this epoch was assigned.
                         type: string
                         maxLength: 64
                       partitionEpoch:
-                        description: Rises with every change of this partition; writers test it.
+                        description: >-
+                          Incremented by every change of this partition. Writers use it for optimistic concurrency.
                         type: integer
                         format: int32
                         minimum: 0
                       recovering:
                         description: >-
-                          Whether an election may have lost records that the bucket holds, or the partition was restored from
-                          there, and no leader has brought its log in line with the bucket since. Until then it takes no records.
+                          Whether the leader must reconcile its log with the bucket before it accepts records. Set after
+                          a restore, and after an election that may have lost records that are in the bucket.
                         type: boolean
                       isr:
                         description: In-sync replicas.
@@ -2088,12 +2105,14 @@ spec:
                               format: int32
                               minimum: 0
                             generation:
-                              description: Log generation; a broker with another one does not count.
+                              description: Log generation. The entry does not apply if the broker has a different one.
                               type: integer
                               format: int64
                               minimum: 1
                       elr:
-                        description: Former in-sync replicas that still have every acknowledged record (KIP-966).
+                        description: >-
+                          Eligible leader replicas, which left the ISR but still have every acknowledged record
+                          (KIP-966).
                         type: array
                         maxItems: 64
                         x-kubernetes-list-type: atomic
@@ -2107,14 +2126,14 @@ spec:
                               format: int32
                               minimum: 0
                             generation:
-                              description: Log generation; a broker with another one does not count.
+                              description: Log generation. The entry does not apply if the broker has a different one.
                               type: integer
                               format: int64
                               minimum: 1
 
 ---
 # Source: strandline/crds/rebalances.yaml
-# A plan that moves partitions between the brokers of a Cluster, to look at or to carry out.
+# A plan that moves partitions between the brokers of a Cluster.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -2150,15 +2169,15 @@ spec:
           jsonPath: .status.phase
         - name: Moves
           type: integer
-          description: Partitions that the plan moves.
+          description: Number of partition moves in the plan.
           jsonPath: .status.moves
         - name: Moved
           type: integer
-          description: Partitions that are where the plan wants them.
+          description: Number of completed moves.
           jsonPath: .status.moved
         - name: To-Copy
           type: string
-          description: Bytes that brokers copy from each other; what is in the bucket is not copied.
+          description: Bytes to copy between brokers. Data in the bucket is not copied.
           jsonPath: .status.toCopy
         - name: Age
           type: date
@@ -2166,13 +2185,13 @@ spec:
         - name: Message
           type: string
           priority: 1
-          description: What happens, or why nothing does (with -o wide).
+          description: Progress, or the reason for waiting (with -o wide).
           jsonPath: .status.message
       schema:
         openAPIV3Schema:
           description: >-
-            A Rebalance spreads the partitions of a Cluster over its brokers, or empties some of them. The operator makes one
-            by itself when brokers come or go; make your own to see a plan first (mode DryRun).
+            A Rebalance spreads the partitions of a Cluster across its brokers, or drains brokers. The operator creates
+            one automatically when brokers are added or removed. Create your own with mode DryRun to preview a plan.
           type: object
           required: [spec]
           properties:
@@ -2183,17 +2202,17 @@ spec:
             metadata:
               type: object
             spec:
-              description: What is wanted.
+              description: The requested rebalance.
               type: object
               required: [clusterRef]
               x-kubernetes-validations:
                 - rule: self.clusterRef == oldSelf.clusterRef
                   fieldPath: .clusterRef
                   reason: FieldValueInvalid
-                  message: clusterRef is immutable; make another Rebalance for another Cluster
+                  message: clusterRef is immutable; create another Rebalance for another Cluster
                 - rule: has(self.leavingBrokers) == has(oldSelf.leavingBrokers) && (!has(self.leavingBrokers) || self.leavingBrokers == oldSelf.leavingBrokers)
                   reason: FieldValueInvalid
-                  message: leavingBrokers is immutable, because the plan was made for it; make another Rebalance
+                  message: leavingBrokers is immutable, because the plan depends on it; create another Rebalance
               properties:
                 clusterRef:
                   description: The Cluster, in the same namespace.
@@ -2207,15 +2226,15 @@ spec:
                       maxLength: 40
                 mode:
                   description: >-
-                    DryRun only puts the plan into the status. Run carries it out; a DryRun that is changed to Run carries out
-                    the plan that it shows. Cancel begins nothing more and takes back what is being copied.
+                    DryRun only writes the plan to the status. Run executes it; changing DryRun to Run executes the plan
+                    that is shown. Cancel starts no further moves and reverts those in progress.
                   type: string
                   enum: [DryRun, Run, Cancel]
                   default: DryRun
                 leavingBrokers:
                   description: >-
-                    Brokers that are to hold nothing afterwards, by id. With DryRun this shows what fewer brokers would mean.
-                    Unset means that partitions are spread over all.
+                    Ids of the brokers to drain. With DryRun, this previews a scale-down. If unset, partitions are
+                    spread across all brokers.
                   type: array
                   maxItems: 500
                   x-kubernetes-list-type: set
@@ -2224,17 +2243,17 @@ spec:
                     format: int32
                     minimum: 0
             status:
-              description: The plan, and how far it has come.
+              description: The plan and its progress.
               type: object
               properties:
                 phase:
                   description: Planned, Running, Done, Cancelled or Refused.
                   type: string
                 message:
-                  description: What happens, or why nothing does.
+                  description: Progress, or the reason for waiting.
                   type: string
                 observedGeneration:
-                  description: Generation of the spec that this status speaks of.
+                  description: Generation of spec that this status describes.
                   type: integer
                   format: int64
                 startTime:
@@ -2242,23 +2261,23 @@ spec:
                   type: string
                   format: date-time
                 completionTime:
-                  description: When everything had ended.
+                  description: When the rebalance finished.
                   type: string
                   format: date-time
                 moves:
-                  description: Partitions that the plan moves.
+                  description: Number of partition moves in the plan.
                   type: integer
                   format: int32
                 begun:
-                  description: Moves of the plan, from the first, that have begun or were passed over.
+                  description: Number of moves, from the start of the plan, that have started or were skipped.
                   type: integer
                   format: int32
                 moved:
-                  description: Partitions that are where the plan wants them.
+                  description: Number of completed moves.
                   type: integer
                   format: int32
                 toCopy:
-                  description: Bytes that brokers copy from each other.
+                  description: Bytes to copy between brokers.
                   type: string
                 inBucket:
                   description: Bytes of the moved partitions that are in the bucket and need no copying.
@@ -2272,7 +2291,7 @@ spec:
                   type: integer
                   format: int32
                 spreadAfter:
-                  description: The same after the moves.
+                  description: Imbalance after the moves, measured like spreadBefore.
                   type: integer
                   format: int32
                 brokers:
@@ -2284,11 +2303,11 @@ spec:
                     type: integer
                     format: int32
                 later:
-                  description: Moves that did not fit into this plan and come in the next.
+                  description: Number of moves that did not fit into this plan and are deferred to the next one.
                   type: integer
                   format: int32
                 conditions:
-                  description: Ready (ended, or planned for a DryRun), Reconciling and Stalled.
+                  description: Ready (finished, or planned for a DryRun), Reconciling and Stalled.
                   type: array
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [type]
@@ -2301,7 +2320,7 @@ spec:
                         type: string
                         maxLength: 316
                       status:
-                        description: Whether the condition holds.
+                        description: Status of the condition.
                         type: string
                         enum: ["True", "False", Unknown]
                       observedGeneration:
@@ -2313,21 +2332,21 @@ spec:
                         type: string
                         format: date-time
                       reason:
-                        description: One word for programs.
+                        description: Machine-readable reason in CamelCase.
                         type: string
                         pattern: ^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$
                         maxLength: 1024
                       message:
-                        description: One sentence for people, with what to do next.
+                        description: Human-readable explanation, with the next step.
                         type: string
                         maxLength: 32768
                 plan:
-                  description: The moves, in their order. Written once.
+                  description: The moves, in execution order. Written once.
                   type: array
                   maxItems: 2000
                   x-kubernetes-list-type: atomic
                   items:
-                    description: One partition that moves.
+                    description: One partition move.
                     type: object
                     required: [topic, partition, from, to]
                     properties:
@@ -2340,7 +2359,7 @@ spec:
                         type: integer
                         format: int32
                       from:
-                        description: Its brokers when the plan was made.
+                        description: Replicas when the plan was computed.
                         type: array
                         maxItems: 64
                         x-kubernetes-list-type: atomic
@@ -2348,7 +2367,7 @@ spec:
                           type: integer
                           format: int32
                       to:
-                        description: Its brokers afterwards, the preferred leader first.
+                        description: Replicas after the move, with the preferred leader first.
                         type: array
                         maxItems: 64
                         x-kubernetes-list-type: atomic
@@ -2360,7 +2379,7 @@ spec:
                         type: integer
                         format: int64
                       reason:
-                        description: Why it moves, for example "broker 4 is emptied".
+                        description: Reason for the move.
                         type: string
                         maxLength: 300
 
@@ -2399,15 +2418,15 @@ spec:
           jsonPath: .status.partitions
         - name: Under-Replicated
           type: integer
-          description: Partitions whose in-sync replicas are fewer than their replicas.
+          description: Number of partitions with at least one replica out of sync.
           jsonPath: .status.underReplicated
         - name: Offline
           type: integer
-          description: Partitions without a leader.
+          description: Number of partitions without a leader.
           jsonPath: .status.offline
         - name: Unprotected
           type: string
-          description: Bytes that are only on broker volumes, not in the bucket yet; rounded up to a power of two.
+          description: Bytes not yet uploaded to the bucket, rounded up to a power of two.
           jsonPath: .status.unprotected
         - name: Stored
           type: string
@@ -2418,7 +2437,7 @@ spec:
           jsonPath: .metadata.creationTimestamp
         - name: Size
           type: string
-          description: Bytes of one copy of the topic's records, on broker volumes and in the bucket.
+          description: Size of one replica of the topic, including data in the bucket.
           jsonPath: .status.size
         - name: Cluster
           type: string
@@ -2437,8 +2456,8 @@ spec:
       schema:
         openAPIV3Schema:
           description: >-
-            A Topic is a named, partitioned log of a Cluster. Where Kubernetes does not allow its name (user_events),
-            spec.topicName has it. Deleting a Topic object keeps its records unless deletionPolicy says Delete.
+            A Topic is a named, partitioned log in a Cluster. If Kubernetes does not allow its name (user_events), set
+            spec.topicName. Deleting a Topic object keeps its records unless deletionPolicy is Delete.
           type: object
           required: [spec]
           x-kubernetes-validations:
@@ -2448,14 +2467,14 @@ spec:
               fieldPath: .spec.topicName
               reason: FieldValueInvalid
               message: >-
-                topicName is immutable, because records are stored under it; make a new Topic with the other name and
+                topicName is immutable, because records are stored under it; create a new Topic with the other name and
                 copy the records
             - rule: >-
                 !((has(self.spec.topicName) ? self.spec.topicName : self.metadata.name)
                 in ['__consumer_offsets', '__transaction_state', '__share_group_state'])
               fieldPath: .spec.topicName
               reason: FieldValueForbidden
-              message: this topic is internal and made with the Cluster; choose another name
+              message: this topic is internal and is created by the Cluster; choose another name
           properties:
             apiVersion:
               type: string
@@ -2468,7 +2487,7 @@ spec:
                   type: string
                   maxLength: 249
             spec:
-              description: What the topic should be.
+              description: Desired state of the topic.
               type: object
               required: [clusterRef]
               x-kubernetes-validations:
@@ -2507,12 +2526,12 @@ spec:
                         - rule: self == oldSelf
                           reason: FieldValueInvalid
                           message: >-
-                            clusterRef is immutable, because records do not move between clusters; make a new Topic for
-                            the other cluster
+                            clusterRef is immutable, because records do not move between clusters; create a new Topic
+                            for the other cluster
                 topicName:
                   description: >-
-                    Name that Kafka clients use; unset means metadata.name. It is for names that Kubernetes does not
-                    allow, such as those with capitals or underscores: for user_events say "name: user-events" in metadata
+                    Name that Kafka clients use. Defaults to metadata.name. Use it for names that Kubernetes does not
+                    allow, such as those with capitals or underscores. For example, set "name: user-events" in metadata
                     and "topicName: user_events" here. Immutable.
                   type: string
                   pattern: ^[a-zA-Z0-9._-]+$
@@ -2523,7 +2542,7 @@ spec:
                       reason: FieldValueInvalid
                       message: "a topic cannot be named '.' or '..'; choose another name"
                 partitions:
-                  description: Number of partitions. It can grow and never shrinks.
+                  description: Number of partitions. It can be increased but not decreased.
                   type: integer
                   format: int32
                   minimum: 1
@@ -2533,21 +2552,19 @@ spec:
                     - rule: self >= oldSelf
                       reason: FieldValueInvalid
                       message: >-
-                        partitions cannot be decreased, because the records of the removed ones would be lost; make a
+                        partitions cannot be decreased, because the records of the removed ones would be lost; create a
                         new Topic with fewer partitions and copy the records
                 replicas:
-                  description: >-
-                    Copies of each partition, each on another broker (Kafka's replication factor). Unset means 1 for a new
-                    topic, and no change for an existing one.
+                  description: Replication factor. If unset, a new topic gets 1 and an existing topic is not changed.
                   type: integer
                   format: int32
                   minimum: 1
                   maximum: 32767
                 config:
                   description: >-
-                    Topic configurations under Kafka's names. Settings in ms also take times (7d, 12h, 1h30m), those in
-                    bytes sizes (64MiB in steps of 1024, 1GB in steps of 1000). true, false and 0.5 need quotes. What is unset
-                    comes from the Cluster's config, then from Kafka's defaults.
+                    Topic configuration, with Kafka's names. Millisecond settings also accept durations (7d, 12h,
+                    1h30m), and byte settings accept sizes (64MiB, 1GB). Quote true, false and fractions. Unset keys
+                    default to the Cluster's config, and then to Kafka's defaults.
                   type: object
                   maxProperties: 64
                   additionalProperties:
@@ -2977,22 +2994,22 @@ spec:
                   # (end of what is written)
                 deletionPolicy:
                   description: >-
-                    What happens to the records when this object is deleted. Retain leaves the topic alive; re-applying
-                    the Topic adopts it again. Delete hides it from clients at once and erases it after
+                    What happens to the records when this object is deleted. Retain keeps the topic, and re-applying the
+                    Topic adopts it again. Delete hides it from clients immediately and purges it after
                     deletionGracePeriod.
                   type: string
                   enum: [Retain, Delete]
                   default: Retain
                 deletionGracePeriod:
                   description: >-
-                    How long a deleted topic can be brought back, by re-applying it with the annotation
+                    How long a deleted topic can be restored by re-applying it with the annotation
                     strandline.io/undelete. A duration such as 24h, 90m or 7d.
                   type: string
                   pattern: ^([0-9]{1,6}(ms|s|m|h|d))+$
                   maxLength: 32
                   default: 24h
             status:
-              description: What the operator observed. Written on change, at most every 15 s unless a condition flips.
+              description: Observed state. Updated at most every 15 s, or immediately when a condition changes.
               type: object
               properties:
                 observedGeneration:
@@ -3003,47 +3020,46 @@ spec:
                   description: Name that Kafka clients use.
                   type: string
                 topicId:
-                  description: Identity of the topic (a UUID); a topic made again under the same name has another one.
+                  description: Id of the topic (a UUID). A topic that is recreated under the same name gets a new id.
                   type: string
                 partitions:
-                  description: Partitions that exist.
+                  description: Current number of partitions.
                   type: integer
                   format: int32
                 replicas:
-                  description: Copies of each partition.
+                  description: Current replication factor.
                   type: integer
                   format: int32
                 underReplicated:
-                  description: Partitions whose in-sync replicas are fewer than their replicas.
+                  description: Number of partitions with at least one replica out of sync.
                   type: integer
                   format: int32
                 underMinIsr:
-                  description: Partitions that refuse acks=all because too few replicas are in sync.
+                  description: Number of partitions that reject acks=all writes because too few replicas are in sync.
                   type: integer
                   format: int32
                 offline:
-                  description: Partitions without a leader.
+                  description: Number of partitions without a leader.
                   type: integer
                   format: int32
                 reassigning:
-                  description: Partitions that move to other brokers, or wait for that.
+                  description: Number of partitions with a running or queued reassignment.
                   type: integer
                   format: int32
                 size:
                   description: >-
-                    Bytes of one copy of the topic's records, on broker volumes and in the bucket, in two digits. Copies on other
-                    brokers do not count. About a minute old.
+                    Size of one replica of the topic, including data in the bucket, to two significant digits. Updated
+                    about once a minute.
                   type: string
                 unprotected:
                   description: >-
-                    Bytes that should go to the bucket and are only on broker volumes, rounded up to a power of two. Unset where
-                    nothing is tiered.
+                    Bytes not yet uploaded to the bucket, rounded up to a power of two. Unset if nothing is tiered.
                   type: string
                 stored:
-                  description: Bytes in the bucket, in two digits. Unset where nothing is tiered.
+                  description: Bytes in the bucket, to two significant digits. Unset if nothing is tiered.
                   type: string
                 conditions:
-                  description: Ready, Reconciling, Stalled, and what names a particular problem.
+                  description: Ready, Reconciling, Stalled, and conditions for specific problems.
                   type: array
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [type]
@@ -3056,7 +3072,7 @@ spec:
                         type: string
                         maxLength: 316
                       status:
-                        description: Whether the condition holds.
+                        description: Status of the condition.
                         type: string
                         enum: ["True", "False", Unknown]
                       observedGeneration:
@@ -3068,18 +3084,18 @@ spec:
                         type: string
                         format: date-time
                       reason:
-                        description: One word for programs.
+                        description: Machine-readable reason in CamelCase.
                         type: string
                         pattern: ^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$
                         maxLength: 1024
                       message:
-                        description: One sentence for people, with what to do next.
+                        description: Human-readable explanation, with the next step.
                         type: string
                         maxLength: 32768
 
 ---
 # Source: strandline/crds/users.yaml
-# A user of a Cluster: how clients show who they are, and what they may do.
+# A user of a Cluster, with its authentication, ACLs and quotas.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -3105,11 +3121,11 @@ spec:
       additionalPrinterColumns:
         - name: Ready
           type: string
-          description: Whether the user may log in, and its access rules are in effect.
+          description: Whether the user can authenticate and its ACLs are in effect.
           jsonPath: .status.conditions[?(@.type=="Ready")].status
         - name: Username
           type: string
-          description: Name by which clients log in.
+          description: Name with which clients authenticate.
           jsonPath: .status.username
         - name: Authentication
           type: string
@@ -3123,13 +3139,13 @@ spec:
         - name: Reason
           type: string
           priority: 1
-          description: Where the password is, or why the user is not ready (with -o wide).
+          description: Location of the password, or why the user is not ready (with -o wide).
           jsonPath: .status.conditions[?(@.type=="Ready")].message
       schema:
         openAPIV3Schema:
           description: >-
-            A User may log in to a Cluster. Its password is made for it, in a Secret of the same name, with everything that a
-            client needs. Deleting the User ends its connections.
+            A User is a client identity in a Cluster. The operator generates its password and stores it, with the client
+            settings, in a Secret of the same name. Deleting the User closes its connections.
           type: object
           required: [spec]
           properties:
@@ -3140,7 +3156,7 @@ spec:
             metadata:
               type: object
             spec:
-              description: What the user is to be.
+              description: Desired state of the user.
               type: object
               required: [clusterRef, authentication]
               x-kubernetes-validations:
@@ -3151,8 +3167,8 @@ spec:
                     in ['*', 'ANONYMOUS'])
                   reason: FieldValueInvalid
                   message: >-
-                    username is reserved: names with "=", system:..., __..., ANONYMOUS and * stand for certificates, accounts of
-                    Kubernetes, brokers, clients without a login, and everybody
+                    username is reserved: names with "=", system:..., __..., ANONYMOUS and * identify certificates,
+                    Kubernetes accounts, brokers, unauthenticated clients and all users
                 - rule: self.authentication.type != 'tls' || (has(self.username) && self.username.contains('='))
                   reason: FieldValueInvalid
                   message: >-
@@ -3161,8 +3177,8 @@ spec:
                 - rule: (self.authentication.type == 'oauth') == has(self.serviceAccountName) || has(self.username)
                   reason: FieldValueInvalid
                   message: >-
-                    authentication by oauth needs serviceAccountName, or as username whom the token names; no other type has
-                    serviceAccountName
+                    authentication by oauth needs serviceAccountName, or the token's subject as username; other types do
+                    not accept serviceAccountName
                 - rule: "!has(self.serviceAccountName) || (self.authentication.type == 'oauth' && !has(self.username))"
                   reason: FieldValueInvalid
                   message: serviceAccountName is for authentication by oauth, in place of username
@@ -3174,7 +3190,7 @@ spec:
                   x-kubernetes-validations:
                     - rule: self == oldSelf
                       reason: FieldValueInvalid
-                      message: clusterRef is immutable; make another User for the other Cluster
+                      message: clusterRef is immutable; create another User for the other Cluster
                   properties:
                     name:
                       description: Name of the Cluster.
@@ -3183,40 +3199,42 @@ spec:
                       maxLength: 63
                     namespace:
                       description: >-
-                        Namespace of the Cluster, if it is another one. The Cluster must name the User's in allowedNamespaces.
+                        Namespace of the Cluster, if it differs. The Cluster must list the User's namespace in
+                        allowedNamespaces.
                       type: string
                       minLength: 1
                       maxLength: 63
                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                 username:
                   description: >-
-                    Name by which clients log in. Unset means metadata.name. For authentication by tls it is the subject of the
-                    certificate.
+                    Name with which clients authenticate. Defaults to metadata.name. For type tls, it is the
+                    certificate's subject.
                   type: string
                   minLength: 1
                   maxLength: 255
                 serviceAccountName:
                   description: >-
-                    ServiceAccount of this namespace whose pods are this user, with authentication by oauth. It need not exist
-                    yet.
+                    For type oauth, the ServiceAccount in this namespace whose pods authenticate as this user. It need
+                    not exist yet.
                   type: string
                   minLength: 1
                   maxLength: 253
                   pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
                 authentication:
-                  description: How clients show that they are this user.
+                  description: How clients authenticate as this user.
                   type: object
                   required: [type]
                   properties:
                     type:
                       description: >-
-                        scram-sha-512: a password, which is made for the user. tls: a certificate that an authority of yours
-                        signs. oauth: a token, such as that of a ServiceAccount. With tls and oauth the User only has its
-                        access rules.
+                        scram-sha-512: a generated password. tls: a certificate signed by your CA. oauth: a token, such
+                        as a ServiceAccount token. With tls and oauth, the operator generates no credentials.
                       type: string
                       enum: [scram-sha-512, tls, oauth]
                 authorization:
-                  description: What the user may do, where the Cluster has an authorization. Shaped as in Strimzi's KafkaUser.
+                  description: >-
+                    The user's ACLs, which are enforced if the Cluster has spec.authorization. Same structure as in
+                    Strimzi's KafkaUser.
                   type: object
                   required: [type, acls]
                   properties:
@@ -3225,7 +3243,7 @@ spec:
                       type: string
                       enum: [simple]
                     acls:
-                      description: Access rules. A rule that denies wins over all that allow.
+                      description: The ACLs. A deny rule overrides all allow rules.
                       type: array
                       maxItems: 100
                       x-kubernetes-list-type: atomic
@@ -3261,12 +3279,12 @@ spec:
                           message: >-
                             acls may have 500 operations in total; name resources by a prefix
                       items:
-                        description: Operations on one resource, or on those whose names begin alike.
+                        description: Operations on one resource, or on all resources with a name prefix.
                         type: object
                         required: [resource, operations]
                         properties:
                           resource:
-                            description: What the rule is about.
+                            description: The resource that the rule applies to.
                             type: object
                             required: [type]
                             x-kubernetes-validations:
@@ -3279,17 +3297,18 @@ spec:
                                 type: string
                                 enum: [topic, group, cluster, transactionalId]
                               name:
-                                description: Name of the resource, or how names begin; * means all. Not needed for cluster.
+                                description: >-
+                                  Name or name prefix of the resource; * matches all. Not needed for type cluster.
                                 type: string
                                 minLength: 1
                                 maxLength: 255
                               patternType:
-                                description: Whether name is a whole name (literal) or the beginning of names (prefix).
+                                description: Whether name is a full name (literal) or a prefix (prefix).
                                 type: string
                                 enum: [literal, prefix]
                                 default: literal
                           operations:
-                            description: What is allowed or denied.
+                            description: Operations to allow or deny.
                             type: array
                             minItems: 1
                             maxItems: 12
@@ -3321,27 +3340,27 @@ spec:
                             default: "*"
                 quotas:
                   description: >-
-                    How much clients of the user may use of each broker, all together, before it slows them down. Shaped as in
-                    Strimzi's KafkaUser.
+                    Per-broker limits for all of the user's clients together, above which they are throttled. Same
+                    structure as in Strimzi's KafkaUser.
                   type: object
                   properties:
                     producerByteRate:
-                      description: Bytes per second that they may write.
+                      description: Maximum produce rate in bytes per second.
                       type: integer
                       format: int64
                       minimum: 1
                     consumerByteRate:
-                      description: Bytes per second that they may read.
+                      description: Maximum fetch rate in bytes per second.
                       type: integer
                       format: int64
                       minimum: 1
                     requestPercentage:
-                      description: Percent of a processor's time that their requests may take.
+                      description: Percentage of one CPU that the user's requests may use.
                       type: integer
                       format: int32
                       minimum: 1
                     controllerMutationRate:
-                      description: Partitions per second that they may create and delete.
+                      description: Maximum number of partitions created or deleted per second.
                       type: number
                       minimum: 0
                       x-kubernetes-validations:
@@ -3353,7 +3372,7 @@ spec:
                             controllerMutationRate must be above 0; to forbid topic changes, deny Create, Alter and
                             Delete in acls
             status:
-              description: What the operator observed.
+              description: Observed state.
               type: object
               properties:
                 observedGeneration:
@@ -3361,10 +3380,10 @@ spec:
                   type: integer
                   format: int64
                 username:
-                  description: Name by which clients log in.
+                  description: Name with which clients authenticate.
                   type: string
                 conditions:
-                  description: Ready, Reconciling, Stalled, and what names a particular problem.
+                  description: Ready, Reconciling, Stalled, and conditions for specific problems.
                   type: array
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [type]
@@ -3377,7 +3396,7 @@ spec:
                         type: string
                         maxLength: 316
                       status:
-                        description: Whether the condition holds.
+                        description: Status of the condition.
                         type: string
                         enum: ["True", "False", Unknown]
                       observedGeneration:
@@ -3389,12 +3408,12 @@ spec:
                         type: string
                         format: date-time
                       reason:
-                        description: One word for programs.
+                        description: Machine-readable reason in CamelCase.
                         type: string
                         pattern: ^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$
                         maxLength: 1024
                       message:
-                        description: One sentence for people, with what to do next.
+                        description: Human-readable explanation, with the next step.
                         type: string
                         maxLength: 32768
 
@@ -3485,7 +3504,7 @@ data:
         {
           "id": 1,
           "type": "stat",
-          "title": "Brokers that serve",
+          "title": "Ready brokers",
           "datasource": {"type": "prometheus", "uid": "${datasource}"},
           "gridPos": {"h": 4, "w": 6, "x": 0, "y": 0},
           "fieldConfig": {"defaults": {"unit": "short", "min": 0, "thresholds": {"mode": "absolute", "steps": [{"color": "blue", "value": null}]}}, "overrides": []},
@@ -3495,7 +3514,7 @@ data:
         {
           "id": 2,
           "type": "stat",
-          "title": "Partitions without a leader",
+          "title": "Offline partitions",
           "datasource": {"type": "prometheus", "uid": "${datasource}"},
           "gridPos": {"h": 4, "w": 6, "x": 6, "y": 0},
           "fieldConfig": {
@@ -3508,7 +3527,7 @@ data:
         {
           "id": 3,
           "type": "stat",
-          "title": "Partitions that refuse acks=all",
+          "title": "Partitions under min ISR",
           "datasource": {"type": "prometheus", "uid": "${datasource}"},
           "gridPos": {"h": 4, "w": 6, "x": 12, "y": 0},
           "fieldConfig": {
@@ -3521,7 +3540,7 @@ data:
         {
           "id": 4,
           "type": "stat",
-          "title": "Partitions with replicas not in sync",
+          "title": "Under-replicated partitions",
           "datasource": {"type": "prometheus", "uid": "${datasource}"},
           "gridPos": {"h": 4, "w": 6, "x": 18, "y": 0},
           "fieldConfig": {
@@ -3535,7 +3554,7 @@ data:
         {
           "id": 6,
           "type": "timeseries",
-          "title": "Written, by topic",
+          "title": "Produce rate by topic",
           "datasource": {"type": "prometheus", "uid": "${datasource}"},
           "gridPos": {"h": 8, "w": 12, "x": 0, "y": 5},
           "fieldConfig": {"defaults": {"unit": "Bps", "min": 0}, "overrides": []},
@@ -3551,7 +3570,7 @@ data:
         {
           "id": 7,
           "type": "timeseries",
-          "title": "Read, by topic",
+          "title": "Fetch rate by topic",
           "datasource": {"type": "prometheus", "uid": "${datasource}"},
           "gridPos": {"h": 8, "w": 12, "x": 12, "y": 5},
           "fieldConfig": {"defaults": {"unit": "Bps", "min": 0}, "overrides": []},
@@ -3567,7 +3586,7 @@ data:
         {
           "id": 8,
           "type": "timeseries",
-          "title": "Time to answer, 99th percentile",
+          "title": "Request latency, 99th percentile",
           "datasource": {"type": "prometheus", "uid": "${datasource}"},
           "gridPos": {"h": 8, "w": 12, "x": 0, "y": 13},
           "fieldConfig": {"defaults": {"unit": "s", "min": 0}, "overrides": []},
@@ -3579,12 +3598,12 @@ data:
             }
           ],
           "options": {"tooltip": {"mode": "multi", "sort": "desc"}, "legend": {"displayMode": "list", "placement": "bottom"}},
-          "description": "A Fetch does not count while it waits for records."
+          "description": "Excludes the time that a Fetch waits for records."
         },
         {
           "id": 9,
           "type": "timeseries",
-          "title": "Lag of consumer groups",
+          "title": "Consumer group lag",
           "datasource": {"type": "prometheus", "uid": "${datasource}"},
           "gridPos": {"h": 8, "w": 12, "x": 12, "y": 13},
           "fieldConfig": {"defaults": {"unit": "short", "min": 0}, "overrides": []},
@@ -3601,7 +3620,7 @@ data:
         {
           "id": 11,
           "type": "timeseries",
-          "title": "Partitions led",
+          "title": "Leader count",
           "datasource": {"type": "prometheus", "uid": "${datasource}"},
           "gridPos": {"h": 8, "w": 8, "x": 0, "y": 22},
           "fieldConfig": {"defaults": {"unit": "short", "min": 0}, "overrides": []},
@@ -3612,7 +3631,7 @@ data:
         {
           "id": 12,
           "type": "timeseries",
-          "title": "Volume in use",
+          "title": "Volume usage",
           "datasource": {"type": "prometheus", "uid": "${datasource}"},
           "gridPos": {"h": 8, "w": 8, "x": 8, "y": 22},
           "fieldConfig": {"defaults": {"unit": "percentunit", "min": 0}, "overrides": []},
@@ -3628,7 +3647,7 @@ data:
         {
           "id": 13,
           "type": "timeseries",
-          "title": "Copied between brokers",
+          "title": "Replication traffic",
           "datasource": {"type": "prometheus", "uid": "${datasource}"},
           "gridPos": {"h": 8, "w": 8, "x": 16, "y": 22},
           "fieldConfig": {"defaults": {"unit": "Bps", "min": 0}, "overrides": []},
@@ -3645,7 +3664,7 @@ data:
         {
           "id": 15,
           "type": "timeseries",
-          "title": "On volumes, by topic",
+          "title": "Local size by topic",
           "datasource": {"type": "prometheus", "uid": "${datasource}"},
           "gridPos": {"h": 8, "w": 8, "x": 0, "y": 31},
           "fieldConfig": {"defaults": {"unit": "bytes", "min": 0}, "overrides": []},
@@ -3655,7 +3674,7 @@ data:
         {
           "id": 16,
           "type": "timeseries",
-          "title": "In the bucket, by topic",
+          "title": "Tiered size by topic",
           "datasource": {"type": "prometheus", "uid": "${datasource}"},
           "gridPos": {"h": 8, "w": 8, "x": 8, "y": 31},
           "fieldConfig": {"defaults": {"unit": "bytes", "min": 0}, "overrides": []},
@@ -3665,7 +3684,7 @@ data:
         {
           "id": 17,
           "type": "timeseries",
-          "title": "Not in the bucket yet",
+          "title": "Upload backlog",
           "datasource": {"type": "prometheus", "uid": "${datasource}"},
           "gridPos": {"h": 8, "w": 8, "x": 16, "y": 31},
           "fieldConfig": {"defaults": {"unit": "bytes", "min": 0}, "overrides": []},

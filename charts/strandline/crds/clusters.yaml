@@ -1,4 +1,4 @@
-# A Kafka-compatible cluster: brokers, their volumes, and what clients may change.
+# A Kafka-compatible cluster with its brokers, volumes and listeners.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -28,11 +28,11 @@ spec:
       additionalPrinterColumns:
         - name: Ready
           type: string
-          description: Whether every broker runs and every partition can be written.
+          description: Whether all brokers are running and all partitions accept writes.
           jsonPath: .status.conditions[?(@.type=="Ready")].status
         - name: Brokers
           type: integer
-          description: Brokers that are running.
+          description: Number of running brokers.
           jsonPath: .status.readyReplicas
         - name: Topics
           type: integer
@@ -42,15 +42,15 @@ spec:
           jsonPath: .status.partitions
         - name: Under-Replicated
           type: integer
-          description: Partitions whose in-sync replicas are fewer than their replicas.
+          description: Number of partitions with at least one replica out of sync.
           jsonPath: .status.underReplicated
         - name: Offline
           type: integer
-          description: Partitions without a leader.
+          description: Number of partitions without a leader.
           jsonPath: .status.offline
         - name: Unprotected
           type: string
-          description: Bytes that are only on broker volumes, not in the bucket yet; rounded up to a power of two.
+          description: Bytes not yet uploaded to the bucket, rounded up to a power of two.
           jsonPath: .status.unprotected
         - name: Stored
           type: string
@@ -68,7 +68,7 @@ spec:
         openAPIV3Schema:
           description: >-
             A Cluster is a set of Strandline brokers that serve the Kafka protocol. The operator runs one broker per
-            replica, keeps its volume, and decides where partitions live.
+            replica, manages its volume, and assigns partitions to brokers.
           type: object
           required: [spec]
           x-kubernetes-validations:
@@ -76,8 +76,8 @@ spec:
               fieldPath: .metadata.name
               reason: FieldValueInvalid
               message: >-
-                the name of a Cluster is part of names of Services and pods; choose one of at most 40 letters, digits and
-                dashes, which must begin with a letter
+                the name of a Cluster is used in the names of Services and pods; it may have at most 40 letters, digits
+                and dashes, and must begin with a letter
           properties:
             apiVersion:
               type: string
@@ -90,7 +90,7 @@ spec:
                   type: string
                   maxLength: 253
             spec:
-              description: What the cluster should be.
+              description: Desired state of the cluster.
               type: object
               default: {}
               x-kubernetes-validations:
@@ -106,9 +106,7 @@ spec:
                 - rule: "!has(self.image) || self.upgradePolicy != 'WithOperator'"
                   fieldPath: .image
                   reason: FieldValueInvalid
-                  message: >-
-                    image names what brokers run, and upgradePolicy WithOperator lets the operator choose it; remove one
-                    of them
+                  message: image and upgradePolicy WithOperator both select the brokers' image; remove one of them
                 - rule: "!has(oldSelf.tiering) || has(self.tiering)"
                   reason: FieldValueForbidden
                   message: >-
@@ -117,8 +115,8 @@ spec:
               properties:
                 replicas:
                   description: >-
-                    Number of brokers. More start more brokers, and partitions spread to them (see rebalance). Fewer empty the
-                    brokers with the highest numbers first, and then remove them.
+                    Number of brokers. After an increase, partitions are rebalanced onto the new brokers (see
+                    rebalance). After a decrease, the brokers with the highest ids are drained and then removed.
                   type: integer
                   format: int32
                   minimum: 1
@@ -126,13 +124,13 @@ spec:
                   default: 3
                 rebalance:
                   description: >-
-                    Whether partitions spread to new brokers by themselves (Automatic), or only by a Rebalance that somebody
-                    makes (Manual). Brokers that leave are emptied in either case.
+                    Whether partitions move to new brokers automatically (Automatic) or only when you create a Rebalance
+                    (Manual). Brokers that are being removed are drained in either case.
                   type: string
                   enum: [Automatic, Manual]
                   default: Automatic
                 cordonedBrokers:
-                  description: Brokers that take no new partitions, by id. What they have stays.
+                  description: Ids of brokers that receive no new partitions. They keep their current partitions.
                   type: array
                   maxItems: 500
                   x-kubernetes-list-type: set
@@ -141,31 +139,33 @@ spec:
                     format: int32
                     minimum: 0
                 drainedBrokers:
-                  description: Brokers that are emptied and go on running, by id, for example before work on their machine.
+                  description: >-
+                    Ids of brokers that keep running but hold no partitions, for example during node maintenance.
                   type: array
                   maxItems: 500
                   x-kubernetes-list-type: set
                   items: *brokerId
                 podSpread:
                   description: >-
-                    Whether brokers share a machine when there are not enough others (Preferred), or wait for one so that all
-                    machines have equally many (Required). More brokers than machines use the cores of large ones.
+                    Whether spreading brokers evenly across nodes is best effort (Preferred), or a pod stays pending
+                    until it can be placed evenly (Required). Several brokers per node can use the cores of a large
+                    node.
                   type: string
                   enum: [Preferred, Required]
                   default: Preferred
                 pod:
                   description: >-
-                    What the brokers' pods ask of Kubernetes, with its own fields. Changes restart the brokers one by one.
+                    Settings of the broker pods, with Kubernetes' field names. A change causes a rolling restart.
                   type: object
                   properties:
                     resources:
                       description: >-
-                        Requests and limits of each broker. Unset means those of the installation (the chart's
-                        brokers.resources). One broker uses about one core.
+                        Resource requests and limits of each broker. Defaults to the chart's brokers.resources. A broker
+                        uses up to about one core.
                       type: object
                       properties:
                         requests:
-                          description: What a node needs to have left for a broker, such as cpu "2" and memory 4Gi.
+                          description: Resources reserved for each broker, such as cpu "2" and memory 4Gi.
                           type: object
                           maxProperties: 16
                           additionalProperties:
@@ -173,7 +173,8 @@ spec:
                             pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|Ei|m|k|M|G|T|P|E)?$
                             maxLength: 32
                         limits:
-                          description: What a broker gets at most. It is ended when it needs more memory.
+                          description: >-
+                            Maximum resources of each broker. A broker that exceeds its memory limit is killed.
                           type: object
                           maxProperties: 16
                           additionalProperties:
@@ -181,14 +182,14 @@ spec:
                             pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|Ei|m|k|M|G|T|P|E)?$
                             maxLength: 32
                     nodeSelector:
-                      description: Labels that a node needs to run a broker.
+                      description: Labels that a node must have to run a broker.
                       type: object
                       maxProperties: 32
                       additionalProperties:
                         type: string
                         maxLength: 63
                     tolerations:
-                      description: Taints of nodes that do not keep brokers away.
+                      description: Node taints that brokers tolerate.
                       type: array
                       x-kubernetes-list-type: atomic
                       maxItems: 32
@@ -196,11 +197,13 @@ spec:
                         type: object
                         properties:
                           key:
-                            description: Key of the taint; unset with operator Exists means every taint.
+                            description: Key of the taint. If unset with operator Exists, all taints match.
                             type: string
                             maxLength: 317
                           operator:
-                            description: Whether the taint has to have the value (Equal, the default) or any (Exists).
+                            description: >-
+                              Whether the taint must have the given value (Equal, the default) or may have any value
+                              (Exists).
                             type: string
                             enum: [Exists, Equal]
                           value:
@@ -208,31 +211,33 @@ spec:
                             type: string
                             maxLength: 63
                           effect:
-                            description: Effect of the taint; unset means every one.
+                            description: Effect of the taint. If unset, all effects match.
                             type: string
                             enum: [NoSchedule, PreferNoSchedule, NoExecute]
                           tolerationSeconds:
-                            description: How long a broker stays on a node that gets such a taint (NoExecute).
+                            description: How long a broker stays on a node after a matching NoExecute taint is added.
                             type: integer
                             format: int64
                     affinity:
                       description: >-
-                        Which nodes and neighbours brokers want. Brokers keep away from each other without it, see podSpread.
+                        Node and pod affinity of the brokers. Not needed to spread brokers across nodes; see podSpread.
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                     priorityClassName:
-                      description: Who goes first when a node has too little room.
+                      description: PriorityClass of the broker pods.
                       type: string
                       maxLength: 253
                     labels:
-                      description: More labels of the pods; those of the operator win.
+                      description: Additional pod labels. The operator's own labels take precedence.
                       type: object
                       maxProperties: 32
                       additionalProperties:
                         type: string
                         maxLength: 63
                     annotations:
-                      description: More annotations of the pods, such as sidecar.istio.io/inject; those of the operator win.
+                      description: >-
+                        Additional pod annotations, such as sidecar.istio.io/inject. The operator's own annotations take
+                        precedence.
                       type: object
                       maxProperties: 32
                       additionalProperties:
@@ -406,9 +411,9 @@ spec:
                             maxLength: 253
                 brokerConfig:
                   description: >-
-                    Settings of the brokers, under the names of docs/configuration.md or Kafka's, such as
-                    tiering_uploads_max or max.connections. Not those that other fields of this object decide. Changes restart the
-                    brokers one by one.
+                    Broker settings, with the names in docs/configuration.md or Kafka's names, such as
+                    tiering_uploads_max or max.connections. Settings that other fields control are not allowed here. A
+                    change causes a rolling restart.
                   type: object
                   maxProperties: 64
                   additionalProperties:
@@ -416,29 +421,29 @@ spec:
                     maxLength: 1024
                 image:
                   description: >-
-                    Image of the brokers, for example ghcr.io/strandline/strandline:0.1.0. Unset means the one that they
-                    run; a new Cluster gets the operator's own.
+                    Image of the brokers, for example ghcr.io/strandline/strandline:0.1.0. If unset, brokers keep their
+                    current image, and a new Cluster uses the operator's image.
                   type: string
                   pattern: ^[a-zA-Z0-9][a-zA-Z0-9._:/@-]*$
                   maxLength: 512
                 upgradePolicy:
                   description: >-
-                    Whether an upgrade of the operator restarts the brokers with its image (WithOperator), or they keep
-                    theirs until image names another (Manual).
+                    Whether an operator upgrade also upgrades the brokers (WithOperator), or brokers keep their image
+                    until spec.image changes (Manual).
                   type: string
                   enum: [Manual, WithOperator]
                   default: Manual
                 flush:
                   description: >-
-                    When a record counts as written. Fsync acknowledges after the disk has it. Replicated acknowledges
-                    from memory on min.insync.replicas brokers, as Apache Kafka does.
+                    When a write is acknowledged. Fsync waits until the record is on disk. Replicated waits until it is
+                    in memory on min.insync.replicas brokers, as Apache Kafka does.
                   type: string
                   enum: [Fsync, Replicated]
                   default: Fsync
                 interBrokerEncryption:
                   description: >-
-                    Whether brokers encrypt what they send each other. Unset means Tls, by certificates that they make
-                    themselves. None is for networks that encrypt already, such as a service mesh.
+                    Encryption of inter-broker traffic. The default, Tls, uses certificates that the brokers generate.
+                    Use None if the network already encrypts traffic, as a service mesh does.
                   type: string
                   enum: [Tls, None]
                 rack:
@@ -448,8 +453,8 @@ spec:
                   properties:
                     topologyKey:
                       description: >-
-                        Label of a node whose value is the rack of the brokers on it. The operator's installation says which
-                        labels may be used (brokers.rackKeys).
+                        Node label whose value is the broker's rack. The chart's brokers.rackKeys lists the allowed
+                        labels.
                       type: string
                       minLength: 1
                       maxLength: 317
@@ -466,7 +471,7 @@ spec:
                     - rule: has(self.className) == has(oldSelf.className)
                       reason: FieldValueInvalid
                       message: >-
-                        className cannot be added or removed later, because existing volumes keep their class; make a
+                        className cannot be added or removed later, because existing volumes keep their class; create a
                         new cluster with the other class
                   properties:
                     size:
@@ -480,8 +485,7 @@ spec:
                       x-kubernetes-validations:
                         - rule: quantity(self).compareTo(quantity(oldSelf)) >= 0
                           reason: FieldValueInvalid
-                          message: >-
-                            a volume cannot shrink; keep the size, or make a new cluster with smaller volumes
+                          message: a volume cannot shrink; keep the size, or create a new cluster with smaller volumes
                     className:
                       description: StorageClass of the volumes; unset means the default class. Immutable.
                       type: string
@@ -493,14 +497,14 @@ spec:
                           message: className is immutable, because existing volumes keep their class
                 listeners:
                   description: >-
-                    Addresses that clients connect to. Unset means one plain-text listener named PLAIN on port 9092,
-                    reachable inside the Kubernetes cluster. The listener between brokers is not configured here.
+                    Client listeners. The default is one plaintext listener named PLAIN on port 9092, reachable inside
+                    the Kubernetes cluster. The inter-broker listener is not configured here.
                   type: array
                   maxItems: 8
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [name]
                   x-kubernetes-validations:
-                    # FieldValueDuplicate would fit; with it the API server shows no message.
+                    # The reason FieldValueDuplicate would fit, but the API server then omits the message.
                     - rule: self.all(a, self.filter(b, b.port == a.port).size() == 1)
                       reason: FieldValueInvalid
                       message: two listeners have the same port; give each its own
@@ -509,7 +513,7 @@ spec:
                         'oauth' || b.authentication.type != 'oauth' || (has(a.authentication.issuer) ?
                         a.authentication.issuer : '') == (has(b.authentication.issuer) ? b.authentication.issuer : '')))
                       reason: FieldValueInvalid
-                      message: listeners of type oauth need the same issuer; brokers take the tokens of one
+                      message: listeners of type oauth need the same issuer, because brokers support only one
                     - rule: >-
                         self.all(a, self.all(b, !has(a.authentication) || !has(b.authentication) || a.authentication.type !=
                         'oauth' || b.authentication.type != 'oauth' || a.authentication == b.authentication ||
@@ -526,7 +530,9 @@ spec:
                         message: authentication by tls needs an encrypted listener; add tls.secretName
                       - rule: "!has(self.authentication) || self.authentication.type != 'oauth' || has(self.tls)"
                         reason: FieldValueInvalid
-                        message: whoever sees a token has it, so type oauth needs an encrypted listener; add tls.secretName
+                        message: >-
+                          an intercepted token can be reused, so type oauth needs an encrypted listener; add
+                          tls.secretName
                       - rule: "!has(self.nodePort) || (has(self.type) && self.type == 'NodePort')"
                         reason: FieldValueInvalid
                         message: nodePort applies only to type NodePort; remove it, or change the type
@@ -538,7 +544,7 @@ spec:
                         message: advertisedPort must be forwarded to a fixed node port; set nodePort too
                     properties:
                       name:
-                        description: Name of the listener as the Kafka protocol knows it, in capitals.
+                        description: Kafka listener name, in upper case.
                         type: string
                         pattern: ^[A-Z][A-Z0-9_]*$
                         maxLength: 32
@@ -549,7 +555,7 @@ spec:
                         minimum: 1024
                         maximum: 65535
                       type:
-                        description: How the listener is reached from outside the pod network.
+                        description: Type of the Services that expose the listener.
                         type: string
                         enum: [ClusterIP, NodePort, LoadBalancer]
                         default: ClusterIP
@@ -561,8 +567,8 @@ spec:
                         enum: [Local, Cluster]
                       advertisedHost:
                         description: >-
-                          Host name or address that clients are told to use; "%d" is replaced by the broker id. Unset
-                          means the address of the Service.
+                          Host name or address to advertise to clients; "%d" is replaced by the broker id. Defaults to
+                          the address that follows from the listener's type.
                         type: string
                         pattern: ^([A-Za-z0-9._:-]|%d)+$
                         minLength: 1
@@ -584,46 +590,46 @@ spec:
                         minimum: 1
                         maximum: 65000
                       tls:
-                        description: Encrypt this listener.
+                        description: Enables TLS on this listener.
                         type: object
                         required: [secretName]
                         properties:
                           secretName:
                             description: >-
-                              Secret of type kubernetes.io/tls with tls.crt and tls.key; reloaded when it changes. Brokers
-                              are not restarted before it is there.
+                              Secret of type kubernetes.io/tls with tls.crt and tls.key. Brokers reload it when it
+                              changes. A rolling restart waits until the Secret exists.
                             type: string
                             minLength: 1
                             maxLength: 253
                       authentication:
-                        description: Who may connect. Unset means everybody who reaches the listener.
+                        description: Client authentication. If unset, any client that reaches the listener can connect.
                         type: object
                         required: [type]
                         x-kubernetes-validations:
                           - rule: self.type != 'tls' || has(self.clientCa)
                             reason: FieldValueInvalid
-                            message: say in clientCa.secretName which authority signs the certificates of clients
+                            message: set clientCa.secretName to the Secret with the CA that signs client certificates
                           - rule: self.type == 'tls' || !has(self.clientCa)
                             reason: FieldValueInvalid
-                            message: clientCa is for type tls alone; remove it, or change the type
+                            message: clientCa applies only to type tls; remove it, or change the type
                           - rule: self.type == 'oauth' || !has(self.issuer)
                             reason: FieldValueInvalid
-                            message: issuer is for type oauth alone; remove it, or change the type
+                            message: issuer applies only to type oauth; remove it, or change the type
                           - rule: has(self.issuer) || !(has(self.audience) || has(self.caBundle))
                             reason: FieldValueInvalid
                             message: audience and caBundle are for an external issuer; set issuer, or remove them
                         properties:
                           type:
                             description: >-
-                              none: everybody. scram-sha-512: users with a password, who are User objects or made with
-                              kafka-configs. tls: clients with a certificate of clientCa. oauth: clients with a token,
-                              such as that of their ServiceAccount.
+                              none: no authentication. scram-sha-512: passwords of User objects or of users created with
+                              kafka-configs. tls: client certificates signed by clientCa. oauth: bearer tokens, such as
+                              ServiceAccount tokens.
                             type: string
                             enum: [none, scram-sha-512, tls, oauth]
                           issuer:
                             description: >-
-                              Who signs the tokens of type oauth, as its discovery document says. Unset means this
-                              Kubernetes cluster.
+                              Issuer of the tokens for type oauth, exactly as in its discovery document. Defaults to
+                              this Kubernetes cluster.
                             type: string
                             pattern: ^https://[^\s]+$
                             maxLength: 1024
@@ -661,45 +667,46 @@ spec:
                                 maxLength: 253
                                 default: ca.crt
                           clientCa:
-                            description: The authority that signs the certificates of clients.
+                            description: The CA that signs client certificates.
                             type: object
                             required: [secretName]
                             properties:
                               secretName:
                                 description: >-
-                                  Secret with ca.crt, as cert-manager writes it; brokers get nothing else of it, and reload
-                                  it when it changes. Brokers are not restarted before it is there.
+                                  Secret with ca.crt, as cert-manager writes it. Only that key is mounted, and brokers
+                                  reload it when it changes. A rolling restart waits until the Secret exists.
                                 type: string
                                 minLength: 1
                                 maxLength: 253
                 networkPolicy:
                   description: >-
-                    Who reaches the brokers, where the network enforces NetworkPolicies. Each list is the "from" of a
-                    NetworkPolicy; unset means everybody, an empty list nobody.
+                    Sources that may reach the brokers, if the network enforces NetworkPolicies. Each list is the "from"
+                    field of a NetworkPolicy. An unset list allows all sources, and an empty list allows none.
                   type: object
                   properties:
                     clients:
-                      description: Who reaches the listeners.
+                      description: Sources that may reach the listeners.
                       type: array
                       x-kubernetes-list-type: atomic
                       maxItems: 64
                       items: &peer
-                        description: Pods by their labels and those of their namespace, or a range of addresses.
+                        description: >-
+                          A NetworkPolicy peer, which selects pods by pod and namespace labels, or an IP range.
                         type: object
                         properties:
                           podSelector: &selector
-                            description: Labels; an empty object means all.
+                            description: Label selector. An empty selector matches everything.
                             type: object
                             properties:
                               matchLabels:
-                                description: Labels with their values.
+                                description: Labels that must have these values.
                                 type: object
                                 maxProperties: 32
                                 additionalProperties:
                                   type: string
                                   maxLength: 63
                               matchExpressions:
-                                description: Conditions on labels.
+                                description: Label selector requirements.
                                 type: array
                                 x-kubernetes-list-type: atomic
                                 maxItems: 32
@@ -725,7 +732,7 @@ spec:
                                         maxLength: 63
                           namespaceSelector: *selector
                           ipBlock:
-                            description: A range of addresses, for clients outside.
+                            description: An IP range, for clients outside the Kubernetes cluster.
                             type: object
                             required: [cidr]
                             properties:
@@ -734,7 +741,7 @@ spec:
                                 type: string
                                 maxLength: 64
                               except:
-                                description: Ranges in it that are left out.
+                                description: IP ranges to exclude.
                                 type: array
                                 x-kubernetes-list-type: atomic
                                 maxItems: 64
@@ -743,14 +750,15 @@ spec:
                                   maxLength: 64
                     monitoring:
                       description: >-
-                        Who reaches the HTTP port (health, metrics, reports). The operator always does.
+                        Sources that may reach the HTTP port (health, metrics, reports). The operator is always allowed.
                       type: array
                       x-kubernetes-list-type: atomic
                       maxItems: 64
                       items: *peer
                 tiering:
                   description: >-
-                    The bucket that sealed segments move to. Unset means that all records stay on the brokers' volumes.
+                    Tiered storage, which uploads sealed segments to a bucket. If unset, all records stay on the
+                    brokers' volumes.
                   type: object
                   required: [bucket]
                   x-kubernetes-validations:
@@ -759,8 +767,8 @@ spec:
                       fieldPath: .prefix
                       reason: FieldValueInvalid
                       message: >-
-                        prefix is immutable, because records already lie below the old one; restore into a new cluster
-                        instead
+                        prefix is immutable, because records are already stored under the old one; restore into a new
+                        cluster instead
                   properties:
                     bucket:
                       description: Name of the bucket. Immutable.
@@ -771,8 +779,8 @@ spec:
                         - rule: self == oldSelf
                           reason: FieldValueInvalid
                           message: >-
-                            bucket is immutable, because records already lie in the old one; restore into a new cluster
-                            instead
+                            bucket is immutable, because records are already stored in the old one; restore into a new
+                            cluster instead
                     prefix:
                       description: Prefix of all keys, without a slash at either end. Immutable.
                       type: string
@@ -790,13 +798,13 @@ spec:
                       maxLength: 64
                     pathStyle:
                       description: >-
-                        Whether the bucket's name is in the path of addresses (endpoint/bucket) instead of the host
-                        (bucket.endpoint). Unset means true with an endpointUrl, false without.
+                        Whether to use path-style URLs (endpoint/bucket) instead of virtual-hosted URLs
+                        (bucket.endpoint). Defaults to true if endpointUrl is set.
                       type: boolean
                     caBundle:
                       description: >-
-                        Certificates that the server's must come from, in PEM form, in a Secret or a ConfigMap of this
-                        namespace. Unset means the public ones. A changed bundle is taken up without a restart.
+                        The CAs that sign the S3 server's certificate, in PEM form, in a Secret or a ConfigMap of this
+                        namespace. Defaults to the public CAs. Brokers reload a changed bundle.
                       type: object
                       x-kubernetes-validations:
                         - rule: has(self.secretName) != has(self.configMapName)
@@ -821,9 +829,9 @@ spec:
                           default: ca.crt
                     credentialsSecret:
                       description: >-
-                        Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, for temporary ones AWS_SESSION_TOKEN as
-                        well; or with credentials, a file in the form of ~/.aws/credentials. A changed Secret is taken up
-                        without a restart. Unset means the identity of the pod, see spec.serviceAccount.
+                        Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally AWS_SESSION_TOKEN, or with a
+                        key named credentials in the format of ~/.aws/credentials. Brokers reload it when it changes. If
+                        unset, brokers use the pod's identity; see spec.serviceAccount.
                       type: object
                       required: [name]
                       properties:
@@ -834,26 +842,27 @@ spec:
                           maxLength: 253
                 serviceAccount:
                   description: >-
-                    The identity of the brokers' pods, by which a cloud lets them use the bucket without a Secret. Unset
-                    means a ServiceAccount of the Cluster's own. Changes restart the brokers one by one.
+                    ServiceAccount of the broker pods, through which a cloud provider can grant bucket access without a
+                    Secret. By default the operator creates one. A change causes a rolling restart.
                   type: object
                   x-kubernetes-validations:
                     - rule: "!(has(self.name) && has(self.annotations))"
                       reason: FieldValueInvalid
                       message: >-
-                        annotations are for the ServiceAccount that the operator makes; put those of your own there
-                        yourself
+                        annotations are for the ServiceAccount that the operator creates; annotate an existing
+                        ServiceAccount directly
                   properties:
                     name:
                       description: >-
-                        A ServiceAccount of this namespace that exists. It gets the rights of a broker; the operator
-                        changes nothing of it.
+                        An existing ServiceAccount in this namespace. The operator binds the broker Role to it and does
+                        not modify it.
                       type: string
                       pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
                       maxLength: 253
                     annotations:
                       description: >-
-                        Annotations of the ServiceAccount that the operator makes, such as eks.amazonaws.com/role-arn.
+                        Annotations for the ServiceAccount that the operator creates, such as
+                        eks.amazonaws.com/role-arn.
                       type: object
                       maxProperties: 32
                       additionalProperties:
@@ -861,19 +870,19 @@ spec:
                         maxLength: 2048
                 authorization:
                   description: >-
-                    What clients may do. Unset, everybody who reaches a listener may do everything. With it, each operation needs a
-                    right, as Kafka's ACLs grant it; kafkaAdmin limits clients all the same.
+                    Enables Kafka ACLs, so that each operation needs a permission. If unset, every connected client may
+                    do everything. kafkaAdmin applies in either case.
                   type: object
                   required: [type]
                   properties:
                     type:
-                      description: Who knows the rules; simple means the cluster itself, for its own clients and tools.
+                      description: Authorizer type. simple is the built-in authorizer, which stores ACLs in the cluster.
                       type: string
                       enum: [simple]
                     superUsers:
                       description: >-
-                        Users that may do everything, by name; for a client certificate its subject, such as CN=ops,O=Example.
-                        The first rules need one.
+                        Users that bypass ACLs. For a client certificate, use its subject, such as CN=ops,O=Example. A
+                        super user can create the first ACLs.
                       type: array
                       maxItems: 100
                       x-kubernetes-list-type: set
@@ -883,14 +892,14 @@ spec:
                         maxLength: 512
                     allowEveryoneIfNoAclFound:
                       description: >-
-                        Whether topics, groups and the rest are open to everybody as long as no rule names them; for the time in
-                        which a cluster is closed step by step.
+                        Whether all users may access a resource that has no ACL. Use it while introducing ACLs to a
+                        running cluster.
                       type: boolean
                       default: false
                 allowedNamespaces:
                   description: >-
-                    Other namespaces whose Users may belong to this Cluster. Whoever may write Users there can give any right in
-                    it.
+                    Other namespaces whose Users may belong to this Cluster. Anyone who can write Users there can grant
+                    any permission in this Cluster.
                   type: array
                   maxItems: 100
                   x-kubernetes-list-type: set
@@ -901,21 +910,21 @@ spec:
                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                 kafkaAdmin:
                   description: >-
-                    Which Topics Kafka clients may change: All; only those that Kafka clients created
-                    (CreatedByKafka); or None, with which they change nothing but records and committed offsets.
-                    Choose one of the latter two where Git owns the Topics.
+                    Which Topics Kafka clients may change: All, only those that Kafka clients created (CreatedByKafka),
+                    or None. With None, clients can change only records and committed offsets. Use CreatedByKafka or
+                    None if Topics are managed in Git.
                   type: string
                   enum: [All, CreatedByKafka, None]
                   default: All
                 config:
                   description: >-
-                    Defaults for topic configurations, under Kafka's names (retention.ms, min.insync.replicas, ...). A
-                    Topic's own config wins. Settings in ms also take times (7d, 12h, 1h30m), those in bytes sizes (64MiB in
-                    steps of 1024, 1GB in steps of 1000); true, false and 0.5 need quotes. Also how __consumer_offsets is made (offsets.topic.num.partitions,
-                    offsets.topic.segment.bytes when the cluster is new; offsets.topic.replication.factor, default 3, as far
-                    as there are brokers), whether and when leaderships return to preferred replicas
-                    (auto.leader.rebalance.enable, leader.imbalance.check.interval.seconds), and how many partitions are
-                    copied to other brokers at once (reassignment.max.partitions).
+                    Default topic configuration, with Kafka's names (retention.ms, min.insync.replicas, ...). A Topic's
+                    config overrides it. Millisecond settings also accept durations (7d, 12h, 1h30m), and byte settings
+                    accept sizes (64MiB, 1GB). Quote true, false and fractions. Cluster-wide settings also go here:
+                    offsets.topic.num.partitions and offsets.topic.segment.bytes (new clusters only),
+                    offsets.topic.replication.factor (default 3, limited by the number of brokers),
+                    auto.leader.rebalance.enable, leader.imbalance.check.interval.seconds, and
+                    reassignment.max.partitions (concurrent partition moves).
                   type: object
                   maxProperties: 64
                   additionalProperties:
@@ -1487,13 +1496,13 @@ spec:
                   # (end of what is written)
                 deletionPolicy:
                   description: >-
-                    What happens to volumes and partitions when this object is deleted: Retain keeps them, and
-                    re-applying the Cluster brings them back; Delete removes them.
+                    What happens to volumes and partitions when this object is deleted. Retain keeps them, so that
+                    re-applying the Cluster restores it. Delete removes them.
                   type: string
                   enum: [Retain, Delete]
                   default: Retain
             status:
-              description: What the operator observed. Written on change, at most every 15 s unless a condition flips.
+              description: Observed state. Updated at most every 15 s, or immediately when a condition changes.
               type: object
               properties:
                 observedGeneration:
@@ -1501,27 +1510,29 @@ spec:
                   type: integer
                   format: int64
                 replicas:
-                  description: Brokers that exist.
+                  description: Number of existing brokers.
                   type: integer
                   format: int32
                 readyReplicas:
-                  description: Brokers that are running.
+                  description: Number of running brokers.
                   type: integer
                   format: int32
                 selector:
                   description: Label selector of the brokers, for the scale subresource.
                   type: string
                 clusterId:
-                  description: By which clients and the bucket know the cluster. It stays when the Cluster is deleted and applied anew.
+                  description: >-
+                    Cluster id that clients see and the bucket uses. It is preserved if the Cluster is deleted and
+                    applied again.
                   type: string
                 image:
-                  description: Image that the brokers are to run.
+                  description: Desired image of the brokers.
                   type: string
                 bootstrap:
-                  description: Bootstrap address for clients inside the Kubernetes cluster, of the first listener for them.
+                  description: Bootstrap address of the first listener for clients inside the Kubernetes cluster.
                   type: string
                 listeners:
-                  description: Where clients of each listener connect first.
+                  description: Bootstrap addresses of each listener.
                   type: array
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [name]
@@ -1533,52 +1544,51 @@ spec:
                         description: Name of the listener.
                         type: string
                       type:
-                        description: How it is reached.
+                        description: Service type of the listener.
                         type: string
                       bootstrap:
-                        description: Bootstrap addresses; unset while it has none.
+                        description: Bootstrap addresses. Unset until the listener has an address.
                         type: string
                 topics:
-                  description: Topics of this cluster, without those that it makes for itself.
+                  description: Number of topics, excluding internal topics.
                   type: integer
                   format: int32
                 internalTopics:
-                  description: Partitions of each topic that the cluster made for itself.
+                  description: Number of partitions of each internal topic.
                   type: object
                   maxProperties: 8
                   additionalProperties:
                     type: integer
                     format: int32
                 partitions:
-                  description: Partitions of all these topics.
+                  description: Total number of partitions.
                   type: integer
                   format: int32
                 underReplicated:
-                  description: Partitions whose in-sync replicas are fewer than their replicas.
+                  description: Number of partitions with at least one replica out of sync.
                   type: integer
                   format: int32
                 underMinIsr:
-                  description: Partitions that refuse acks=all because too few replicas are in sync.
+                  description: Number of partitions that reject acks=all writes because too few replicas are in sync.
                   type: integer
                   format: int32
                 offline:
-                  description: Partitions without a leader.
+                  description: Number of partitions without a leader.
                   type: integer
                   format: int32
                 reassigning:
-                  description: Partitions that move to other brokers, or wait for that.
+                  description: Number of partitions with a running or queued reassignment.
                   type: integer
                   format: int32
                 unprotected:
                   description: >-
-                    Bytes that should go to the bucket and are only on broker volumes, rounded up to a power of two. Unset where
-                    nothing is tiered.
+                    Bytes not yet uploaded to the bucket, rounded up to a power of two. Unset if nothing is tiered.
                   type: string
                 stored:
-                  description: Bytes in the bucket, in two digits. Unset where nothing is tiered.
+                  description: Bytes in the bucket, to two significant digits. Unset if nothing is tiered.
                   type: string
                 conditions:
-                  description: Ready, Reconciling, Stalled, and what names a particular problem.
+                  description: Ready, Reconciling, Stalled, and conditions for specific problems.
                   type: array
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [type]
@@ -1591,7 +1601,7 @@ spec:
                         type: string
                         maxLength: 316
                       status:
-                        description: Whether the condition holds.
+                        description: Status of the condition.
                         type: string
                         enum: ["True", "False", Unknown]
                       observedGeneration:
@@ -1603,11 +1613,11 @@ spec:
                         type: string
                         format: date-time
                       reason:
-                        description: One word for programs.
+                        description: Machine-readable reason in CamelCase.
                         type: string
                         pattern: ^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$
                         maxLength: 1024
                       message:
-                        description: One sentence for people, with what to do next.
+                        description: Human-readable explanation, with the next step.
                         type: string
                         maxLength: 32768

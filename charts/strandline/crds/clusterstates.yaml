@@ -1,4 +1,4 @@
-# The few facts of a cluster that belong to no topic and no broker.
+# Cluster-wide state that belongs to no topic or broker.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -27,8 +27,8 @@ spec:
       schema:
         openAPIV3Schema:
           description: >-
-            ClusterState holds what operator and brokers must agree on beyond topics. It is not for users to edit: deleting
-            it, or an id in it, can lose records or make producer ids repeat.
+            ClusterState stores the cluster-wide state that the operator and brokers share. Do not edit it. Deleting it,
+            or an id in it, can lose records or cause duplicate producer ids.
           type: object
           required: [spec]
           properties:
@@ -39,23 +39,23 @@ spec:
             metadata:
               type: object
             spec:
-              description: The state; every field is always there, so that writers can test it.
+              description: The state. Fields are always present, so that writers can use them in JSON Patch tests.
               type: object
               required: [nextProducerIdBlock, brokerConfigs, groupConfigs, purgedTopicIds]
               properties:
                 clusterId:
                   description: >-
-                    By which clients, volumes and the bucket know the cluster: the UID of its first Cluster object. Never
-                    changed once it is set.
+                    Cluster id that clients, volumes and the bucket use. It is the UID of the first Cluster object, and
+                    never changes.
                   type: string
                   maxLength: 64
                 nextProducerIdBlock:
-                  description: Number of the next block of producer ids to give out.
+                  description: Number of the next producer id block to allocate.
                   type: integer
                   format: int64
                   minimum: 0
                 brokerConfigs:
-                  description: Dynamic configurations by broker id; "default" holds for all brokers.
+                  description: Dynamic configurations by broker id; "default" applies to all brokers.
                   type: object
                   maxProperties: 1000
                   additionalProperties:
@@ -75,7 +75,9 @@ spec:
                       type: string
                       maxLength: 4096
                 purgedTopicIds:
-                  description: Ids of topics whose records brokers erase. Nothing that is merely absent is ever erased.
+                  description: >-
+                    Ids of topics whose records brokers must purge. Brokers never purge a topic only because its objects
+                    are missing.
                   type: array
                   maxItems: 10000
                   x-kubernetes-list-type: atomic
@@ -83,7 +85,7 @@ spec:
                     type: string
                     pattern: ^[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}$
                 leaving:
-                  description: Brokers that take nothing new and are emptied, by id. What names them moves away first.
+                  description: Brokers that are being drained, by id. They receive no new partitions.
                   type: object
                   maxProperties: 500
                   additionalProperties:
@@ -91,15 +93,16 @@ spec:
                     required: [round]
                     properties:
                       round:
-                        description: Number of this retirement; a broker that retired in another one has not in this.
+                        description: >-
+                          Number of this drain attempt. A broker's confirmation from another round does not apply.
                         type: integer
                         format: int64
                         minimum: 1
                       removing:
-                        description: Nothing is on the broker, and its pod may go for good.
+                        description: Whether the broker is empty and its pod may be removed permanently.
                         type: boolean
                 spreadOver:
-                  description: Brokers over which partitions were spread last; one that is not among them is new.
+                  description: Brokers that the last rebalance included. Any other broker is considered new.
                   type: array
                   maxItems: 1000
                   x-kubernetes-list-type: atomic

@@ -1,4 +1,4 @@
-# A plan that moves partitions between the brokers of a Cluster, to look at or to carry out.
+# A plan that moves partitions between the brokers of a Cluster.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -34,15 +34,15 @@ spec:
           jsonPath: .status.phase
         - name: Moves
           type: integer
-          description: Partitions that the plan moves.
+          description: Number of partition moves in the plan.
           jsonPath: .status.moves
         - name: Moved
           type: integer
-          description: Partitions that are where the plan wants them.
+          description: Number of completed moves.
           jsonPath: .status.moved
         - name: To-Copy
           type: string
-          description: Bytes that brokers copy from each other; what is in the bucket is not copied.
+          description: Bytes to copy between brokers. Data in the bucket is not copied.
           jsonPath: .status.toCopy
         - name: Age
           type: date
@@ -50,13 +50,13 @@ spec:
         - name: Message
           type: string
           priority: 1
-          description: What happens, or why nothing does (with -o wide).
+          description: Progress, or the reason for waiting (with -o wide).
           jsonPath: .status.message
       schema:
         openAPIV3Schema:
           description: >-
-            A Rebalance spreads the partitions of a Cluster over its brokers, or empties some of them. The operator makes one
-            by itself when brokers come or go; make your own to see a plan first (mode DryRun).
+            A Rebalance spreads the partitions of a Cluster across its brokers, or drains brokers. The operator creates
+            one automatically when brokers are added or removed. Create your own with mode DryRun to preview a plan.
           type: object
           required: [spec]
           properties:
@@ -67,17 +67,17 @@ spec:
             metadata:
               type: object
             spec:
-              description: What is wanted.
+              description: The requested rebalance.
               type: object
               required: [clusterRef]
               x-kubernetes-validations:
                 - rule: self.clusterRef == oldSelf.clusterRef
                   fieldPath: .clusterRef
                   reason: FieldValueInvalid
-                  message: clusterRef is immutable; make another Rebalance for another Cluster
+                  message: clusterRef is immutable; create another Rebalance for another Cluster
                 - rule: has(self.leavingBrokers) == has(oldSelf.leavingBrokers) && (!has(self.leavingBrokers) || self.leavingBrokers == oldSelf.leavingBrokers)
                   reason: FieldValueInvalid
-                  message: leavingBrokers is immutable, because the plan was made for it; make another Rebalance
+                  message: leavingBrokers is immutable, because the plan depends on it; create another Rebalance
               properties:
                 clusterRef:
                   description: The Cluster, in the same namespace.
@@ -91,15 +91,15 @@ spec:
                       maxLength: 40
                 mode:
                   description: >-
-                    DryRun only puts the plan into the status. Run carries it out; a DryRun that is changed to Run carries out
-                    the plan that it shows. Cancel begins nothing more and takes back what is being copied.
+                    DryRun only writes the plan to the status. Run executes it; changing DryRun to Run executes the plan
+                    that is shown. Cancel starts no further moves and reverts those in progress.
                   type: string
                   enum: [DryRun, Run, Cancel]
                   default: DryRun
                 leavingBrokers:
                   description: >-
-                    Brokers that are to hold nothing afterwards, by id. With DryRun this shows what fewer brokers would mean.
-                    Unset means that partitions are spread over all.
+                    Ids of the brokers to drain. With DryRun, this previews a scale-down. If unset, partitions are
+                    spread across all brokers.
                   type: array
                   maxItems: 500
                   x-kubernetes-list-type: set
@@ -108,17 +108,17 @@ spec:
                     format: int32
                     minimum: 0
             status:
-              description: The plan, and how far it has come.
+              description: The plan and its progress.
               type: object
               properties:
                 phase:
                   description: Planned, Running, Done, Cancelled or Refused.
                   type: string
                 message:
-                  description: What happens, or why nothing does.
+                  description: Progress, or the reason for waiting.
                   type: string
                 observedGeneration:
-                  description: Generation of the spec that this status speaks of.
+                  description: Generation of spec that this status describes.
                   type: integer
                   format: int64
                 startTime:
@@ -126,23 +126,23 @@ spec:
                   type: string
                   format: date-time
                 completionTime:
-                  description: When everything had ended.
+                  description: When the rebalance finished.
                   type: string
                   format: date-time
                 moves:
-                  description: Partitions that the plan moves.
+                  description: Number of partition moves in the plan.
                   type: integer
                   format: int32
                 begun:
-                  description: Moves of the plan, from the first, that have begun or were passed over.
+                  description: Number of moves, from the start of the plan, that have started or were skipped.
                   type: integer
                   format: int32
                 moved:
-                  description: Partitions that are where the plan wants them.
+                  description: Number of completed moves.
                   type: integer
                   format: int32
                 toCopy:
-                  description: Bytes that brokers copy from each other.
+                  description: Bytes to copy between brokers.
                   type: string
                 inBucket:
                   description: Bytes of the moved partitions that are in the bucket and need no copying.
@@ -156,7 +156,7 @@ spec:
                   type: integer
                   format: int32
                 spreadAfter:
-                  description: The same after the moves.
+                  description: Imbalance after the moves, measured like spreadBefore.
                   type: integer
                   format: int32
                 brokers:
@@ -168,11 +168,11 @@ spec:
                     type: integer
                     format: int32
                 later:
-                  description: Moves that did not fit into this plan and come in the next.
+                  description: Number of moves that did not fit into this plan and are deferred to the next one.
                   type: integer
                   format: int32
                 conditions:
-                  description: Ready (ended, or planned for a DryRun), Reconciling and Stalled.
+                  description: Ready (finished, or planned for a DryRun), Reconciling and Stalled.
                   type: array
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [type]
@@ -185,7 +185,7 @@ spec:
                         type: string
                         maxLength: 316
                       status:
-                        description: Whether the condition holds.
+                        description: Status of the condition.
                         type: string
                         enum: ["True", "False", Unknown]
                       observedGeneration:
@@ -197,21 +197,21 @@ spec:
                         type: string
                         format: date-time
                       reason:
-                        description: One word for programs.
+                        description: Machine-readable reason in CamelCase.
                         type: string
                         pattern: ^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$
                         maxLength: 1024
                       message:
-                        description: One sentence for people, with what to do next.
+                        description: Human-readable explanation, with the next step.
                         type: string
                         maxLength: 32768
                 plan:
-                  description: The moves, in their order. Written once.
+                  description: The moves, in execution order. Written once.
                   type: array
                   maxItems: 2000
                   x-kubernetes-list-type: atomic
                   items:
-                    description: One partition that moves.
+                    description: One partition move.
                     type: object
                     required: [topic, partition, from, to]
                     properties:
@@ -224,7 +224,7 @@ spec:
                         type: integer
                         format: int32
                       from:
-                        description: Its brokers when the plan was made.
+                        description: Replicas when the plan was computed.
                         type: array
                         maxItems: 64
                         x-kubernetes-list-type: atomic
@@ -232,7 +232,7 @@ spec:
                           type: integer
                           format: int32
                       to:
-                        description: Its brokers afterwards, the preferred leader first.
+                        description: Replicas after the move, with the preferred leader first.
                         type: array
                         maxItems: 64
                         x-kubernetes-list-type: atomic
@@ -244,6 +244,6 @@ spec:
                         type: integer
                         format: int64
                       reason:
-                        description: Why it moves, for example "broker 4 is emptied".
+                        description: Reason for the move.
                         type: string
                         maxLength: 300

@@ -1,4 +1,4 @@
-# A user of a Cluster: how clients show who they are, and what they may do.
+# A user of a Cluster, with its authentication, ACLs and quotas.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -24,11 +24,11 @@ spec:
       additionalPrinterColumns:
         - name: Ready
           type: string
-          description: Whether the user may log in, and its access rules are in effect.
+          description: Whether the user can authenticate and its ACLs are in effect.
           jsonPath: .status.conditions[?(@.type=="Ready")].status
         - name: Username
           type: string
-          description: Name by which clients log in.
+          description: Name with which clients authenticate.
           jsonPath: .status.username
         - name: Authentication
           type: string
@@ -42,13 +42,13 @@ spec:
         - name: Reason
           type: string
           priority: 1
-          description: Where the password is, or why the user is not ready (with -o wide).
+          description: Location of the password, or why the user is not ready (with -o wide).
           jsonPath: .status.conditions[?(@.type=="Ready")].message
       schema:
         openAPIV3Schema:
           description: >-
-            A User may log in to a Cluster. Its password is made for it, in a Secret of the same name, with everything that a
-            client needs. Deleting the User ends its connections.
+            A User is a client identity in a Cluster. The operator generates its password and stores it, with the client
+            settings, in a Secret of the same name. Deleting the User closes its connections.
           type: object
           required: [spec]
           properties:
@@ -59,7 +59,7 @@ spec:
             metadata:
               type: object
             spec:
-              description: What the user is to be.
+              description: Desired state of the user.
               type: object
               required: [clusterRef, authentication]
               x-kubernetes-validations:
@@ -70,8 +70,8 @@ spec:
                     in ['*', 'ANONYMOUS'])
                   reason: FieldValueInvalid
                   message: >-
-                    username is reserved: names with "=", system:..., __..., ANONYMOUS and * stand for certificates, accounts of
-                    Kubernetes, brokers, clients without a login, and everybody
+                    username is reserved: names with "=", system:..., __..., ANONYMOUS and * identify certificates,
+                    Kubernetes accounts, brokers, unauthenticated clients and all users
                 - rule: self.authentication.type != 'tls' || (has(self.username) && self.username.contains('='))
                   reason: FieldValueInvalid
                   message: >-
@@ -80,8 +80,8 @@ spec:
                 - rule: (self.authentication.type == 'oauth') == has(self.serviceAccountName) || has(self.username)
                   reason: FieldValueInvalid
                   message: >-
-                    authentication by oauth needs serviceAccountName, or as username whom the token names; no other type has
-                    serviceAccountName
+                    authentication by oauth needs serviceAccountName, or the token's subject as username; other types do
+                    not accept serviceAccountName
                 - rule: "!has(self.serviceAccountName) || (self.authentication.type == 'oauth' && !has(self.username))"
                   reason: FieldValueInvalid
                   message: serviceAccountName is for authentication by oauth, in place of username
@@ -93,7 +93,7 @@ spec:
                   x-kubernetes-validations:
                     - rule: self == oldSelf
                       reason: FieldValueInvalid
-                      message: clusterRef is immutable; make another User for the other Cluster
+                      message: clusterRef is immutable; create another User for the other Cluster
                   properties:
                     name:
                       description: Name of the Cluster.
@@ -102,40 +102,42 @@ spec:
                       maxLength: 63
                     namespace:
                       description: >-
-                        Namespace of the Cluster, if it is another one. The Cluster must name the User's in allowedNamespaces.
+                        Namespace of the Cluster, if it differs. The Cluster must list the User's namespace in
+                        allowedNamespaces.
                       type: string
                       minLength: 1
                       maxLength: 63
                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                 username:
                   description: >-
-                    Name by which clients log in. Unset means metadata.name. For authentication by tls it is the subject of the
-                    certificate.
+                    Name with which clients authenticate. Defaults to metadata.name. For type tls, it is the
+                    certificate's subject.
                   type: string
                   minLength: 1
                   maxLength: 255
                 serviceAccountName:
                   description: >-
-                    ServiceAccount of this namespace whose pods are this user, with authentication by oauth. It need not exist
-                    yet.
+                    For type oauth, the ServiceAccount in this namespace whose pods authenticate as this user. It need
+                    not exist yet.
                   type: string
                   minLength: 1
                   maxLength: 253
                   pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
                 authentication:
-                  description: How clients show that they are this user.
+                  description: How clients authenticate as this user.
                   type: object
                   required: [type]
                   properties:
                     type:
                       description: >-
-                        scram-sha-512: a password, which is made for the user. tls: a certificate that an authority of yours
-                        signs. oauth: a token, such as that of a ServiceAccount. With tls and oauth the User only has its
-                        access rules.
+                        scram-sha-512: a generated password. tls: a certificate signed by your CA. oauth: a token, such
+                        as a ServiceAccount token. With tls and oauth, the operator generates no credentials.
                       type: string
                       enum: [scram-sha-512, tls, oauth]
                 authorization:
-                  description: What the user may do, where the Cluster has an authorization. Shaped as in Strimzi's KafkaUser.
+                  description: >-
+                    The user's ACLs, which are enforced if the Cluster has spec.authorization. Same structure as in
+                    Strimzi's KafkaUser.
                   type: object
                   required: [type, acls]
                   properties:
@@ -144,7 +146,7 @@ spec:
                       type: string
                       enum: [simple]
                     acls:
-                      description: Access rules. A rule that denies wins over all that allow.
+                      description: The ACLs. A deny rule overrides all allow rules.
                       type: array
                       maxItems: 100
                       x-kubernetes-list-type: atomic
@@ -180,12 +182,12 @@ spec:
                           message: >-
                             acls may have 500 operations in total; name resources by a prefix
                       items:
-                        description: Operations on one resource, or on those whose names begin alike.
+                        description: Operations on one resource, or on all resources with a name prefix.
                         type: object
                         required: [resource, operations]
                         properties:
                           resource:
-                            description: What the rule is about.
+                            description: The resource that the rule applies to.
                             type: object
                             required: [type]
                             x-kubernetes-validations:
@@ -198,17 +200,18 @@ spec:
                                 type: string
                                 enum: [topic, group, cluster, transactionalId]
                               name:
-                                description: Name of the resource, or how names begin; * means all. Not needed for cluster.
+                                description: >-
+                                  Name or name prefix of the resource; * matches all. Not needed for type cluster.
                                 type: string
                                 minLength: 1
                                 maxLength: 255
                               patternType:
-                                description: Whether name is a whole name (literal) or the beginning of names (prefix).
+                                description: Whether name is a full name (literal) or a prefix (prefix).
                                 type: string
                                 enum: [literal, prefix]
                                 default: literal
                           operations:
-                            description: What is allowed or denied.
+                            description: Operations to allow or deny.
                             type: array
                             minItems: 1
                             maxItems: 12
@@ -240,27 +243,27 @@ spec:
                             default: "*"
                 quotas:
                   description: >-
-                    How much clients of the user may use of each broker, all together, before it slows them down. Shaped as in
-                    Strimzi's KafkaUser.
+                    Per-broker limits for all of the user's clients together, above which they are throttled. Same
+                    structure as in Strimzi's KafkaUser.
                   type: object
                   properties:
                     producerByteRate:
-                      description: Bytes per second that they may write.
+                      description: Maximum produce rate in bytes per second.
                       type: integer
                       format: int64
                       minimum: 1
                     consumerByteRate:
-                      description: Bytes per second that they may read.
+                      description: Maximum fetch rate in bytes per second.
                       type: integer
                       format: int64
                       minimum: 1
                     requestPercentage:
-                      description: Percent of a processor's time that their requests may take.
+                      description: Percentage of one CPU that the user's requests may use.
                       type: integer
                       format: int32
                       minimum: 1
                     controllerMutationRate:
-                      description: Partitions per second that they may create and delete.
+                      description: Maximum number of partitions created or deleted per second.
                       type: number
                       minimum: 0
                       x-kubernetes-validations:
@@ -272,7 +275,7 @@ spec:
                             controllerMutationRate must be above 0; to forbid topic changes, deny Create, Alter and
                             Delete in acls
             status:
-              description: What the operator observed.
+              description: Observed state.
               type: object
               properties:
                 observedGeneration:
@@ -280,10 +283,10 @@ spec:
                   type: integer
                   format: int64
                 username:
-                  description: Name by which clients log in.
+                  description: Name with which clients authenticate.
                   type: string
                 conditions:
-                  description: Ready, Reconciling, Stalled, and what names a particular problem.
+                  description: Ready, Reconciling, Stalled, and conditions for specific problems.
                   type: array
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [type]
@@ -296,7 +299,7 @@ spec:
                         type: string
                         maxLength: 316
                       status:
-                        description: Whether the condition holds.
+                        description: Status of the condition.
                         type: string
                         enum: ["True", "False", Unknown]
                       observedGeneration:
@@ -308,11 +311,11 @@ spec:
                         type: string
                         format: date-time
                       reason:
-                        description: One word for programs.
+                        description: Machine-readable reason in CamelCase.
                         type: string
                         pattern: ^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$
                         maxLength: 1024
                       message:
-                        description: One sentence for people, with what to do next.
+                        description: Human-readable explanation, with the next step.
                         type: string
                         maxLength: 32768

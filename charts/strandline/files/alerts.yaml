@@ -60,7 +60,7 @@ groups:
           severity: critical
         annotations:
           summary: "Partitions of {{ $labels.topic }} have no leader"
-          description: "Nobody can write or read them."
+          description: "Clients cannot produce to or consume from these partitions."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#partitionsoffline
       - alert: StrandlinePartitionsUnderMinIsr
         expr: sum by (namespace, topic) (strandline_topic_under_min_isr_partitions) > 0
@@ -68,7 +68,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.topic }} refuses writes with acks=all"
+          summary: "{{ $labels.topic }} rejects writes with acks=all"
           description: "{{ $value }} of its partitions have fewer replicas in sync than min.insync.replicas."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#partitionsunderminisr
       - alert: StrandlinePartitionsUnderReplicated
@@ -87,7 +87,7 @@ groups:
           severity: warning
         annotations:
           summary: "Broker {{ $labels.instance }} cannot use a log of {{ $labels.topic }}"
-          description: "The broker tries again, and its log says why."
+          description: "The broker keeps retrying. Its log gives the reason."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#fsync-fails-or-a-log-cannot-be-opened
       - alert: StrandlineDiskNotWritable
         expr: strandline_broker_storage_writable == 0
@@ -95,8 +95,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "The disk of broker {{ $labels.instance }} takes no writes"
-          description: "Other brokers lead where they can."
+          summary: "The disk of broker {{ $labels.instance }} is not writable"
+          description: "Other brokers lead its partitions if they have replicas in sync."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#a-disk-is-full
       - alert: StrandlineDiskPressure
         expr: strandline_disk_pressure > 0
@@ -105,7 +105,7 @@ groups:
           severity: warning
         annotations:
           summary: "The volume of broker {{ $labels.instance }} is nearly full"
-          description: "Producers are slowed down (1) or refused (2): {{ $value }}."
+          description: "The pressure level is {{ $value }}. Level 1 throttles producers, and level 2 rejects writes."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#diskpressure
       - alert: StrandlineControlPlaneAway
         expr: strandline_broker_control_plane_away == 1
@@ -114,7 +114,7 @@ groups:
           severity: warning
         annotations:
           summary: "Broker {{ $labels.instance }} cannot reach the API server"
-          description: "Producing and consuming go on. Leaders cannot change."
+          description: "Producing and consuming continue, but leaders cannot change."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#the-cluster-store-or-the-api-server-is-away
       - alert: StrandlineRecordsLost
         expr: sum by (namespace, topic) (strandline_tier_lost_partitions) > 0
@@ -122,8 +122,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "Records of {{ $labels.topic }} are gone from the bucket"
-          description: "Somebody or something deleted objects."
+          summary: "Records of {{ $labels.topic }} are missing from the bucket"
+          description: "Objects that the topic needs were deleted from the bucket."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#recordslost
       - alert: StrandlineTieringStuck
         expr: sum by (namespace, topic) (strandline_tier_stuck_partitions) > 0
@@ -131,8 +131,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Partitions of {{ $labels.topic }} are not uploaded any more"
-          description: "They wait until somebody looks after them."
+          summary: "Partitions of {{ $labels.topic }} are no longer being uploaded"
+          description: "Uploads will not resume without manual intervention."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#tieringstuck
       - alert: StrandlineTransactionHangs
         expr: max by (namespace, topic, partition, producer_id) (strandline_hanging_transaction_seconds) > 0
@@ -140,8 +140,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "A transaction holds back partition {{ $labels.partition }} of {{ $labels.topic }}"
-          description: "Producer {{ $labels.producer_id }} began it {{ $value | humanizeDuration }} ago. Readers of committed records wait."
+          summary: "A hanging transaction blocks partition {{ $labels.partition }} of {{ $labels.topic }}"
+          description: "Producer {{ $labels.producer_id }} began it {{ $value | humanizeDuration }} ago. read_committed consumers are blocked."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#transactionhangs
       - alert: StrandlineTransactionsStuck
         expr: sum by (namespace) (strandline_transactions_stuck) > 0
@@ -170,7 +170,7 @@ groups:
           severity: warning
         annotations:
           summary: "Group {{ $labels.group }} falls behind on {{ $labels.topic }}"
-          description: "It lacks {{ $value }} records, and the number has grown for half an hour."
+          description: "Its lag is {{ $value }} records and has been growing for 30 minutes."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#a-consumer-group-falls-behind
       - alert: StrandlineRequestsRefused
         expr: sum by (namespace, limit) (rate(strandline_limits_reached_total[5m])) > 0
@@ -178,8 +178,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Requests are refused at the limit {{ $labels.limit }}"
-          description: "Raise it, or find the client that needs so much."
+          summary: "Requests are rejected by the limit {{ $labels.limit }}"
+          description: "Raise the limit, or find the client that exceeds it."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#limits
       - alert: StrandlineBackgroundWorkFails
         expr: sum by (instance, work) (increase(strandline_background_failures_total[15m])) > 2
@@ -187,6 +187,6 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.work }} fails again and again on broker {{ $labels.instance }}"
-          description: "The log of the broker says why."
+          summary: "{{ $labels.work }} fails repeatedly on broker {{ $labels.instance }}"
+          description: "The broker's log gives the reason."
           runbook_url: https://github.com/strandline/strandline/blob/main/docs/operations.md#alerts

@@ -84,7 +84,7 @@ def _manifest_options(command: Callable[..., None]) -> Callable[..., None]:
             multiple=True,
             metavar="FILE|FOLDER|-",
             shell_complete=files,
-            help="Manifest file, folder (with all below it), or - for standard input; any number of times.",
+            help="Manifest file, directory (read recursively), or - for standard input. Repeatable.",
         ),
     ):
         command = option(command)
@@ -101,10 +101,10 @@ def _manifest_options(command: Callable[..., None]) -> Callable[..., None]:
     # The same values as in kubectl.
     type=click.Choice(["none", "server", "client"]),
     metavar="",
-    help="Say what would be done, and do nothing.",
+    help="Show the result without changing anything.",
 )
 def apply(names: Sequence[str], data_dir: Path, others: Sequence[str], dry_run: str, force: bool) -> None:
-    """Apply manifests: create what is missing, change what differs. Nothing is applied if any manifest is invalid."""
+    """Create or update objects from manifests. Nothing is applied if any manifest is invalid."""
     documents = _documents(names, others)
     asyncio.run(_apply_all(data_dir, documents, dry_run=dry_run != "none", force=force))
 
@@ -114,7 +114,7 @@ def apply(names: Sequence[str], data_dir: Path, others: Sequence[str], dry_run: 
 def diff(names: Sequence[str], data_dir: Path, others: Sequence[str], force: bool) -> None:
     """Show what `apply` would change, field by field, and change nothing.
 
-    Exit code 0: nothing would change; 1: something would; 2: it cannot be told.
+    The exit code is 0 if there are no changes, 1 if there are changes, and 2 on an error.
     """
     try:
         changed = asyncio.run(_show_changes(data_dir, _documents(names, others), force=force))
@@ -128,7 +128,7 @@ def _documents(names: Sequence[str], others: Sequence[str]) -> list[Document]:
     """Load the manifests of files and directories. Raises ClickException if any is invalid or there are none."""
     if others or not names:
         wanted = " ".join(f"-f {name}" for name in (*names, *others)[:3]) or "-f FILE"
-        raise click.UsageError(f"each file needs its own -f, as in {wanted}; or name their folder")
+        raise click.UsageError(f"each file needs its own -f, as in {wanted}; or pass their directory")
     # Arguments may repeat or overlap, as in `-f . -f orders.yaml`.
     content = combined([_load(name) for name in dict.fromkeys(names)])
     if content.problems:
@@ -145,7 +145,7 @@ def _load(name: str) -> FolderContent:
         return load_text(sys.stdin.buffer.read(MAX_FILE_BYTES + 1), "standard input")
     if "://" in name:
         raise click.ClickException(
-            f"{name}: addresses are not fetched; look at what is there, then: curl -fsSL {name} | strandline apply -f -"
+            f"{name}: URLs are not supported; review the content, then run: curl -fsSL {name} | strandline apply -f -"
         )
     try:
         return load_path(Path(name))
@@ -186,8 +186,8 @@ async def _apply_all(data_dir: Path, documents: Sequence[Document], *, dry_run: 
             click.echo(f"{_label(document)} {written.outcome}")
             if written.outcome is Applied.CONFIGURED and (source := await _followed_file(store, document)):
                 click.echo(
-                    f"warning: {source} in the folder of --manifests declares {document.key[1]}, too, and wins at the "
-                    "next start: change it there",
+                    f"warning: {source} in the --manifests directory declares {document.key[1]} too, and takes effect "
+                    "at the next start: change it there",
                     err=True,
                 )
     if rejections:
@@ -297,7 +297,7 @@ class FolderSync:
             try:
                 await self.sync()
             except StoreError as error:
-                self._say_once(f"the cluster store is away: {error}")
+                self._say_once(f"the cluster store is unavailable: {error}")
                 self._signature = None  # Forces a full sync on the next poll.
 
     async def sync(self) -> list[str]:
@@ -306,7 +306,7 @@ class FolderSync:
         signature = await asyncio.to_thread(_signature_of, self._path)
         self._look_s = time.monotonic() - begun
         if signature is None:
-            self._say_once(f"{self._path} is away; nothing is changed until it is back")
+            self._say_once(f"{self._path} is missing; nothing is changed until it exists again")
             return []
         if signature == self._signature and not self._missing:
             return []
@@ -321,9 +321,9 @@ class FolderSync:
         if signature != self._signature:
             self._said.clear()
         for problem in content.problems:
-            self._say_once(f"refused: {problem}")
+            self._say_once(f"rejected: {problem}")
         for file in sorted(content.unclear & {document.file for document in self._applied.values()}):
-            self._say_once(f"{file} holds no manifest now; what it declared stays until the file is gone")
+            self._say_once(f"{file} contains no manifest now; its objects are kept until the file is removed")
         present = await self._apply(content)
         await self._prune(content)
         if self._signature is None:
@@ -353,7 +353,7 @@ class FolderSync:
         planner = await ApplyPlanner.read(self._store, documents)
         planned, rejections = await _plan_each(planner, documents)
         for rejection in rejections:
-            self._say_once(f"refused: {rejection}")
+            self._say_once(f"rejected: {rejection}")
         for document, change in planned:
             for warning in change.warnings:
                 self._say(f"warning: {_label(document)}: {warning}")
@@ -364,7 +364,7 @@ class FolderSync:
             if isinstance(result, StoreError):
                 raise result
             if isinstance(result, ManifestError):
-                self._say_once(f"refused: {result}")
+                self._say_once(f"rejected: {result}")
             else:
                 yield document, result
 
@@ -403,10 +403,10 @@ class FolderSync:
             kind, name = key
             if kind == CLUSTER:
                 self._say(
-                    f"{kind.lower()}/{name} is no longer in {self._path}; the running cluster stays as it is"
+                    f"{kind.lower()}/{name} is no longer in {self._path}; the running cluster is unchanged"
                 )
             elif await _delete(self._store, kind, name, still_declared=topic_names):
-                self._say(f"{kind.lower()}/{name} deleted: its manifest is gone")
+                self._say(f"{kind.lower()}/{name} deleted: its manifest was removed")
 
     async def _report_leftovers(self, declared: set[Key]) -> None:
         objects, _ = await self._store.list(TOPIC)

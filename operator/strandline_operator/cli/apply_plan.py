@@ -176,7 +176,7 @@ class ApplyPlanner:
         try:
             return await retry_on_conflict(attempt, changed=_CHANGED)
         except _CHANGED:
-            raise _rejection(document, "changed all the time; try again") from None
+            raise _rejection(document, "is being modified concurrently; try again") from None
 
     def scale_down_problem(self, change: ObjectChange) -> str:
         """Return why the brokers that a change removes cannot be emptied; an empty string if they can."""

@@ -30,7 +30,7 @@ class BatchCheck:
             if at + size > len(view):
                 break
             if not crc_ok(view[at : at + size]):
-                raise FormatError(f"the batch at {self._position} does not fit its checksum")
+                raise FormatError(f"the batch at {self._position} does not match its checksum")
             at += size
             self._position += size
         self._rest = bytes(view[at:])
@@ -42,16 +42,16 @@ class BatchCheck:
         if header.magic != MAGIC or header.size < HEADER_SIZE or header.last_offset_delta < 0:
             raise FormatError(f"there is no batch at {self._position}")
         if self._position + header.size > entry.log_bytes:
-            raise FormatError(f"{where} ends behind the log")
+            raise FormatError(f"{where} extends past the end of the log")
         if at + header.size > len(view):
             return header.size
         if header.base_offset < self._next_offset or header.next_offset > entry.end_offset:
             raise FormatError(
-                f"{where} has offsets {header.base_offset} to {header.last_offset}, where {self._next_offset} to "
-                f"{entry.end_offset - 1} belong"
+                f"{where} has offsets {header.base_offset} to {header.last_offset}, outside the expected range "
+                f"{self._next_offset} to {entry.end_offset - 1}"
             )
         if not self._epoch <= header.leader_epoch <= entry.name.leader_epoch:
-            raise FormatError(f"{where} is of leader epoch {header.leader_epoch}, after {self._epoch}")
+            raise FormatError(f"{where} has leader epoch {header.leader_epoch}, after {self._epoch}")
         if self._position == entry.start_position:
             self._start_seen = header.base_offset <= entry.start_offset
         self._next_offset, self._epoch = header.next_offset, header.leader_epoch

@@ -20,7 +20,7 @@ _PR_SET_PDEATHSIG = 1
     "assignments",
     multiple=True,
     metavar="KEY=VALUE",
-    help="One key; wins over file and environment.",
+    help="Broker setting that overrides the file and the environment. Repeatable.",
 )
 def broker(file: str | None, assignments: tuple[str, ...]) -> None:
     """Run one broker until SIGTERM. Every key can also come from the environment as STRANDLINE_<KEY>."""
@@ -52,4 +52,4 @@ def _end_with_supervisor() -> None:
     if libc.prctl(_PR_SET_PDEATHSIG, signal.SIGTERM, 0, 0, 0) != 0:
         raise click.ClickException(f"prctl: {os.strerror(ctypes.get_errno())}")
     if os.getppid() != int(expected):
-        raise click.ClickException("the supervisor that started this broker is gone already")
+        raise click.ClickException("the supervisor that started this broker has already exited")

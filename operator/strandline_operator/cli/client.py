@@ -139,14 +139,14 @@ _CLUSTER_OPTIONS = (
         metavar="HOST:PORT,...",
         envvar="STRANDLINE_SERVER",
         show_envvar=True,
-        help="Brokers of the cluster.  [default: the cluster of --data-dir]",
+        help="Bootstrap servers.  [default: the cluster of --data-dir]",
     ),
     click.option(
         "--data-dir",
         type=click.Path(path_type=Path),
         default=DEFAULT_DATA_DIR,
         show_default=True,
-        help="Folder of a cluster that `strandline dev` runs.",
+        help="Data directory of a `strandline dev` cluster.",
     ),
     click.option(
         "-X",
@@ -154,7 +154,7 @@ _CLUSTER_OPTIONS = (
         "client_settings",
         multiple=True,
         metavar="KEY=VALUE",
-        help="Setting of the Kafka client, such as security.protocol=SASL_SSL; any number of times.",
+        help="Kafka client setting, such as security.protocol=SASL_SSL. Repeatable.",
     ),
     click.option(
         "--properties",
@@ -164,7 +164,7 @@ _CLUSTER_OPTIONS = (
         metavar="FILE",
         envvar="STRANDLINE_PROPERTIES",
         show_envvar=True,
-        help="Properties file of a Java or librdkafka client: the place for passwords.",
+        help="Properties file of a Java or librdkafka client. Use it for passwords.",
     ),
 )
 
@@ -347,9 +347,9 @@ class Target:
         elif unreachable := self.unreachable():
             return f"{self.addresses} responds{unreachable}"
         elif self.server is None:
-            step = f"look at it with: strandline status --data-dir {self.data_dir}"
+            step = f"check it with: strandline status --data-dir {self.data_dir}"
         else:
-            step = "check --server, and security.protocol if the listener wants TLS or a login"
+            step = "check --server, and security.protocol if the listener requires TLS or authentication"
         return f"no connection to {self.addresses}: {reason}; {step}"
 
 
@@ -372,7 +372,7 @@ async def _stored_addresses(data_dir: Path) -> str:
     ]
     if not found or not DataDir(data_dir).in_use():
         raise click.ClickException(
-            f"the cluster of {data_dir} does not run; start it with: strandline dev --data-dir {data_dir}"
+            f"the cluster of {data_dir} is not running; start it with: strandline dev --data-dir {data_dir}"
         )
     return ",".join(found)
 
@@ -386,7 +386,7 @@ def answer(future: Future[T]) -> T:
     except KafkaException as error:
         raise failed(explain(error.args[0]), error.args[0]) from None
     except TimeoutError:
-        raise NoAnswerError(f"no answer within {TIMEOUT_S:.0f} s") from None
+        raise NoAnswerError(f"no response within {TIMEOUT_S:.0f} s") from None
 
 
 def failed(message: str, error: KafkaError) -> click.ClickException:

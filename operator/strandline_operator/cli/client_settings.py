@@ -90,10 +90,10 @@ def _assigned(assignments: Iterable[str]) -> dict[str, str]:
     for assignment in assignments:
         name, equals, value = (part.strip() for part in assignment.partition("="))
         if not equals or not name:
-            raise click.UsageError(f"--property {name}: is not KEY=VALUE")
+            raise click.UsageError(f"--property {name}: expected KEY=VALUE")
         if _SECRET.search(name):
             raise click.UsageError(
-                f"--property {name}: other users of this machine could read it; write it into a file, and name that "
+                f"--property {name}: other users of this machine could read it; put it in a file and pass that "
                 "with --properties FILE"
             )
         if name in _TOOL_OPTIONS:

@@ -17,13 +17,13 @@ _VARIABLE = "_STRANDLINE_COMPLETE"
 @click.command()
 @click.argument("shell", type=click.Choice(_SHELLS, case_sensitive=False), required=False)
 def completion(shell: str | None) -> None:
-    """Print what lets a shell complete commands, options and names.
+    """Print the shell script that completes commands, options and names.
 
-    Write this into ~/.bashrc or ~/.zshrc:
+    Add this line to ~/.bashrc or ~/.zshrc:
 
         eval "$(strandline completion)"
 
-    and for fish into ~/.config/fish/config.fish: strandline completion fish | source
+    For fish, add this to ~/.config/fish/config.fish: strandline completion fish | source
     """
     from click.shell_completion import get_completion_class
 

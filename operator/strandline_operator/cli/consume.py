@@ -63,7 +63,9 @@ class _Columns(click.ParamType[tuple[str, ...]]):
         for word in words:
             if word not in COLUMNS:
                 self.fail(
-                    f"{word!r}{did_you_mean(word, COLUMNS)} is none of {', '.join(COLUMNS)}, all", param, ctx
+                    f"{word!r}{did_you_mean(word, COLUMNS)} is not one of {', '.join(COLUMNS)}, all",
+                    param,
+                    ctx,
                 )
         return tuple(column for column in COLUMNS if column in words)
 
@@ -77,7 +79,7 @@ class _Columns(click.ParamType[tuple[str, ...]]):
     aliases=("--offset", "-o"),
     type=PositionType(),
     metavar="beginning|end|OFFSET|TIME",
-    help="Where to begin: also -10 for the last ten of each partition, or 15m for 15 minutes ago.  [default: beginning]",
+    help="Start position. -10 is the last ten records per partition; 15m is 15 minutes ago.  [default: beginning]",
 )
 @click.option(
     "--to",
@@ -86,18 +88,18 @@ class _Columns(click.ParamType[tuple[str, ...]]):
     aliases=("--until",),
     type=PositionType(),
     metavar="end|OFFSET|TIME",
-    help="Where to stop, in the words of --from.  [default: the end of now]",
+    help="End position, in the same format as --from.  [default: the current end]",
 )
 @click.option("--from-beginning", is_flag=True, hidden=True)
 @click.option("-e", "--exit", "ends", is_flag=True, hidden=True, expose_value=False)
-@click.option("-f", "--follow", is_flag=True, help="Wait for new records; ctrl-C ends.")
+@click.option("-f", "--follow", is_flag=True, help="Wait for new records until Ctrl-C.")
 @click.option(
     "-n",
     "--count",
     cls=Option,
     aliases=("-c", "--num", "--max-messages"),
     type=click.IntRange(1),
-    help="End after so many records.",
+    help="Stop after this many records.",
 )
 @click.option("-p", "--partition", type=click.IntRange(0), help="Read this partition only.")
 @click.option("-k", "--key", help="Print only records with this key.")
@@ -107,7 +109,7 @@ class _Columns(click.ParamType[tuple[str, ...]]):
     "headers",
     multiple=True,
     metavar="NAME[=VALUE]",
-    help="Print only records with this header; any number of times.",
+    help="Print only records with this header. Repeatable.",
 )
 @click.option(
     "--show",
@@ -116,12 +118,12 @@ class _Columns(click.ParamType[tuple[str, ...]]):
     metavar="COLUMN,...",
     help=f"Also print {', '.join(COLUMNS)}, or all.",
 )
-@click.option("--json", "as_json", is_flag=True, help="Print everything, one JSON object a record.")
+@click.option("--json", "as_json", is_flag=True, help="Print each record as a JSON object with all fields.")
 @click.option(
     "-g",
     "--group",
     shell_complete=names_of("groups"),
-    help="Read as a member of this group: from where it stopped, and remember how far.",
+    help="Join this consumer group, resume from its offsets, and commit progress.",
 )
 @cluster_options
 def consume(
@@ -140,15 +142,15 @@ def consume(
     group: str | None,
     target: Target,
 ) -> None:
-    """Read the records of a topic, up to its end or, with --follow, also what comes."""
+    """Read records from a topic up to its current end, or continuously with --follow."""
     if others:
-        raise click.UsageError(f"consume reads one topic; what is {others[0]!r}?")
+        raise click.UsageError(f"consume reads one topic; unexpected argument {others[0]!r}")
     if group and (start or end or from_beginning or partition is not None):
         raise click.UsageError(
-            f"a group goes on where it stopped; to move it: strandline groups reset {group} --topic {topic} --to beginning"
+            f"a group resumes from its offsets; to move it: strandline groups reset {group} --topic {topic} --to beginning"
         )
     if follow and end:
-        raise click.UsageError("--follow waits for records that come, and --to ends; leave one out")
+        raise click.UsageError("--follow and --to cannot be combined; remove one of them")
     start = start or Position(Kind.BEGINNING)
     # Reading from the end is useful only with --follow.
     follow = follow or (start.kind is Kind.END and end is None)

@@ -37,7 +37,7 @@ _NO_OFFSET = -1001
 
 @click.group(cls=Commands, default="list")
 def groups() -> None:
-    """Show consumer groups with their lag, move or delete them.
+    """Show consumer groups and their lag, reset offsets, or delete groups.
 
     Without a subcommand this lists groups, with the options of `list`: strandline groups -o json.
     """
@@ -48,7 +48,7 @@ def groups() -> None:
 @output_option
 @cluster_options
 def list_groups(names: Sequence[str], output: str, target: Target) -> None:
-    """List groups, or those with these names: how many records each has still to read."""
+    """List all groups, or the named groups, with their lag."""
     admin = target.admin()
     known = _all_groups(admin)
     for name in names:
@@ -71,7 +71,7 @@ def list_groups(names: Sequence[str], output: str, target: Target) -> None:
     if print_object(output, items, (f"group/{name}" for name in chosen)):
         return
     if not found:
-        click.echo("no groups; a consumer makes one: strandline consume TOPIC --group NAME", err=True)
+        click.echo("no groups; a consumer creates one: strandline consume TOPIC --group NAME", err=True)
         return
     columns = ["GROUP", "STATE", "LAG", "TOPICS"]
     more: dict[str, tuple[str, ...]] = {}
@@ -92,7 +92,7 @@ def list_groups(names: Sequence[str], output: str, target: Target) -> None:
 @output_option
 @cluster_options
 def describe(names: Sequence[str], output: str, target: Target) -> None:
-    """Show groups, all or those with these names: how far each is in its partitions, and who reads them."""
+    """Show the committed offset, lag and consumer of each partition, for all groups or the named groups."""
     admin = target.admin()
     listed = names or sorted(_all_groups(admin))
     found = [_described(target, admin, name) for name in listed]
@@ -161,7 +161,7 @@ def _described(target: Target, admin: AdminClient, group: str) -> dict[str, Any]
     aliases=("--to-offset", "--to-datetime", "--by-duration"),
     type=PositionType(),
     metavar="beginning|end|OFFSET|TIME",
-    help="Where the group goes on; 15m is 15 minutes ago.",
+    help="New position of the group; 15m is 15 minutes ago.",
 )
 @click.option("--to-earliest", "position", flag_value="beginning", type=PositionType(), hidden=True)
 @click.option("--to-latest", "position", flag_value="end", type=PositionType(), hidden=True)
@@ -172,7 +172,7 @@ def _described(target: Target, admin: AdminClient, group: str) -> dict[str, Any]
     cls=Option,
     aliases=("--execute",),
     is_flag=True,
-    help="Do not ask. On a terminal this command asks before it changes anything.",
+    help="Skip the confirmation prompt that is shown on a terminal.",
 )
 @click.option("--all-topics", is_flag=True, hidden=True)
 @cluster_options
@@ -185,9 +185,9 @@ def reset(
     all_topics: bool,
     target: Target,
 ) -> None:
-    """Let groups go on elsewhere. Their consumers must be stopped."""
+    """Reset the committed offsets of groups. Their consumers must be stopped."""
     if position is None:
-        raise click.UsageError(f"say where to: strandline groups reset {names[0]} --to beginning")
+        raise click.UsageError(f"--to is required: strandline groups reset {names[0]} --to beginning")
     admin = target.admin()
     asks = not (yes or dry_run) and sys.stdin.isatty()
     # Validate every group before changing any.
@@ -210,7 +210,7 @@ def _plan(
     if about.members and not dry_run:
         clients = ", ".join(sorted({printable(member.client_id) for member in about.members})[:5])
         raise click.ClickException(
-            f"group {group} has {len(about.members)} members ({clients}); stop them first, or look with --dry-run"
+            f"group {group} has {len(about.members)} members ({clients}); stop them first, or preview with --dry-run"
         )
     before = _committed(admin, [group])[group]
     places = [(topic, one.id) for one in find_topic(admin, topic).partitions] if topic else sorted(before)
@@ -242,7 +242,7 @@ def _print_moves(before: dict[Partition, int], after: dict[Partition, int], colu
 @names_argument("group", required=True)
 @cluster_options
 def delete(names: Sequence[str], target: Target) -> None:
-    """Delete groups: they forget how far they have read. Their consumers must be stopped."""
+    """Delete groups and their committed offsets. Their consumers must be stopped."""
     admin = target.admin()
     for name in names:
         if _find(admin, name).members:
@@ -250,7 +250,7 @@ def delete(names: Sequence[str], target: Target) -> None:
                 f"group {name} is not empty; stop its consumers first. No group was deleted"
             )
     click.echo(
-        "warning: committed offsets are deleted permanently; consumers then start where auto.offset.reset says",
+        "warning: committed offsets are deleted permanently; consumers then start according to auto.offset.reset",
         err=True,
     )
     failures = []

@@ -180,7 +180,7 @@ class DataDir:
             finally:
                 os.close(fd)
         except OSError as error:
-            raise LayoutError(f"{self.token_file} cannot be made: {error.strerror}") from error
+            raise LayoutError(f"{self.token_file} cannot be created: {error.strerror}") from error
 
     def open_log(self, broker_id: int) -> int:
         """Open a broker's log for appending and return the descriptor. A large log is rotated first."""

@@ -23,13 +23,13 @@ import click
     type=click.Choice(["DEBUG", "INFO", "WARNING", "ERROR"]),
     default="INFO",
     show_default=True,
-    help="What is logged.",
+    help="Minimum level of log messages.",
 )
 def operator(liveness: str, log_level: str) -> None:
-    """Run the operator until SIGTERM: for every Cluster its brokers, for every Topic its partitions.
+    """Run the operator until SIGTERM. It manages the brokers of each Cluster and the partitions of each Topic.
 
-    Settings come from STRANDLINE_OPERATOR_<NAME> (docs/kubernetes.md). The API server is the pod's, or else that of
-    $KUBECONFIG.
+    Settings come from STRANDLINE_OPERATOR_<NAME> (docs/kubernetes.md). The operator uses the pod's service account,
+    or else $KUBECONFIG.
     """
     from strandline_broker.cluster.kubernetes_access import AccessError, find_access
     from strandline_broker.seams.collector import raise_gc_threshold

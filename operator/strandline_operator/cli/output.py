@@ -28,7 +28,7 @@ class _Format(click.Choice[str]):
         """Parse the option's value."""
         word = str(value).removeprefix("=")
         if re.match(r"(jsonpath|go-template|custom-columns)\b", word):
-            self.fail(f"{word!r} is not known here; pipe -o json into jq", param, ctx)
+            self.fail(f"{word!r} is not supported; pipe -o json into jq", param, ctx)
         return str(super().convert(word, param, ctx))
 
 
@@ -40,7 +40,7 @@ def output_option(command: Command) -> Command:
         type=_Format([TABLE, WIDE, JSON, YAML, NAME], case_sensitive=False),
         default=TABLE,
         show_default=True,
-        help="wide is a table with more columns; json and yaml have everything, name only names.",
+        help="Output format. wide adds columns, json and yaml include all fields, and name prints only names.",
     )(command)
 
 

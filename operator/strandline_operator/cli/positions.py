@@ -56,7 +56,7 @@ def parse(text: str, now_ms: int) -> Position:
     if word in _WORDS:
         return Position(Kind(_WORDS[word]))
     if word == "json":
-        raise ValueError("for JSON, say --json")
+        raise ValueError("for JSON, use --json")
     if re.fullmatch(r"-?\d{1,18}", word, re.ASCII):
         return Position(Kind.OFFSET, int(word))
     if re.fullmatch(r"@\d{1,15}", word, re.ASCII):
@@ -68,7 +68,7 @@ def parse(text: str, now_ms: int) -> Position:
     try:
         return Position(Kind.TIME, round(datetime.fromisoformat(text.strip()).timestamp() * 1000))
     except (ValueError, OverflowError):
-        raise ValueError(f"{text!r} is no place in a topic: {_HOW}") from None
+        raise ValueError(f"{text!r} is not a valid position: {_HOW}") from None
 
 
 class PositionType(click.ParamType[Position]):

@@ -71,17 +71,24 @@ class InputError(ValueError):
     multiple=True,
     metavar="FILE|-",
     shell_complete=files,
-    help="File to read instead of standard input; any number of times.",
+    help="File to read instead of standard input. Repeatable.",
 )
-@click.option("-k", "--key", help="Key of all records.")
+@click.option("-k", "--key", help="Key for all records.")
 @click.option(
     "--key-separator",
     cls=Option,
     aliases=("-K",),
     metavar="TEXT",
-    help=r"What stands between key and value in each line, such as : or \t.",
+    help=r"Separator between key and value in each line, such as : or \t.",
 )
-@click.option("-H", "--header", "headers", multiple=True, metavar="NAME=VALUE", help="Header of all records.")
+@click.option(
+    "-H",
+    "--header",
+    "headers",
+    multiple=True,
+    metavar="NAME=VALUE",
+    help="Header for all records. Repeatable.",
+)
 @click.option("-p", "--partition", type=click.IntRange(0), help="Partition to write to.  [default: by key]")
 @click.option(
     "--json", "as_json", is_flag=True, help="Each line is an object, as `consume --json` prints it."
@@ -102,12 +109,12 @@ def produce(
     encoding: str | None,
     target: Target,
 ) -> None:
-    """Write records to a topic: each line of standard input, or of files, is one."""
+    """Write records to a topic: one record per line of standard input or of files."""
     if others:
         raise click.UsageError(_misplaced(topic, others[0]))
     if (key is not None) + (key_separator is not None) + as_json > 1:
         raise click.UsageError(
-            "--key, --key-separator and --json exclude each other: each says where keys come from"
+            "--key, --key-separator and --json cannot be combined, because each of them sets the key"
         )
     if encoding and encoding != _BINARY:
         try:
@@ -198,7 +205,7 @@ class _Writer:
     def _send_file(self, name: str, read: Callable[[bytes], Record], encoding: str | None) -> None:
         source = "" if name == _STDIN else f"{name}: "
         if name == _STDIN and sys.stdin.isatty():
-            click.echo("one record a line; ctrl-D ends", err=True)
+            click.echo("enter one record per line; press Ctrl-D to finish", err=True)
         with nullcontext(sys.stdin.buffer) if name == _STDIN else open(name, "rb") as stream:
             number = 0
             try:
@@ -278,7 +285,7 @@ def _check_text(line: bytes, number: int) -> None:
         line.decode()
     except UnicodeDecodeError:
         raise InputError(
-            "has a byte that is not UTF-8, as files in Latin-1 and Windows-1252 have; say --encoding cp1252, or "
+            "has a byte that is not UTF-8, as files in Latin-1 and Windows-1252 have; use --encoding cp1252, or "
             "--encoding binary to send bytes as they are",
             number,
         ) from None
@@ -311,7 +318,7 @@ def _line_reader(key: str | None, separator: str | None, headers: Headers) -> Ca
         return lambda line: Record(line, fixed, headers)
     between = separator.replace("\\t", "\t").encode()
     if not between:
-        raise click.UsageError("--key-separator is empty; name what stands between key and value, such as :")
+        raise click.UsageError("--key-separator is empty; give the text between key and value, such as :")
 
     def split(line: bytes) -> Record:
         found, there, value = line.partition(between)
@@ -326,7 +333,7 @@ def _header(text: str) -> tuple[str, str | bytes | None]:
     # kcat uses `=` and rpk uses `:`.
     name, there, value = text.partition("=" if "=" in text else ":")
     if not there or not name:
-        raise click.UsageError(f"--header {text}: is not NAME=VALUE")
+        raise click.UsageError(f"--header {text}: expected NAME=VALUE")
     return name, value.encode()
 
 
@@ -340,27 +347,27 @@ def parse_json(line: bytes, common: Headers) -> Record:
         found = orjson.loads(line)
     except orjson.JSONDecodeError as error:
         raise InputError(
-            f"is no JSON object ({error.msg}); --json takes one object a line, as `jq -c .` and `jq -c .[]` print them"
+            f"is not a JSON object ({error.msg}); --json expects one object per line, as `jq -c .` or `jq -c .[]` print"
         ) from None
     if not isinstance(found, dict):
-        raise InputError("is no JSON object; without --json, lines are sent as they are")
+        raise InputError("is not a JSON object; without --json, lines are sent as they are")
     for name in found:
         if name not in _FIELDS + _PLACE:
             raise InputError(
-                f"has the unknown field {name!r}{did_you_mean(name, _FIELDS)}; to send whole objects, leave out --json"
+                f"has the unknown field {name!r}{did_you_mean(name, _FIELDS)}; to send whole objects, omit --json"
             )
     if "value" not in found and "valueBase64" not in found:
-        raise InputError('has no "value"; to send whole objects, leave out --json')
+        raise InputError('has no "value"; to send whole objects, omit --json')
     headers = found.get("headers") or []
     if not isinstance(headers, list) or not all(
         isinstance(one, dict) and isinstance(one.get("key"), str) for one in headers
     ):
-        raise InputError('has "headers" that are no list of {"key": "...", "value": ...}')
+        raise InputError('has "headers" that are not a list of {"key": "...", "value": ...}')
     timestamp = found.get("timestamp") or 0
     if isinstance(timestamp, str) and timestamp.isascii() and timestamp.isdigit():
         timestamp = int(timestamp)
     if not isinstance(timestamp, int) or isinstance(timestamp, bool) or not 0 <= timestamp < 1 << 63:
-        raise InputError('has a "timestamp" that is no number of milliseconds since 1970')
+        raise InputError('has a "timestamp" that is not a number of milliseconds since 1970')
     if timestamp in _LIKE_SECONDS:
         # As milliseconds, this is a date in early 1970, so retention would delete the record immediately.
         raise InputError('has a "timestamp" in seconds; write milliseconds')
@@ -379,7 +386,7 @@ def _json_bytes(fields: dict[str, Any], name: str) -> bytes | None:
         try:
             return base64.b64decode(fields[f"{name}Base64"], validate=True)
         except (binascii.Error, TypeError, ValueError):
-            raise InputError(f'has a "{name}Base64" that is no Base64') from None
+            raise InputError(f'has a "{name}Base64" that is not valid Base64') from None
     value = fields.get(name)
     if value is None:
         return None

@@ -67,7 +67,7 @@ def broker_ids(text: str) -> frozenset[int]:
     """Parse broker ids such as `3`, `3,4` or `broker-3`. Raises BadParameter."""
     found = [_BROKER.fullmatch(word) for word in re.split(r"[,\s]+", text.strip()) if word]
     if not found or None in found:
-        raise click.BadParameter(f"{text!r} names no broker; write its number, or several as in 3,4")
+        raise click.BadParameter(f"{text!r} is not a broker id; give a number, or several as in 3,4")
     return frozenset(int(match[1]) for match in found if match is not None)
 
 
@@ -81,7 +81,7 @@ class _Count(click.IntRange):
 
 
 _COUNT = _Count(1, 100)
-_wait_option = click.option("--wait", is_flag=True, help="Show progress until it is done.")
+_wait_option = click.option("--wait", is_flag=True, help="Show progress until the change is complete.")
 _brokers_argument = click.argument(
     "brokers",
     type=broker_ids,
@@ -98,15 +98,15 @@ _brokers_argument = click.argument(
 @_wait_option
 @store_options
 def scale(words: Sequence[str], replicas: int | None, *, wait: bool, output: str, data_dir: Path) -> None:
-    """Change the number of brokers, of a cluster that runs or one that is stopped.
+    """Change the number of brokers of a running or stopped cluster.
 
-    Partitions spread to new brokers. Brokers that are to go, those with the highest numbers, first hand over everything.
+    Partitions are rebalanced onto new brokers. When scaling down, the brokers with the highest ids are drained first.
     """
     # Also accept kubectl's form: `scale cluster demo --replicas 5`.
     rest = list(words)
     wanted = replicas or (_COUNT.convert(rest.pop(), None, click.get_current_context()) if rest else None)
     if wanted is None or not _names_the_cluster(rest):
-        raise click.UsageError("say how many brokers there should be, for example: strandline scale 5")
+        raise click.UsageError("give the number of brokers, for example: strandline scale 5")
 
     async def run(store: SqliteStore) -> None:
         session = _Session(store, DataDir(data_dir), output)
@@ -114,7 +114,7 @@ def scale(words: Sequence[str], replicas: int | None, *, wait: bool, output: str
         session.say(_scaled(old, new))
         if source := (new.meta.annotations.get(ANNOTATION_SOURCE) if old.replicas != wanted else None):
             session.warn(
-                f"{source} in the folder of --manifests declares the cluster, too; a number of replicas there wins at the "
+                f"{source} in the --manifests directory declares the cluster too; its replicas take effect at the "
                 "next start: change it there"
             )
         await session.follow(old, new, wait=wait)
@@ -131,7 +131,7 @@ def _names_the_cluster(words: Sequence[str]) -> bool:
 
 def _scaled(old: Cluster, new: Cluster) -> str:
     if old.replicas == new.replicas:
-        return f"cluster {new.name} has {_count(new.replicas)} already, or is on the way there"
+        return f"cluster {new.name} has {_count(new.replicas)} already, or is scaling to that number"
     line = f"cluster {new.name}: {old.replicas} -> {_count(new.replicas)}"
     changed = summary.brokers_text(range(*sorted((old.replicas, new.replicas))))
     if new.replicas < old.replicas:
@@ -149,7 +149,7 @@ def _count(brokers: int) -> str:
 @_brokers_argument
 @store_options
 def cordon(brokers: Sequence[frozenset[int]], output: str, data_dir: Path) -> None:
-    """Give brokers no new partitions; they keep what they have. `uncordon` takes it back."""
+    """Stop assigning new partitions to brokers. They keep their current partitions. Undo with `uncordon`."""
 
     def change(spec: dict[str, Any], ids: frozenset[int]) -> None:
         _add(spec, "cordonedBrokers", ids)
@@ -162,12 +162,12 @@ def cordon(brokers: Sequence[frozenset[int]], output: str, data_dir: Path) -> No
 @_wait_option
 @store_options
 def drain(brokers: Sequence[frozenset[int]], *, wait: bool, output: str, data_dir: Path) -> None:
-    """Move all partitions off brokers, which run on without any. `uncordon` takes it back."""
+    """Move all partitions off brokers without stopping them. Undo with `uncordon`."""
 
     def change(spec: dict[str, Any], ids: frozenset[int]) -> None:
         _add(spec, "drainedBrokers", ids)
 
-    _change_brokers(brokers, change, "hand over all partitions and run on", output, data_dir, wait=wait)
+    _change_brokers(brokers, change, "hand over all partitions and keep running", output, data_dir, wait=wait)
 
 
 @click.command()
@@ -175,7 +175,7 @@ def drain(brokers: Sequence[frozenset[int]], *, wait: bool, output: str, data_di
 @_wait_option
 @store_options
 def uncordon(brokers: Sequence[frozenset[int]], *, wait: bool, output: str, data_dir: Path) -> None:
-    """Let brokers take partitions again, after `cordon` or `drain`."""
+    """Assign partitions to brokers again after `cordon` or `drain`."""
 
     def change(spec: dict[str, Any], ids: frozenset[int]) -> None:
         for key in ("cordonedBrokers", "drainedBrokers"):
@@ -212,30 +212,32 @@ def _change_brokers(
 
 
 def _singular(effect: str) -> str:
-    return re.sub(r"\b(take|hand|run)\b", r"\1s", effect)
+    return re.sub(r"\b(take|hand|keep)\b", r"\1s", effect)
 
 
 @click.command()
-@click.option("--run", is_flag=True, help="Carry the plan out and show progress.")
+@click.option("--run", is_flag=True, help="Execute the plan and show progress.")
 @click.option(
     "--leaving",
     type=broker_ids,
     metavar="BROKER,...",
-    help="Show what it would mean if these brokers were to hold nothing.",
+    help="Preview the plan for draining these brokers.",
 )
-@click.option("--cancel", is_flag=True, help="Begin no more moves, and take back what is being copied.")
+@click.option("--cancel", is_flag=True, help="Start no further moves, and revert those in progress.")
 @store_options
 def rebalance(
     *, run: bool, leaving: frozenset[int] | None, cancel: bool, output: str, data_dir: Path
 ) -> None:
     """Show which partitions would move to spread the load over all brokers, how many bytes that copies, and why."""
     if cancel and (run or leaving):
-        raise click.UsageError("--cancel stands alone: strandline rebalance --cancel")
+        raise click.UsageError(
+            "--cancel cannot be combined with --run or --leaving: strandline rebalance --cancel"
+        )
     if run and leaving:
         ids = sorted(leaving)
         raise click.UsageError(
             f"--leaving only shows a plan. To empty brokers: strandline drain {' '.join(map(str, ids))}; to remove those "
-            "with the highest numbers: strandline scale BROKERS"
+            "with the highest ids: strandline scale BROKERS"
         )
 
     async def work(store: SqliteStore) -> None:
@@ -321,7 +323,7 @@ class Seen:
                 else f"moving deleted topics off {summary.brokers_text(full)}"
             )
         if leaving := self.emptied - cluster.drained:
-            return f"waiting for the end of {summary.brokers_text(leaving)}"
+            return f"waiting for {summary.brokers_text(leaving)} to stop"
         spread_over = self.state.spread_over if self.state is not None else None
         new = (
             wanted - cluster.drained - cluster.cordoned - (spread_over if spread_over is not None else wanted)
@@ -426,7 +428,7 @@ class _Session:
         except ManifestError as error:
             raise click.ClickException(str(error)) from None
         except Conflict:
-            raise click.ClickException(f"Cluster {name} changes all the time; try again") from None
+            raise click.ClickException(f"Cluster {name} is being modified concurrently; try again") from None
         self._print(new)
         return Cluster.from_object(old), Cluster.from_object(new)
 
@@ -434,8 +436,10 @@ class _Session:
         """Report the progress of a change until it completes or, without `wait`, until it has a plan."""
         if not self.running:
             if wait:
-                raise click.ClickException(f"{self.not_running()}: the change is stored, and happens then")
-            self.say(f"{self.not_running()}: it happens then")
+                raise click.ClickException(
+                    f"{self.not_running()}: the change is stored and takes effect then"
+                )
+            self.say(f"{self.not_running()}: the change takes effect then")
             return
         begun = time.monotonic()
         seen = await self.look()
@@ -450,7 +454,7 @@ class _Session:
                 return
             planned = any(summary.is_at_work(one) and one.plan for one in seen.rebalances)
             if not wait and (planned or waited_s > PLAN_TIMEOUT_S):
-                self.say(f"{text}; see how it goes on with: strandline status")
+                self.say(f"{text}; follow the progress with: strandline status")
                 return
             if wait and text != said:
                 self.say(text)
@@ -480,7 +484,9 @@ class _Session:
     async def _pause(self) -> None:
         await asyncio.sleep(LOOK_S)
         if not self.running:
-            raise click.ClickException("`strandline dev` has ended; it goes on when that runs again")
+            raise click.ClickException(
+                "`strandline dev` has stopped; the change resumes when it is started again"
+            )
 
     # -- Rebalances ----------------------------------------------------------------------------------------------------
 
@@ -507,7 +513,7 @@ class _Session:
         self.say(summary.plan_line(one))
         if mode is RebalanceMode.DRY_RUN:
             if one.plan and not leaving:
-                self.say("carry it out with: strandline rebalance --run")
+                self.say("execute it with: strandline rebalance --run")
             return
         said = ""
 
@@ -536,8 +542,8 @@ class _Session:
                 former = Rebalance.from_object(old)
                 if former.mode is not RebalanceMode.DRY_RUN and not former.ended:
                     raise click.ClickException(
-                        "partitions are being moved already: strandline status shows how far it is, strandline rebalance "
-                        "--cancel ends it"
+                        "partitions are being moved already: strandline status shows the progress, strandline rebalance "
+                        "--cancel stops it"
                     )
                 await self._store.delete_if(REBALANCE, name, uid=former.uid)
             made = await self._store.create(REBALANCE, obj)
@@ -559,7 +565,7 @@ class _Session:
             one = next((one for one in seen.rebalances if one.name == name and one.uid == uid), None)
             if one is None:
                 raise click.ClickException(
-                    f"somebody deleted Rebalance {name}; what had begun to move goes on"
+                    f"Rebalance {name} was deleted; moves that have started will continue"
                 )
             show(one, seen)
             if reached(one):
@@ -590,7 +596,7 @@ def _why_not_cancelled(seen: Seen, at_work: Sequence[Rebalance]) -> str:
         return "no partitions are being moved that could be cancelled: strandline status"
     emptied = at_work[0].leaving
     what = f"{summary.brokers_text(emptied)} {'is' if len(emptied) == 1 else 'are'} being emptied"
-    return f"{what}; to keep what is there: {seen.way_back}"
+    return f"{what}; to cancel that: {seen.way_back}"
 
 
 def move_row(move: Move, copied: Mapping[tuple[str, int], int]) -> summary.Row:

@@ -41,12 +41,12 @@ _cluster_option = click.option(
     "--cluster", "cluster_id", type=click.UUID, metavar="ID", help="Only this cluster."
 )
 _topic_option = click.option("--topic", metavar="NAME", help="Only this topic.")
-_json_option = click.option("--json", "as_json", is_flag=True, help="For programs.")
+_json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 
 
 @click.group(cls=Commands)
 def tier() -> None:
-    """Look into the bucket of tiered storage; restore a lost cluster from it. Needs no broker."""
+    """Inspect the tiered storage bucket, or restore a lost cluster from it. Needs no running broker."""
 
 
 @tier.command("ls")
@@ -72,7 +72,7 @@ def list_bucket(
     for line in overview_lines(topics):
         click.echo(line)
     if not topics:
-        click.echo("nothing of ours is there", err=True)
+        click.echo("the bucket contains no Strandline data", err=True)
 
 
 @tier.command()
@@ -80,15 +80,15 @@ def list_bucket(
 @_cluster_option
 @_topic_option
 @click.option("--deep", is_flag=True, help="Read every segment; check every block and every batch.")
-@click.option("--json", "as_json", is_flag=True, help="One JSON object a line: findings, at last the totals.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON lines: the findings, then the totals.")
 def verify(
     choice: BucketChoice, cluster_id: UUID | None, topic: str | None, deep: bool, as_json: bool
 ) -> None:
-    """Check that what manifests refer to is there and whole. Exit code 1 if it is not.
+    """Check that all objects that manifests refer to exist and are intact. Exits with 1 if any is damaged.
 
-    Every manifest, page, topic manifest and snapshot of group offsets is read; of segments the size and the footer, with
-    --deep all of it. Objects that no manifest names are listed, and are no damage: leaders put segments down before they
-    publish them. It may run beside brokers.
+    Every manifest, page, topic manifest and snapshot of group offsets is read. For segments, only the size and footer are
+    checked unless you pass --deep. Unreferenced objects are listed but are not damage, because leaders upload segments
+    before publishing them. It is safe to run this while brokers are running.
     """
     from strandline_operator.cli.batch_check import BatchCheck
     from strandline_tiered.verify import Verifier
@@ -122,13 +122,12 @@ def verify(
 @bucket_options
 @_cluster_option
 @_topic_option
-@click.option("--json", "as_json", is_flag=True, help="One JSON object a line.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
 def scrub(choice: BucketChoice, cluster_id: UUID | None, topic: str | None, as_json: bool) -> None:
-    """Report what no manifest needs. Nothing is deleted: that is for leaders.
+    """Report the objects that no manifest needs, without deleting them.
 
-    A leader collects such objects after it wrote a manifest of its own and saw no successor; every broker does so for
-    the partitions that it leads, each tiering_scrub_interval_ms. Nobody else can tell garbage from what is about to be
-    published.
+    Only a partition's leader can distinguish garbage from objects that are about to be published. It deletes garbage
+    every tiering_scrub_interval_ms, after it has written its own manifest and found no successor.
     """
     from strandline_tiered.inspection import report_leftovers
 
@@ -156,7 +155,7 @@ def scrub(choice: BucketChoice, cluster_id: UUID | None, topic: str | None, as_j
     type=click.UUID,
     metavar="ID",
     required=True,
-    help="Id of the lost cluster, as `strandline tier ls` shows it. What is below it in the bucket is only read.",
+    help="Id of the lost cluster, as `strandline tier ls` shows it. Its objects are never modified.",
 )
 @click.option(
     "--namespace", metavar="NAME", help="Restore into Kubernetes, into this namespace, instead of --data-dir."
@@ -170,13 +169,13 @@ def scrub(choice: BucketChoice, cluster_id: UUID | None, topic: str | None, as_j
     help="Only this topic (NAME, or NAME-ID), even if it was deleted; may be repeated.",
 )
 @click.option(
-    "--leave-out", "left_out", multiple=True, metavar="NAME", help="All but this topic; may be repeated."
+    "--leave-out", "left_out", multiple=True, metavar="NAME", help="Exclude this topic; may be repeated."
 )
 @click.option("--include-deleted", is_flag=True, help="Also restore deleted topics that are not purged yet.")
 @click.option(
     "--brokers",
     type=click.IntRange(1, 10_000),
-    help="Brokers of the new cluster; no topic gets more replicas. Default: as the Cluster says, or at least 3.",
+    help="Size of the new cluster, which also caps replication factors. Default: the Cluster's size, or at least 3.",
 )
 @click.option("--deep", is_flag=True, help="Read every copy back; check every block and every batch.")
 @click.option("--dry-run", is_flag=True, help="Show what would be restored; write nothing.")
@@ -196,9 +195,9 @@ def restore(
 ) -> None:
     """Rebuild a lost cluster from its bucket: topics, configurations, records, committed offsets.
 
-    The new cluster must be empty, and not have been started. It gets an id of its own; objects are copied below that, by
-    the server where it can. Interrupted, it goes on when it is run again. Afterwards start the cluster, with the same
-    bucket: partitions begin where the bucket's part ends. Stop the old cluster first.
+    Stop the old cluster first. The new cluster must be empty and never started. It gets a new id, and objects are copied
+    to that prefix, on the server if possible. If the restore is interrupted, run it again to resume. Then start the
+    cluster with the same bucket. Each partition continues after its last record in the bucket.
     """
     from strandline_tiered.restore_plan import Choice
 

@@ -81,20 +81,20 @@ def bucket_options(command: Command) -> Command:
             "--credentials-directory",
             envvar="STRANDLINE_TIERING_CREDENTIALS_DIRECTORY",
             metavar="DIR",
-            help="Directory with the bucket's keys, as brokers have it; default: the AWS environment or files.",
+            help="Directory with the bucket's credentials, as mounted in brokers; default: the AWS environment or files.",
         ),
         click.option(
             "--ca-file",
             envvar="STRANDLINE_TIERING_CA_FILE",
             metavar="FILE",
-            help="Certificates (PEM) that the S3 server must have its own from.",
+            help="CA certificates (PEM) for verifying the S3 server.",
         ),
         click.option(
             "--path-style",
             envvar="STRANDLINE_TIERING_PATH_STYLE",
             type=click.Choice(["auto", "true", "false"], case_sensitive=False),
             default="auto",
-            help="Whether the bucket's name is in the path of addresses; auto: if there is an --endpoint-url.",
+            help="Whether to use path-style URLs; auto uses them if --endpoint-url is set.",
         ),
         click.option(
             "--region", envvar="STRANDLINE_TIERING_REGION", metavar="NAME", help="Region of the bucket."
@@ -109,7 +109,7 @@ def bucket_options(command: Command) -> Command:
             "--bucket",
             envvar="STRANDLINE_TIERING_BUCKET",
             metavar="DIR|s3://NAME[/PREFIX]",
-            help="The bucket, as brokers are told it; default: the bucket of --data-dir.",
+            help="Location of the bucket; default: the bucket of --data-dir.",
         ),
         click.option(
             "--data-dir",
@@ -118,7 +118,7 @@ def bucket_options(command: Command) -> Command:
             type=click.Path(file_okay=False, path_type=Path),
             default=DEFAULT_DATA_DIR,
             show_default=True,
-            help="Directory of `strandline dev`.",
+            help="Data directory of `strandline dev`.",
         ),
     ):
         wrapped = option(wrapped)
@@ -148,9 +148,9 @@ async def opened(choice: BucketChoice) -> AsyncIterator[ObjectStore]:
     try:
         yield bucket.store
     except Rejected as error:
-        raise click.ClickException(f"the bucket {bucket.name} refuses: {error}") from error
+        raise click.ClickException(f"the bucket {bucket.name} rejected the request: {error}") from error
     except Unavailable as error:
-        raise click.ClickException(f"the bucket {bucket.name} does not answer: {error}") from error
+        raise click.ClickException(f"the bucket {bucket.name} is unreachable: {error}") from error
     finally:
         await bucket.store.close()
 

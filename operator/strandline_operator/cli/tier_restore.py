@@ -268,7 +268,7 @@ def _placement_notes(topics: Sequence[TopicPlan], brokers: int, target: Target) 
 @contextlib.asynccontextmanager
 async def _explained(source: UUID) -> AsyncIterator[None]:
     """Translate the errors of a restore into messages with a next step."""
-    again = "run the same command again to go on"
+    again = "run the same command again to resume"
     try:
         yield
     except TargetError as error:
@@ -284,7 +284,7 @@ async def _explained(source: UUID) -> AsyncIterator[None]:
         ) from error
     except NoSuchObject as error:
         raise click.ClickException(
-            f"{error} is gone: does the cluster {source} still run? Stop it, and {again}; if it does not run, see what is "
+            f"{error} is missing. If the cluster {source} is still running, stop it and {again}; otherwise see what is "
             f"damaged: strandline tier verify --cluster {source}"
         ) from error
     except SourceFailed as error:
@@ -757,7 +757,7 @@ def _notes(restore: Restore) -> Iterator[str]:
         yield "the bucket has no group offsets"
     elif restore.offsets.groups:
         yield (
-            "exactly-once does not survive a restore: committed offsets and what an application wrote are of different "
+            "exactly-once does not survive a restore: committed offsets and an application's output are from different "
             "moments, so it may repeat or miss some of its work"
         )
     yield from restore.topics.notes

@@ -58,7 +58,7 @@ def topics() -> None:
 @output_option
 @cluster_options
 def list_topics(names: Sequence[str], output: str, target: Target) -> None:
-    """List topics: all, or those with these names."""
+    """List all topics, or the named topics."""
     if target.server:
         _list_remote(target, names, output)
         return
@@ -114,7 +114,7 @@ def _print_table(columns: Sequence[str], rows: Sequence[tuple[str, ...]]) -> Non
         click.echo(format_table(columns, rows))
     else:
         click.echo(
-            "no topics; a client that writes to one makes it, or a manifest: strandline apply -f topic.yaml",
+            "no topics; a client that writes to one creates it, or use a manifest: strandline apply -f topic.yaml",
             err=True,
         )
 
@@ -149,7 +149,7 @@ def _list_remote(target: Target, names: Sequence[str], output: str) -> None:
 @output_option
 @cluster_options
 def describe(names: Sequence[str], output: str, target: Target) -> None:
-    """Show topics with their partitions and settings: all, or those with these names."""
+    """Show the partitions and settings of all topics, or of the named topics."""
     if target.server:
         _describe_remote(target, names, output)
         return
@@ -182,7 +182,7 @@ def _find_stored(
         obj = {"kind": "Topic", "metadata": {"name": name}, "spec": {}, "status": {}}
         why = "it was deleted with policy Retain; re-apply it to manage it"
         if name in INTERNAL_TOPICS:
-            why = "the cluster made it for itself"
+            why = "it is an internal topic"
         click.echo(f"{name} has no Topic object: {why}", err=True)
     return obj, parts
 
@@ -253,7 +253,7 @@ def _config_option(command: Command) -> Command:
         aliases=("--set",),
         multiple=True,
         metavar="KEY=VALUE",
-        help="Setting, such as retention.ms=7d; any number of times.",
+        help="Topic setting, such as retention.ms=7d. Repeatable.",
     )(command)
 
 
@@ -262,7 +262,7 @@ def _settings(assignments: Sequence[str]) -> dict[str, str]:
     for assignment in assignments:
         key, equals, value = assignment.partition("=")
         if not equals:
-            raise click.UsageError(f"--config {assignment}: is not KEY=VALUE")
+            raise click.UsageError(f"--config {assignment}: expected KEY=VALUE")
         config[key.strip()] = value.strip()
     return config
 
@@ -270,7 +270,7 @@ def _settings(assignments: Sequence[str]) -> dict[str, str]:
 @topics.command()
 @names_argument("topic", required=True)
 @click.option(
-    "-p", "--partitions", type=click.IntRange(1), help="Partitions of each.  [default: the cluster's]"
+    "-p", "--partitions", type=click.IntRange(1), help="Number of partitions.  [default: the cluster's]"
 )
 @click.option(
     "-r",
@@ -278,7 +278,7 @@ def _settings(assignments: Sequence[str]) -> dict[str, str]:
     cls=Option,
     aliases=("--replication-factor",),
     type=click.IntRange(1),
-    help="Brokers that hold a copy of each record.  [default: the cluster's]",
+    help="Replication factor.  [default: the cluster's]",
 )
 @_config_option
 @cluster_options
@@ -303,7 +303,7 @@ def create(
 @topics.command()
 @names_argument("topic", required=True)
 @click.option(
-    "-p", "--partitions", type=click.IntRange(1), help="Partitions that each is to have: more than now."
+    "-p", "--partitions", type=click.IntRange(1), help="New number of partitions. It can only increase."
 )
 @_config_option
 @click.option(
@@ -312,7 +312,7 @@ def create(
     aliases=("--delete-config",),
     multiple=True,
     metavar="KEY",
-    help="Setting that goes back to its default; any number of times.",
+    help="Setting to reset to its default. Repeatable.",
 )
 @cluster_options
 def alter(
@@ -322,7 +322,7 @@ def alter(
     unset: Sequence[str],
     target: Target,
 ) -> None:
-    """Change settings of topics, or add partitions. What a manifest has is better changed there."""
+    """Change settings of topics, or add partitions. If a manifest declares the topic, change the manifest instead."""
     from confluent_kafka.admin import (  # type: ignore[attr-defined]
         AlterConfigOpType,
         ConfigEntry,
@@ -337,7 +337,7 @@ def alter(
     ]
     if not changes and not partitions:
         raise click.UsageError(
-            f"say what to change: strandline topics alter {names[0]} --config retention.ms=7d"
+            f"no change given; for example: strandline topics alter {names[0]} --config retention.ms=7d"
         )
     admin = target.admin()
     for name in names:
@@ -398,9 +398,9 @@ def _config_losses(admin: AdminClient, name: str, wanted: Mapping[str, str | Non
 @names_argument("topic", required=True)
 @cluster_options
 def delete(names: Sequence[str], target: Target) -> None:
-    """Delete topics with their records, whatever their deletionPolicy says.
+    """Delete topics with their records, regardless of their deletionPolicy.
 
-    A topic is hidden at once, and its records are erased after its deletionGracePeriod (24h by default). Until then,
+    A topic is hidden immediately, and its records are purged after its deletionGracePeriod (24h by default). Until then,
     `strandline topics undelete` brings it back.
     """
     admin = target.admin()

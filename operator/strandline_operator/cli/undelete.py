@@ -68,7 +68,7 @@ def _deletion_warnings(name: str, topic: Topic | None, where: Sequence[str]) -> 
             f"To get them back until then: {command}"
         )
     if topic is not None and (source := topic.meta.annotations.get(ANNOTATION_SOURCE)):
-        yield f"{source} in the folder of --manifests declares {name}, and creates an empty topic at the next start"
+        yield f"{source} in the --manifests directory declares {name}, and creates an empty topic at the next start"
 
 
 async def undelete_in_directory(data_dir: Path, names: Sequence[str], topic_id: str | None) -> None:

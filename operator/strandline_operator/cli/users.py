@@ -57,20 +57,20 @@ _file = click.option(
     "--file",
     "file",
     type=click.Path(dir_okay=False, path_type=Path),
-    help="A users file (sasl_users_file of brokers); YAML, or JSON if its name ends with .json. Unset: the cluster.",
+    help="Users file (the brokers' sasl_users_file), in YAML or, if named *.json, JSON.  [default: the cluster's users]",
 )
 _data_dir = click.option(
     "--data-dir",
     type=click.Path(path_type=Path),
     default=DEFAULT_DATA_DIR,
     show_default=True,
-    help="Where the cluster of `strandline dev` is.",
+    help="Data directory of a `strandline dev` cluster.",
 )
 
 
 @click.group(cls=Commands)
 def users() -> None:
-    """Users of listeners that ask for a login: the cluster's, or those in a file of its brokers."""
+    """Add, remove and list the SASL users of a `strandline dev` cluster or of a users file."""
 
 
 @users.command()
@@ -92,7 +92,7 @@ def users() -> None:
     type=click.IntRange(MIN_ITERATIONS, MAX_ITERATIONS),
     default=DEFAULT_ITERATIONS,
     show_default=True,
-    help="More make guessing costlier, and logins too.",
+    help="SCRAM iterations. Higher values slow down both password guessing and authentication.",
 )
 def add(
     name: str,
@@ -102,7 +102,7 @@ def add(
     mechanisms: Sequence[str],
     iterations: int,
 ) -> None:
-    """Add a user, or give one a new password."""
+    """Add a user, or change a user's password."""
     document = _read(file) if file is not None else {"users": {}}
     try:
         check_new_name(name)
@@ -132,7 +132,7 @@ def add(
 @_file
 @_data_dir
 def remove(name: str, file: Path | None, data_dir: Path) -> None:
-    """Remove a user. Brokers end the user's connections within seconds."""
+    """Remove a user. Brokers close the user's connections within seconds."""
     if file is None:
         if not asyncio.run(_change_cluster(data_dir, name, None)):
             raise click.ClickException(f"there is no user {name!r}")
@@ -186,7 +186,7 @@ async def _change_cluster(data_dir: Path, name: str, credentials: dict[str, Any]
                 return True
             if user.username == name:
                 raise click.ClickException(
-                    f"user/{user.name} declares this user: its password is made for it"
+                    f"user/{user.name} declares this user: its password is generated and cannot be set here"
                 )
         key = client_key(name)
         existed = key in entries_of(await read_credentials(store, cluster))

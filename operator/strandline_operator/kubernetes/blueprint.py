@@ -165,7 +165,7 @@ def _converted(name: str, text: str) -> Any:
         return text.lower() == "true"
     if name == "clusters_at_once":
         if not (text.isascii() and text.isdigit() and int(text) > 0):
-            raise SettingsError(f"{key}: {text!r} is not a number above 0")
+            raise SettingsError(f"{key}: {text!r} is not a positive integer")
         return int(text)
     if name in ("image_pull_secrets", "rack_keys", "allowed_capabilities"):
         return tuple(part.strip() for part in text.split(",") if part.strip())

@@ -78,7 +78,7 @@ def chosen_settings(spec: Mapping[str, Any]) -> Chosen:
         if key in _FIELDS:
             problems.append(f"{name}: set {_FIELDS[key]} instead")
         elif key in OF_THE_OPERATOR:
-            problems.append(f"{name}: the operator decides about it; leave it out")
+            problems.append(f"{name}: the operator manages this setting; remove it")
         else:
             settings[key] = parsed
     return Chosen(settings, tuple(problems))

@@ -246,7 +246,7 @@ class KubernetesClient:
         except Denied:
             raise
         except Unavailable as error:
-            logger.info("pod %s/%s is not evicted now: %s", namespace, pod, error)
+            logger.info("pod %s/%s cannot be evicted yet: %s", namespace, pod, error)
             return False
         except ApiRejection as refusal:
             if refusal.code in (404, 409):

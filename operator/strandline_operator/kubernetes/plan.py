@@ -105,9 +105,9 @@ def difference(wanted: Object, existing: Object | None) -> str:
         return "missing"
     annotations = existing["metadata"].get("annotations") or {}
     if annotations.get(ANNOTATION_APPLIED) != wanted["metadata"]["annotations"][ANNOTATION_APPLIED]:
-        return "wanted otherwise"
+        return "desired state changed"
     path = _first_difference(wanted, existing)
-    return f"changed by somebody else: {path}" if path else ""
+    return f"changed by another writer: {path}" if path else ""
 
 
 def _first_difference(wanted: Any, existing: Any, path: str = "") -> str:

@@ -161,10 +161,10 @@ class PodWatcher:
                     backoff.reset()
             except ApiRejection as refusal:
                 # Usually the resource version has expired. Any other problem will recur in the list request.
-                logger.info("pods are listed again: %s", refusal)
+                logger.info("listing pods again: %s", refusal)
                 version = None
             except Unavailable as error:
-                logger.warning("pods cannot be watched; trying again: %s", error)
+                logger.warning("cannot watch pods, retrying: %s", error)
                 version = None
             await asyncio.sleep(backoff.next_s())
 
@@ -193,7 +193,7 @@ class PodWatcher:
         known = self._reported.get(pod["metadata"]["name"], ())
         for incarnation in ended:
             if incarnation not in known:
-                logger.info("the container of broker %d (%s) has ended", broker_id, incarnation)
+                logger.info("the container of broker %d (%s) has exited", broker_id, incarnation)
                 self._on_ended(broker_id, incarnation)
         if ended:
             self._reported[pod["metadata"]["name"]] = ended

@@ -107,7 +107,7 @@ class FolderContent:
         for line in self.foreign[:most]:
             yield visible(f"skipped {line}")
         if len(self.foreign) > most:
-            yield f"skipped {len(self.foreign) - most} more that are no strandline.io objects"
+            yield f"skipped {len(self.foreign) - most} more that are not strandline.io objects"
 
 
 def validate(manifest: Any, old: Mapping[str, Any] | None = None) -> dict[str, Any]:
@@ -162,7 +162,7 @@ def _envelope_problems(manifest: Any) -> Iterator[Problem]:
     elif kind not in definitions():
         yield Problem(f'"{kind}" is unknown{did_you_mean(kind, USER_KINDS)}; use {_KINDS}', "kind")
     elif kind not in USER_KINDS:
-        yield Problem(f"{kind} is the operator's own record; declare a {_KINDS} instead", "kind")
+        yield Problem(f"{kind} is internal to the operator; declare a {_KINDS} instead", "kind")
     yield from _metadata_problems(manifest.get("metadata"), kind)
 
 
@@ -179,7 +179,7 @@ def _metadata_problems(metadata: Any, kind: str) -> Iterator[Problem]:
         hint = ""
         if kind == "Topic" and _KAFKA_NAME.fullmatch(name):
             allowed = re.sub(r"[^a-z0-9]+", "-", name.lower()).strip("-") or "my-topic"
-            hint = f'; for a topic of this name say "{allowed}" here and topicName: {name} in spec'
+            hint = f'; for a topic of this name use "{allowed}" here and topicName: {name} in spec'
         yield Problem(
             f'"{name}" is not a Kubernetes name: lower-case letters, digits, "-" and ".", beginning and ending with a '
             f"letter or digit{hint}",
@@ -226,7 +226,7 @@ def load_text(data: str | bytes, file: str, *, in_folder: bool = False) -> Folde
         documents = load_documents(text)
     except TextError as error:
         if in_folder and not ours:
-            content.foreign.append(f"{file}: no manifest ({error})")
+            content.foreign.append(f"{file}: not a manifest ({error})")
             content.unclear.add(file)
         else:
             content.problems.append(Problem(str(error), file=file))
@@ -258,7 +258,7 @@ def _load_one(
     version = str(manifest.get("apiVersion") or "") if isinstance(manifest, dict) else ""
     kind = manifest.get("kind") if isinstance(manifest, dict) else None
     if not version and in_folder and kind not in USER_KINDS:
-        content.foreign.append(f"{file}: no Kubernetes object")
+        content.foreign.append(f"{file}: not a Kubernetes object")
         content.unclear.add(file)
         return
     if version and not _is_our_group(version, kind):
@@ -370,7 +370,7 @@ def manifest_files(path: Path) -> list[Path]:
     if not path.is_dir():
         if path.exists():
             return [path]
-        raise FileNotFoundError(f"{path}: no such file or folder")
+        raise FileNotFoundError(f"{path}: no such file or directory")
     files: dict[tuple[int, int], Path] = {}
     waiting = [path]
     links: list[Path] = []  # Visited last, so that a directory is reported under its real name.
@@ -423,8 +423,8 @@ def _keep(files: dict[tuple[int, int], Path], entry: os.DirEntry[str]) -> None:
 
 def _too_many(path: Path) -> Problem:
     return Problem(
-        f"holds more than {MAX_FILES} manifests or {MAX_ENTRIES} files: is it the right folder? Otherwise name its "
-        "folders one by one",
+        f"contains more than {MAX_FILES} manifests or {MAX_ENTRIES} files; check the path, or pass its "
+        "subdirectories separately",
         file=str(path),
     )
 

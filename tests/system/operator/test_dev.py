@@ -286,18 +286,18 @@ def test_manifests_are_followed(tmp_path: Path) -> None:
     with running(data, "--brokers", "1", "--manifests", str(manifests)) as dev:
         assert any("bad.yaml: line 4: Topic Bad_Name: metadata.name:" in line for line in dev.lines)
         orders.write_text(TOPIC % ("orders", 2))
-        dev.line("refused: orders.yaml: Topic orders: spec.partitions: partitions cannot be decreased")
+        dev.line("rejected: orders.yaml: Topic orders: spec.partitions: partitions cannot be decreased")
         assert set(topics(data)) == {"orders", "clicks"}, (
             "nothing is pruned while a file cannot be understood"
         )
         (manifests / "bad.yaml").unlink()
         orders.write_text(TOPIC % ("orders", 5))
         dev.line("topic/orders configured")
-        dev.line("topic/clicks deleted: its manifest is gone")
+        dev.line("topic/clicks deleted: its manifest was removed")
         dev.line("Retained: topic clicks stays")
         eventually(dev, lambda: set(topics(data)) == {"orders"})
         manifests.rename(tmp_path / "away")
-        dev.line("is away; nothing is changed")
+        dev.line("is missing; nothing is changed")
 
 
 def test_a_broker_that_cannot_start_ends_it_with_its_last_words(tmp_path: Path) -> None:
@@ -398,7 +398,7 @@ def test_apply_describe_and_status(tmp_path: Path) -> None:
     ("arguments", "code", "message"),
     [
         (("dev", "--brokers", "0"), 2, "--brokers"),
-        (("dev", "--config", "nonsense"), 2, "is not KEY=VALUE"),
+        (("dev", "--config", "nonsense"), 2, "expected KEY=VALUE"),
         (
             ("dev", "--config", "retention.ms=7x"),
             2,
@@ -406,27 +406,27 @@ def test_apply_describe_and_status(tmp_path: Path) -> None:
         ),
         (("dev", "--config", "retention.sm=7d"), 2, "unknown key retention.sm (did you mean retention.ms?)"),
         (("dev", "--config", "num_partitions=many"), 2, "write a whole number"),
-        (("dev", "--config", "listeners=X://:1"), 2, "decided here by --host, --port and --listener"),
-        (("dev", "--listener", "SSL://9093"), 2, "is not NAME://HOST:PORT"),
-        (("dev", "--listener", "SSL://localhost:99999"), 2, "is no port"),
+        (("dev", "--config", "listeners=X://:1"), 2, "controlled by --host, --port and --listener"),
+        (("dev", "--listener", "SSL://9093"), 2, "expected NAME://HOST:PORT"),
+        (("dev", "--listener", "SSL://localhost:99999"), 2, "is not a valid port"),
         (
             ("dev", "--listener", "PLAINTEXT://a:1", "--listener", "plaintext://b:2"),
             2,
-            "there is one PLAINTEXT",
+            "only one PLAINTEXT",
         ),
-        (("dev", "--listener", "internal://localhost:9093"), 2, "is the listener between brokers"),
-        (("dev", "--config", "inter.broker.listener.name=X"), 2, "it is always INTERNAL"),
-        (("dev", "--config", "inter_broker_token_file=/t"), 2, "decided here by --data-dir"),
-        (("dev", "--config", "broker.rack=a"), 2, "decided here by --racks"),
-        (("dev", "--racks", "a,,b"), 2, "a rack without a name"),
+        (("dev", "--listener", "internal://localhost:9093"), 2, "reserved for the inter-broker listener"),
+        (("dev", "--config", "inter.broker.listener.name=X"), 2, "always uses INTERNAL"),
+        (("dev", "--config", "inter_broker_token_file=/t"), 2, "controlled by --data-dir"),
+        (("dev", "--config", "broker.rack=a"), 2, "controlled by --racks"),
+        (("dev", "--racks", "a,,b"), 2, "a rack name is empty"),
         (("dev", "--manifests", "/nowhere/at/all"), 2, "does not exist"),
         (("dev", "--bucket", "s3:///"), 2, "names no bucket"),
-        (("dev", "--config", "tiering.bucket=dir:/x"), 2, "decided here by --bucket"),
+        (("dev", "--config", "tiering.bucket=dir:/x"), 2, "controlled by --bucket"),
         (("dev", "--endpoint-url", "http://x"), 2, "needs --bucket s3://"),
         (("tier", "ls", "--bucket", "/nowhere/at/all"), 1, "there is no bucket in /nowhere/at/all"),
         (("tier", "frobnicate"), 2, "frobnicate"),
         (("topcis",), 2, 'did you mean "topics"?'),
-        (("apply", "-f", "/nowhere/at/all"), 1, "no such file or folder"),
+        (("apply", "-f", "/nowhere/at/all"), 1, "no such file or directory"),
         (("apply", "-f", "a.yaml", "b.yaml"), 2, "each file needs its own -f, as in -f a.yaml -f b.yaml"),
         (
             ("apply", "-f", "https://localhost/a.yaml"),
@@ -477,7 +477,7 @@ def test_topics_have_the_names_that_clients_use_and_none_is_hidden(tmp_path: Pat
     )
     with running(data, "--brokers", "1", "--manifests", str(manifests)) as dev:
         (manifests / "b.yaml").unlink()
-        dev.line("topic/orders deleted: its manifest is gone")
+        dev.line("topic/orders deleted: its manifest was removed")
         eventually(dev, lambda: "orders" not in topics(data))
         rows = {
             row.split()[0]: row for row in strandline("topics", "--data-dir", str(data))[1].splitlines()[1:]
@@ -490,4 +490,4 @@ def test_topics_have_the_names_that_clients_use_and_none_is_hidden(tmp_path: Pat
         again.write_text(named % ("user-events", 3))
         _, out, err = strandline("apply", "-f", str(again), "--data-dir", str(data))
         assert out == "topic/user-events configured\n"
-        assert "warning: a.yaml in the folder of --manifests declares user-events, too" in err
+        assert "warning: a.yaml in the --manifests directory declares user-events too" in err

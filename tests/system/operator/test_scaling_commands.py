@@ -80,7 +80,7 @@ def test_a_stopped_cluster_can_be_scaled(data: Path) -> None:
 
 def test_brokers_are_cordoned_drained_and_taken_back(data: Path) -> None:
     assert "brokers 0 and 2 take no new partitions" in call(data, "cordon", "0", "broker-2").stdout
-    assert "broker 1 hands over all partitions and runs on" in call(data, "drain", "1").stdout
+    assert "broker 1 hands over all partitions and keeps running" in call(data, "drain", "1").stdout
     assert (spec_of(data)["cordonedBrokers"], spec_of(data)["drainedBrokers"]) == ([0, 2], [1])
     assert "brokers 0 and 1 take partitions again" in call(data, "uncordon", "0,1").stdout
     assert spec_of(data)["cordonedBrokers"] == [2]
@@ -104,7 +104,7 @@ def test_the_number_of_brokers_is_read_as_people_say_it(data: Path, words: str) 
         (("scale", "topic", "5"), 2, "for example: strandline scale 5"),
         (("scale", "1"), 1, "min.insync.replicas is above spec.replicas"),
         (("drain", "7"), 1, "there is no broker 7; the cluster has 3 brokers, counted from 0"),
-        (("drain", "x"), 2, "names no broker; write its number"),
+        (("drain", "x"), 2, "is not a broker id; give a number"),
         (("rebalance",), 1, "start it with: strandline dev"),
         (("rebalance", "--run", "--cancel"), 2, "strandline rebalance --cancel"),
         (("rebalance", "--run", "--leaving", "1,2"), 2, "strandline drain 1 2"),
@@ -257,7 +257,7 @@ def test_moves_can_be_cancelled(running: Path) -> None:
     mover = subprocess.Popen(program, stdout=subprocess.PIPE, text=True)
     assert mover.stdout is not None
     assert "PARTITION" in mover.stdout.readline()
-    assert "strandline rebalance --cancel ends it" in " ".join(
+    assert "strandline rebalance --cancel stops it" in " ".join(
         call(running, "rebalance", "--run").stderr.split()
     )
     assert call(running, "rebalance", "--cancel").stdout == "cancelled\n"

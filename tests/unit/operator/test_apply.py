@@ -44,7 +44,7 @@ def test_every_source_is_applied(data: Path, tmp_path: Path) -> None:
     )
     assert done.exit_code == 0, done.output
     assert done.stdout.splitlines() == [f"topic/{name} created" for name in "abdc"]
-    assert "skipped docker-compose.yml: no Kubernetes object" in done.stderr
+    assert "skipped docker-compose.yml: not a Kubernetes object" in done.stderr
 
 
 def test_nothing_is_applied_if_one_source_is_wrong(data: Path, tmp_path: Path) -> None:

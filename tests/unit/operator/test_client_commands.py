@@ -56,11 +56,11 @@ def test_other_encodings_are_named_and_bytes_stay_bytes() -> None:
 @pytest.mark.parametrize(
     ("line", "why"),
     [
-        (b"[", "one object a line"),
+        (b"[", "one object per line"),
         (b"3", "without --json"),
         (b'{"vaule": 1}', 'did you mean "value"'),
         (b'{"key": "a"}', 'no "value"'),
-        (b'{"valueBase64": "?"}', "no Base64"),
+        (b'{"valueBase64": "?"}', "not valid Base64"),
         (b'{"value": 1, "headers": {"a": 1}}', "headers"),
         (b'{"value": 1, "headers": [{"key": null, "value": "a"}]}', "headers"),
         (b'{"value": 1, "timestamp": "now"}', "timestamp"),

@@ -107,7 +107,7 @@ def test_the_token_between_brokers_is_made_once_and_for_this_user_only(tmp_path:
     layout.ensure_token()
     assert len(layout.token_file.read_bytes()) == 65
     other = DataDir(tmp_path / "other")
-    with pytest.raises(LayoutError, match=r"inter-broker\.token cannot be made"):
+    with pytest.raises(LayoutError, match=r"inter-broker\.token cannot be created"):
         other.ensure_token()
 
 
@@ -210,7 +210,7 @@ def test_what_strangers_can_reach_is_said(tmp_path: Path, capsys: pytest.Capture
     warn_of_strangers(options_of(tmp_path, 1))
     assert capsys.readouterr().err == ""
     warn_of_strangers(options_of(tmp_path, 1, host="0.0.0.0", kafka_host="127.0.0.1"))
-    assert "needs no login for status (HTTP) on 0.0.0.0." in capsys.readouterr().err
+    assert "need no authentication for status (HTTP) on 0.0.0.0." in capsys.readouterr().err
     warn_of_strangers(options_of(tmp_path, 1, host="192.0.2.7"))
     assert (
         "records (PLAINTEXT, port 9092) on 192.0.2.7 and status (HTTP) on 192.0.2.7"

@@ -121,7 +121,7 @@ def test_a_rebalance_is_applied_to_the_cluster_here_and_goes_with_its_file(tmp_p
         assert spec == {"clusterRef": {"name": "demo"}, "mode": "DryRun"}
         (b.path / "r.yaml").unlink()
         await b.look(2)
-        assert b.said == ["rebalance/look created", "rebalance/look deleted: its manifest is gone"]
+        assert b.said == ["rebalance/look created", "rebalance/look deleted: its manifest was removed"]
         assert (await b.store.list(REBALANCE))[0] == []
 
     play(tmp_path / "m", scenario)
@@ -178,7 +178,7 @@ def test_a_file_that_holds_nothing_now_deletes_nothing(tmp_path: Path, text: str
         (b.path / "b.yaml").unlink()
         await b.look(4)
         assert set(await b.topics()) == {"orders"}, "an editor, or a full disk, left the one file so"
-        assert sum("a.yaml holds no manifest now" in line for line in b.said) == 1
+        assert sum("a.yaml contains no manifest now" in line for line in b.said) == 1
         (b.path / "a.yaml").unlink()
         await b.look(2)
         assert not await b.topics()

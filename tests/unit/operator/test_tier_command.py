@@ -89,7 +89,10 @@ def test_ls_says_what_cannot_be_read_and_when_nothing_is_there(bucket: Path, tmp
     result = tier("ls", "--bucket", str(bucket))
     assert result.exit_code == 0
     assert "0000000004-0000000001.manifest cannot be read: 6 bytes are too few for SLMF" in result.output
-    assert "nothing of ours is there" in tier("ls", "--bucket", str(bucket), "--topic", "nothing").output
+    assert (
+        "the bucket contains no Strandline data"
+        in tier("ls", "--bucket", str(bucket), "--topic", "nothing").output
+    )
     missing = tier("ls", "--bucket", str(tmp_path / "nowhere"))
     assert (missing.exit_code, "there is no bucket in" in missing.output) == (1, True)
 

@@ -182,7 +182,7 @@ def test_a_missing_segment_is_told_and_the_restore_goes_on_later(bucket: Path, d
     whole = file.read_bytes()
     file.unlink()
     result = restore(bucket, data_dir)
-    assert (result.exit_code, "is gone: does the cluster" in result.output) == (1, True), result.output
+    assert (result.exit_code, "is missing. If the cluster" in result.output) == (1, True), result.output
     assert objects(data_dir, TOPIC) == []
     before = cluster_id(data_dir)
     file.write_bytes(whole)

@@ -99,7 +99,7 @@ def test_a_null_with_a_default_becomes_the_default() -> None:
         (lambda t: t["spec"].update(topicName=".."), "choose another name"),
         (lambda t: t["spec"].update(topicName="__consumer_offsets"), "this topic is internal"),
         (lambda t: t["spec"].update(topicName="x" * 250), "spec.topicName: is too long (250); at most 249"),
-        (lambda t: t["metadata"].update(name="Orders_v1"), 'say "orders-v1" here and topicName: Orders_v1 in spec'),
+        (lambda t: t["metadata"].update(name="Orders_v1"), 'use "orders-v1" here and topicName: Orders_v1 in spec'),
         (lambda t: t["metadata"].pop("name"), "metadata.name: missing"),
         (lambda t: t["metadata"].update(lables={}), 'metadata.lables: unknown field (did you mean "labels"?)'),
         (lambda t: t["metadata"].update(labels={"a": 1}), 'metadata.labels[a]: must be a string; put it in quotes: "1"'),
@@ -107,7 +107,7 @@ def test_a_null_with_a_default_becomes_the_default() -> None:
         (lambda t: t["metadata"].update(labels={"a": True}), 'must be a string; put it in quotes: "true"'),
         (lambda t: t.update(kind="\uff34\uff4f\uff50\uff49\uff43"), 'is unknown (did you mean "Topic"?)'),
         (lambda t: t.update(kind="Topics"), 'kind: "Topics" is unknown (did you mean "Topic"?)'),
-        (lambda t: t.update(kind="PartitionSet"), "kind: PartitionSet is the operator's own record"),
+        (lambda t: t.update(kind="PartitionSet"), "kind: PartitionSet is internal to the operator"),
         (lambda t: t.update(apiVersion="strandline.io/v1"), '"strandline.io/v1" is not served; use strandline.io/v1alpha1'),
         (lambda t: t["spec"].update(config={"min.insync.replicas": "2"}), "min.insync.replicas is above spec.replicas"),
         (lambda t: t["spec"].update(config={"min.insync.replicas": "two"}), "write a whole number"),
@@ -268,7 +268,7 @@ def test_a_problem_names_its_line(tmp_path: Path, old: str, new: str, expected: 
 @pytest.mark.parametrize(
     ("name", "advice"),
     [
-        ("User__events..v1", 'say "user-events-v1" here and topicName: User__events..v1 in spec'),
+        ("User__events..v1", 'use "user-events-v1" here and topicName: User__events..v1 in spec'),
         ("Bestellungen für", ""),
     ],
 )
@@ -328,7 +328,7 @@ def test_too_many_manifests_are_refused_before_one_is_read(
     monkeypatch.setattr(manifests, "load_text", None)
     for name in "abcd":
         (tmp_path / f"{name}.yaml").write_text("x")
-    assert "holds more than 2 manifests" in str(load_path(tmp_path).problems[0])
+    assert "contains more than 2 manifests" in str(load_path(tmp_path).problems[0])
 
 
 def test_only_changed_files_are_read_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

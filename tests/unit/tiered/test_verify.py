@@ -123,11 +123,11 @@ def test_batches_are_checked_for_themselves() -> None:
     log = log_of(0, 20, 4)
     at = len(log_of(0, 5, 4))
     cases = {
-        flipped(log, at + 80): "its checksum",
-        log[at:] + log[:at]: "where",
+        flipped(log, at + 80): "does not match its checksum",
+        log[at:] + log[:at]: "outside the expected range",
         log[:-1]: "ends within the batch",
-        log_of(0, 10, 4) + log_of(10, 20, 3): "is of leader epoch 3, after 4",
-        log_of(0, 20, 5): "is of leader epoch 5",
+        log_of(0, 10, 4) + log_of(10, 20, 3): "has leader epoch 3, after 4",
+        log_of(0, 20, 5): "has leader epoch 5",
         flipped(log, 16): "there is no batch at 0",
     }
     for wrong, meaning in cases.items():

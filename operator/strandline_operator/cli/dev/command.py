@@ -47,8 +47,8 @@ _LISTENER = re.compile(r"([A-Za-z0-9_-]+)://[^/\s,]+:([0-9]{1,5})")
 @click.option(
     "--brokers",
     type=click.IntRange(1, 100),
-    help="Number of brokers; default: as many as the cluster has, and 3 for a new one. With fewer than before, those with "
-    "the highest numbers hand over what they have, and then end.",
+    help="Number of brokers; default: the current number, or 3 for a new cluster. If you lower it, the brokers with "
+    "the highest ids are drained and then stopped.",
 )
 @click.option(
     "--host",
@@ -70,17 +70,17 @@ _LISTENER = re.compile(r"([A-Za-z0-9_-]+)://[^/\s,]+:([0-9]{1,5})")
     type=click.Path(file_okay=False, path_type=Path),
     default=DEFAULT_DATA_DIR,
     show_default=True,
-    help="Where everything is kept; starting again with the same folder resumes.",
+    help="Directory for all data. Use the same directory again to resume the cluster.",
 )
 @click.option(
     "--manifests",
     type=click.Path(exists=True, file_okay=False, path_type=Path),
-    help="Folder of Cluster and Topic manifests to apply and to follow.",
+    help="Directory of manifests to apply and watch for changes.",
 )
 @click.option(
     "--bucket",
     metavar="DIR|s3://NAME[/PREFIX]",
-    help="Where sealed segments go; default: the same as before, and bucket/ in a new --data-dir. Another one is "
+    help="Bucket for sealed segments; default: the previous one, or bucket/ in a new --data-dir. A different one is "
     "accepted if the bucket was moved there.",
 )
 @click.option(
@@ -91,17 +91,15 @@ _LISTENER = re.compile(r"([A-Za-z0-9_-]+)://[^/\s,]+:([0-9]{1,5})")
 @click.option(
     "--endpoint-url",
     metavar="URL",
-    help="Address of an S3-compatible server, with --bucket s3://...; more by --config tiering_ca_file=FILE and the like.",
+    help="URL of an S3-compatible server, for --bucket s3://... Set other S3 options with --config tiering_*.",
 )
-@click.option(
-    "--advertise", metavar="HOST", help="Host that clients are told to connect to; default: --host."
-)
+@click.option("--advertise", metavar="HOST", help="Host to advertise to clients; default: --host.")
 @click.option(
     "--listener",
     "listeners",
     multiple=True,
     metavar="NAME://HOST:PORT",
-    help="One more listener, advertised as it is written; broker i has PORT+i. PLAINTEXT://HOST:PORT moves the one "
+    help="Additional listener, advertised as given; broker i uses PORT+i. PLAINTEXT://HOST:PORT replaces the listener "
     "of --host and --port.",
 )
 @click.option(
@@ -109,22 +107,22 @@ _LISTENER = re.compile(r"([A-Za-z0-9_-]+)://[^/\s,]+:([0-9]{1,5})")
     type=click.Choice(["Fsync", "Replicated"]),
     default="Fsync",
     show_default=True,
-    help="Acknowledge records when the disk has them, or from memory.",
+    help="Acknowledge records once they are on disk (Fsync) or in memory (Replicated).",
 )
 @click.option(
     "--racks",
     metavar="RACK,...",
     default="",
-    help="Racks that the brokers are in, in turn: replicas are spread over them.",
+    help="Racks to assign to brokers in round-robin order. Replicas are spread across racks.",
 )
 @click.option(
     "--config",
     "config",
     multiple=True,
     metavar="KEY=VALUE",
-    help="Broker setting, or default for topics, such as retention.ms=7d.",
+    help="Broker setting or topic default, such as retention.ms=7d. Repeatable.",
 )
-@click.option("--plain", is_flag=True, help="No live table.")
+@click.option("--plain", is_flag=True, help="Print plain lines instead of the live table.")
 def dev(
     brokers: int | None,
     host: str,
@@ -143,9 +141,9 @@ def dev(
 ) -> None:
     """Run a cluster on this machine, without Kubernetes.
 
-    Prints `ready bootstrap=HOST:PORT,...` when every broker serves. Removing a manifest while this runs deletes its
-    object, as GitOps with pruning would; whether its records go too is what its deletionPolicy says. `strandline scale 5`
-    changes the number of brokers while this runs.
+    Prints `ready bootstrap=HOST:PORT,...` once all brokers accept clients. Removing a file from the --manifests
+    directory deletes its objects, as GitOps pruning would; their deletionPolicy decides whether the records are deleted
+    too. Use `strandline scale` to change the number of brokers while the cluster is running.
     """
     given = _given_bucket(bucket, endpoint_url)
     _check_assignments(config)
@@ -225,9 +223,9 @@ def _check_assignments(assignments: tuple[str, ...]) -> None:
     for assignment in assignments:
         key, equals, _ = assignment.partition("=")
         if not equals or not key.strip():
-            raise click.UsageError(f"--config {assignment}: is not KEY=VALUE")
+            raise click.UsageError(f"--config {assignment}: expected KEY=VALUE")
         if normal_key(key) in RESERVED_SETTINGS:
-            raise click.UsageError(f"--config {key}: is decided here by {RESERVED_SETTINGS[normal_key(key)]}")
+            raise click.UsageError(f"--config {key}: is controlled by {RESERVED_SETTINGS[normal_key(key)]}")
     if assignments:
         _check_values(assignments)
 
@@ -251,12 +249,12 @@ def _check_listeners(listeners: tuple[str, ...]) -> None:
     for listener in listeners:
         found = _LISTENER.fullmatch(listener)
         if found is None:
-            raise click.UsageError(f"--listener {listener}: is not NAME://HOST:PORT")
+            raise click.UsageError(f"--listener {listener}: expected NAME://HOST:PORT")
         if not 1 <= int(found[2]) <= 65535:
-            raise click.UsageError(f"--listener {listener}: {found[2]} is no port")
+            raise click.UsageError(f"--listener {listener}: {found[2]} is not a valid port")
         if found[1].upper() == INTERNAL_LISTENER:
             raise click.UsageError(
-                f"--listener {listener}: {INTERNAL_LISTENER} is the listener between brokers"
+                f"--listener {listener}: {INTERNAL_LISTENER} is reserved for the inter-broker listener"
             )
 
 
@@ -265,7 +263,7 @@ def _take_plaintext(listeners: tuple[str, ...]) -> tuple[tuple[str, int] | None,
     moved = [listener for listener in listeners if listener.upper().startswith(_PLAINTEXT)]
     if len(moved) > 1:
         raise click.UsageError(
-            f"--listener {moved[1]}: there is one PLAINTEXT listener, and {moved[0]} says where"
+            f"--listener {moved[1]}: only one PLAINTEXT listener is allowed, and {moved[0]} already defines it"
         )
     if not moved:
         return None, listeners
@@ -292,7 +290,7 @@ def warn_of_strangers(options: DevOptions) -> None:
     ]
     if open_:
         _note(
-            f"warning: whoever reaches this machine needs no login for {' and '.join(open_)}. To let in only who logs in: "
+            f"warning: other machines need no authentication for {' and '.join(open_)}. To require authentication: "
             "--host 127.0.0.1 --listener SASL_SSL://HOST:PORT"
         )
 

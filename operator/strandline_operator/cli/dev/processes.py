@@ -52,13 +52,13 @@ DEV_DEFAULTS = {
 # Settings that `--config` must not override, with the option that controls each.
 RESERVED_SETTINGS = {
     "broker_id": "--brokers",
-    "cluster_name": "nothing: the cluster keeps its name",
-    "cluster_id": "nothing: the controller gives it, once",
+    "cluster_name": "the cluster store, which keeps the cluster's name",
+    "cluster_id": "the controller, which assigns it once",
     "data_dir": "--data-dir",
     "store": "--data-dir",
     "listeners": "--host, --port and --listener",
     "advertised_listeners": "--advertise",
-    "inter_broker_listener_name": "nothing: it is always INTERNAL",
+    "inter_broker_listener_name": "strandline dev, which always uses INTERNAL",
     "inter_broker_token_file": "--data-dir",
     "http_host": "--host",
     "http_port": "--port",
@@ -188,7 +188,7 @@ def racks_of(text: str) -> tuple[str, ...]:
     """Parse `--racks`. Raises UsageError for an empty rack name."""
     racks = tuple(rack.strip() for rack in text.split(",")) if text.strip() else ()
     if "" in racks:
-        raise click.UsageError(f"--racks {text}: names a rack without a name")
+        raise click.UsageError(f"--racks {text}: a rack name is empty")
     return racks
 
 
@@ -357,7 +357,7 @@ class BrokerProcess:
             _write_whole(self.data_dir.pid_file(self.broker_id), f"{self.pid}\n")
         except OSError as error:
             # The process is already running, so raising here would leave it unsupervised.
-            logger.warning("the pid of broker %d is not in its file: %s", self.broker_id, error)
+            logger.warning("cannot write the pid file of broker %d: %s", self.broker_id, error)
 
     def signal(self, number: int) -> None:
         """Send a signal to the process, if it still runs."""
@@ -444,7 +444,7 @@ class Supervisor:
             # The cause, usually a full disk, may be temporary.
             delay_s = process.restarts.delay_s(0.0)
             logger.error(
-                "broker %d cannot be started, again in %.1f s: %s", process.broker_id, delay_s, error
+                "broker %d cannot be started, retrying in %.1f s: %s", process.broker_id, delay_s, error
             )
             self._timers[process.broker_id] = self._loop.call_later(delay_s, self._restart, process)
             return

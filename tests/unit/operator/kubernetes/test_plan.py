@@ -72,14 +72,14 @@ def test_what_somebody_else_changed_is_made_so_again() -> None:
     observed["Service", "demo-brokers"]["spec"]["publishNotReadyAddresses"] = False
     (step,) = plan(desired, observed, UID)
     assert isinstance(step, Apply)
-    assert step.reason == "changed by somebody else: spec.publishNotReadyAddresses"
+    assert step.reason == "changed by another writer: spec.publishNotReadyAddresses"
 
 
 def test_a_field_that_is_no_longer_wanted_shows_though_every_wanted_one_is_there() -> None:
     before = children(blueprint_of_spec({"rack": {"topologyKey": "zone"}}))[-1]
     after = copy.deepcopy(before)
     del after["spec"]["template"]["spec"]["topologySpreadConstraints"]
-    assert difference(stamped(after), as_stored(before)) == "wanted otherwise"
+    assert difference(stamped(after), as_stored(before)) == "desired state changed"
 
 
 def test_only_services_and_policies_are_removed() -> None:
