@@ -1158,16 +1158,18 @@ spec:
                         cleanup.policy: write a list of compact and delete
                     - rule: >-
                         oldSelf.orValue({}) == self || !('compression.gzip.level' in self) ||
-                        [string(self['compression.gzip.level']).replace(' ', '')].all(x, [double(x)].all(n, (n > 9.2e18
-                        || n == double(int(n))) && (n == -1.0 || 1.0 <= n && n <= 9.0)))
+                        [string(self['compression.gzip.level']).replace(' ', '')].all(x,
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && (n == -1.0 || 1.0 <= n && n <= 9.0))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
                         compression.gzip.level: write a whole number; at least 1 and at most 9
                     - rule: >-
                         oldSelf.orValue({}) == self || !('compression.lz4.level' in self) ||
-                        [string(self['compression.lz4.level']).replace(' ', '')].all(x, [double(x)].all(n, (n > 9.2e18
-                        || n == double(int(n))) && 1.0 <= n && n <= 17.0))
+                        [string(self['compression.lz4.level']).replace(' ', '')].all(x,
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 17.0)))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -1182,8 +1184,9 @@ spec:
                         compression.type: write one of uncompressed, zstd, lz4, snappy, gzip, producer
                     - rule: >-
                         oldSelf.orValue({}) == self || !('compression.zstd.level' in self) ||
-                        [string(self['compression.zstd.level']).replace(' ', '')].all(x, [double(x)].all(n, (n > 9.2e18
-                        || n == double(int(n))) && -131072.0 <= n && n <= 22.0))
+                        [string(self['compression.zstd.level']).replace(' ', '')].all(x,
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && -131072.0 <= n && n <= 22.0)))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -1191,10 +1194,11 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('delete.retention.ms' in self) ||
                         [string(self['delete.retention.ms']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0', '1',
-                        '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n, (n >
-                        9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 9.223372036854776e+18) : (x.endsWith('d') ||
-                        x.endsWith('w')) ? double(x.substring(0, x.size() - 1)) >= 0.0 : ['h', 'm', 's'].exists(c,
-                        x.endsWith(c)) && !x.endsWith('us') && !x.endsWith('ns') && duration(x) >= duration('0s')))
+                        '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 9.223372036854776e+18)) :
+                        ((x.matches('^[0-9]+([.][0-9]+)?[dw]$') && double(x.substring(0, x.size() - 1)) >= 0.0) ||
+                        (x.matches('^([0-9]+([.][0-9]+)?(ms|[hms]))+$') && duration(x) >= duration('0s')))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -1202,19 +1206,20 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('file.delete.delay.ms' in self) ||
                         [string(self['file.delete.delay.ms']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0',
-                        '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n,
-                        (n > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 9.223372036854776e+18) :
-                        (x.endsWith('d') || x.endsWith('w')) ? double(x.substring(0, x.size() - 1)) >= 0.0 : ['h', 'm',
-                        's'].exists(c, x.endsWith(c)) && !x.endsWith('us') && !x.endsWith('ns') && duration(x) >=
-                        duration('0s')))
+                        '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 9.223372036854776e+18)) :
+                        ((x.matches('^[0-9]+([.][0-9]+)?[dw]$') && double(x.substring(0, x.size() - 1)) >= 0.0) ||
+                        (x.matches('^([0-9]+([.][0-9]+)?(ms|[hms]))+$') && duration(x) >= duration('0s')))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
                         file.delete.delay.ms: write milliseconds, or a time such as 30s, 12h, 7d or 1h30m; at least 0
                     - rule: >-
                         oldSelf.orValue({}) == self || !('flush.messages' in self) ||
-                        [string(self['flush.messages']).replace(' ', '')].all(x, [double(x)].all(n, (n > 9.2e18 || n ==
-                        double(int(n))) && 1.0 <= n && n <= 9.223372036854776e+18))
+                        [string(self['flush.messages']).replace(' ', '')].all(x,
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 9.223372036854776e+18)))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -1222,10 +1227,11 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('flush.ms' in self) || [string(self['flush.ms']).replace(' ',
                         '')].all(x, [x.lowerAscii()].all(x, ['0', '1', '2', '3', '4', '5', '6', '7', '8', '9',
-                        '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n, (n > 9.2e18 || n == double(int(n))) && 0.0 <=
-                        n && n <= 9.223372036854776e+18) : (x.endsWith('d') || x.endsWith('w')) ? double(x.substring(0,
-                        x.size() - 1)) >= 0.0 : ['h', 'm', 's'].exists(c, x.endsWith(c)) && !x.endsWith('us') &&
-                        !x.endsWith('ns') && duration(x) >= duration('0s')))
+                        '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 9.223372036854776e+18)) :
+                        ((x.matches('^[0-9]+([.][0-9]+)?[dw]$') && double(x.substring(0, x.size() - 1)) >= 0.0) ||
+                        (x.matches('^([0-9]+([.][0-9]+)?(ms|[hms]))+$') && duration(x) >= duration('0s')))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -1241,16 +1247,18 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('index.interval.bytes' in self) ||
                         [string(self['index.interval.bytes']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0',
-                        '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n,
-                        (n > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 2147483647.0) : [['kib', 'mib', 'gib',
-                        'tib', 'pib', 'ki', 'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g',
-                        't', 'p'].filter(u, x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) *
-                        {'b': 1.0, 'kib': 1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0,
-                        'gi': 1073741824.0, 'tib': 1099511627776.0, 'ti': 1099511627776.0, 'pib': 1125899906842624.0,
-                        'pi': 1125899906842624.0, 'kb': 1000.0, 'k': 1000.0, 'mb': 1000000.0, 'm': 1000000.0, 'gb':
+                        '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 2147483647.0)) :
+                        (x.matches('^[0-9]+([.][0-9]+)?(b|[kmgtp]i?b?)$') && [['kib', 'mib', 'gib', 'tib', 'pib', 'ki',
+                        'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g', 't', 'p'].filter(u,
+                        x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) * {'b': 1.0, 'kib':
+                        1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0, 'gi':
+                        1073741824.0, 'tib': 1099511627776.0, 'ti': 1099511627776.0, 'pib': 1125899906842624.0, 'pi':
+                        1125899906842624.0, 'kb': 1000.0, 'k': 1000.0, 'mb': 1000000.0, 'm': 1000000.0, 'gb':
                         1000000000.0, 'g': 1000000000.0, 'tb': 1000000000000.0, 't': 1000000000000.0, 'pb':
                         1000000000000000.0, 'p': 1000000000000000.0}[u]].all(n, n >= 0.0 && 0.0 <= n && n <=
-                        2147483647.0))))
+                        2147483647.0)))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -1259,16 +1267,18 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('internal.segment.bytes' in self) ||
                         [string(self['internal.segment.bytes']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0',
-                        '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n,
-                        (n > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 2147483647.0) : [['kib', 'mib', 'gib',
-                        'tib', 'pib', 'ki', 'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g',
-                        't', 'p'].filter(u, x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) *
-                        {'b': 1.0, 'kib': 1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0,
-                        'gi': 1073741824.0, 'tib': 1099511627776.0, 'ti': 1099511627776.0, 'pib': 1125899906842624.0,
-                        'pi': 1125899906842624.0, 'kb': 1000.0, 'k': 1000.0, 'mb': 1000000.0, 'm': 1000000.0, 'gb':
+                        '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 2147483647.0)) :
+                        (x.matches('^[0-9]+([.][0-9]+)?(b|[kmgtp]i?b?)$') && [['kib', 'mib', 'gib', 'tib', 'pib', 'ki',
+                        'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g', 't', 'p'].filter(u,
+                        x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) * {'b': 1.0, 'kib':
+                        1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0, 'gi':
+                        1073741824.0, 'tib': 1099511627776.0, 'ti': 1099511627776.0, 'pib': 1125899906842624.0, 'pi':
+                        1125899906842624.0, 'kb': 1000.0, 'k': 1000.0, 'mb': 1000000.0, 'm': 1000000.0, 'gb':
                         1000000000.0, 'g': 1000000000.0, 'tb': 1000000000000.0, 't': 1000000000000.0, 'pb':
                         1000000000000000.0, 'p': 1000000000000000.0}[u]].all(n, n >= 0.0 && 1.0 <= n && n <=
-                        2147483647.0))))
+                        2147483647.0)))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -1285,16 +1295,18 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('local.retention.bytes' in self) ||
                         [string(self['local.retention.bytes']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0',
-                        '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n,
-                        (n > 9.2e18 || n == double(int(n))) && -2.0 <= n && n <= 9.223372036854776e+18) : [['kib',
-                        'mib', 'gib', 'tib', 'pib', 'ki', 'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b',
-                        'k', 'm', 'g', 't', 'p'].filter(u, x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() -
-                        u.size())) * {'b': 1.0, 'kib': 1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib':
-                        1073741824.0, 'gi': 1073741824.0, 'tib': 1099511627776.0, 'ti': 1099511627776.0, 'pib':
-                        1125899906842624.0, 'pi': 1125899906842624.0, 'kb': 1000.0, 'k': 1000.0, 'mb': 1000000.0, 'm':
-                        1000000.0, 'gb': 1000000000.0, 'g': 1000000000.0, 'tb': 1000000000000.0, 't': 1000000000000.0,
-                        'pb': 1000000000000000.0, 'p': 1000000000000000.0}[u]].all(n, n >= 0.0 && -2.0 <= n && n <=
-                        9.223372036854776e+18))))
+                        '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && -2.0 <= n && n <= 9.223372036854776e+18)) :
+                        (x.matches('^[0-9]+([.][0-9]+)?(b|[kmgtp]i?b?)$') && [['kib', 'mib', 'gib', 'tib', 'pib', 'ki',
+                        'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g', 't', 'p'].filter(u,
+                        x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) * {'b': 1.0, 'kib':
+                        1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0, 'gi':
+                        1073741824.0, 'tib': 1099511627776.0, 'ti': 1099511627776.0, 'pib': 1125899906842624.0, 'pi':
+                        1125899906842624.0, 'kb': 1000.0, 'k': 1000.0, 'mb': 1000000.0, 'm': 1000000.0, 'gb':
+                        1000000000.0, 'g': 1000000000.0, 'tb': 1000000000000.0, 't': 1000000000000.0, 'pb':
+                        1000000000000000.0, 'p': 1000000000000000.0}[u]].all(n, n >= 0.0 && -2.0 <= n && n <=
+                        9.223372036854776e+18)))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -1303,10 +1315,11 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('local.retention.ms' in self) ||
                         [string(self['local.retention.ms']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0', '1',
-                        '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n, (n >
-                        9.2e18 || n == double(int(n))) && -2.0 <= n && n <= 9.223372036854776e+18) : (x.endsWith('d') ||
-                        x.endsWith('w')) ? double(x.substring(0, x.size() - 1)) >= 0.0 : ['h', 'm', 's'].exists(c,
-                        x.endsWith(c)) && !x.endsWith('us') && !x.endsWith('ns') && duration(x) >= duration('0s')))
+                        '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && -2.0 <= n && n <= 9.223372036854776e+18)) :
+                        ((x.matches('^[0-9]+([.][0-9]+)?[dw]$') && double(x.substring(0, x.size() - 1)) >= 0.0) ||
+                        (x.matches('^([0-9]+([.][0-9]+)?(ms|[hms]))+$') && duration(x) >= duration('0s')))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -1314,11 +1327,11 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('max.compaction.lag.ms' in self) ||
                         [string(self['max.compaction.lag.ms']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0',
-                        '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n,
-                        (n > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 9.223372036854776e+18) :
-                        (x.endsWith('d') || x.endsWith('w')) ? double(x.substring(0, x.size() - 1)) > 0.0 : ['h', 'm',
-                        's'].exists(c, x.endsWith(c)) && !x.endsWith('us') && !x.endsWith('ns') && duration(x) >
-                        duration('0s')))
+                        '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 9.223372036854776e+18)) :
+                        ((x.matches('^[0-9]+([.][0-9]+)?[dw]$') && double(x.substring(0, x.size() - 1)) > 0.0) ||
+                        (x.matches('^([0-9]+([.][0-9]+)?(ms|[hms]))+$') && duration(x) > duration('0s')))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -1326,16 +1339,18 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('max.message.bytes' in self) ||
                         [string(self['max.message.bytes']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0', '1',
-                        '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n, (n >
-                        9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 2147483647.0) : [['kib', 'mib', 'gib', 'tib',
-                        'pib', 'ki', 'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g', 't',
-                        'p'].filter(u, x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) * {'b':
-                        1.0, 'kib': 1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0, 'gi':
+                        '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 2147483647.0)) :
+                        (x.matches('^[0-9]+([.][0-9]+)?(b|[kmgtp]i?b?)$') && [['kib', 'mib', 'gib', 'tib', 'pib', 'ki',
+                        'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g', 't', 'p'].filter(u,
+                        x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) * {'b': 1.0, 'kib':
+                        1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0, 'gi':
                         1073741824.0, 'tib': 1099511627776.0, 'ti': 1099511627776.0, 'pib': 1125899906842624.0, 'pi':
                         1125899906842624.0, 'kb': 1000.0, 'k': 1000.0, 'mb': 1000000.0, 'm': 1000000.0, 'gb':
                         1000000000.0, 'g': 1000000000.0, 'tb': 1000000000000.0, 't': 1000000000000.0, 'pb':
                         1000000000000000.0, 'p': 1000000000000000.0}[u]].all(n, n >= 0.0 && 0.0 <= n && n <=
-                        2147483647.0))))
+                        2147483647.0)))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -1345,10 +1360,10 @@ spec:
                         oldSelf.orValue({}) == self || !('message.timestamp.after.max.ms' in self) ||
                         [string(self['message.timestamp.after.max.ms']).replace(' ', '')].all(x, [x.lowerAscii()].all(x,
                         ['0', '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
-                        [double(x)].all(n, (n > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <=
-                        9.223372036854776e+18) : (x.endsWith('d') || x.endsWith('w')) ? double(x.substring(0, x.size() -
-                        1)) >= 0.0 : ['h', 'm', 's'].exists(c, x.endsWith(c)) && !x.endsWith('us') && !x.endsWith('ns')
-                        && duration(x) >= duration('0s')))
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 9.223372036854776e+18)) :
+                        ((x.matches('^[0-9]+([.][0-9]+)?[dw]$') && double(x.substring(0, x.size() - 1)) >= 0.0) ||
+                        (x.matches('^([0-9]+([.][0-9]+)?(ms|[hms]))+$') && duration(x) >= duration('0s')))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -1358,10 +1373,11 @@ spec:
                         oldSelf.orValue({}) == self || !('message.timestamp.before.max.ms' in self) ||
                         [string(self['message.timestamp.before.max.ms']).replace(' ', '')].all(x,
                         [x.lowerAscii()].all(x, ['0', '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c,
-                        x.endsWith(c)) ? [double(x)].all(n, (n > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <=
-                        9.223372036854776e+18) : (x.endsWith('d') || x.endsWith('w')) ? double(x.substring(0, x.size() -
-                        1)) >= 0.0 : ['h', 'm', 's'].exists(c, x.endsWith(c)) && !x.endsWith('us') && !x.endsWith('ns')
-                        && duration(x) >= duration('0s')))
+                        x.endsWith(c)) ? (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') &&
+                        [double(x)].all(n, (n > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <=
+                        9.223372036854776e+18)) : ((x.matches('^[0-9]+([.][0-9]+)?[dw]$') && double(x.substring(0,
+                        x.size() - 1)) >= 0.0) || (x.matches('^([0-9]+([.][0-9]+)?(ms|[hms]))+$') && duration(x) >=
+                        duration('0s')))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -1377,8 +1393,9 @@ spec:
                         message.timestamp.type: write one of CreateTime, LogAppendTime
                     - rule: >-
                         oldSelf.orValue({}) == self || !('min.cleanable.dirty.ratio' in self) ||
-                        [string(self['min.cleanable.dirty.ratio']).replace(' ', '')].all(x, double(x) >= 0.0 &&
-                        double(x) <= 1.0)
+                        [string(self['min.cleanable.dirty.ratio']).replace(' ', '')].all(x,
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && double(x) >= 0.0 &&
+                        double(x) <= 1.0))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -1386,19 +1403,20 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('min.compaction.lag.ms' in self) ||
                         [string(self['min.compaction.lag.ms']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0',
-                        '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n,
-                        (n > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 9.223372036854776e+18) :
-                        (x.endsWith('d') || x.endsWith('w')) ? double(x.substring(0, x.size() - 1)) >= 0.0 : ['h', 'm',
-                        's'].exists(c, x.endsWith(c)) && !x.endsWith('us') && !x.endsWith('ns') && duration(x) >=
-                        duration('0s')))
+                        '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 9.223372036854776e+18)) :
+                        ((x.matches('^[0-9]+([.][0-9]+)?[dw]$') && double(x.substring(0, x.size() - 1)) >= 0.0) ||
+                        (x.matches('^([0-9]+([.][0-9]+)?(ms|[hms]))+$') && duration(x) >= duration('0s')))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
                         min.compaction.lag.ms: write milliseconds, or a time such as 30s, 12h, 7d or 1h30m; at least 0
                     - rule: >-
                         oldSelf.orValue({}) == self || !('min.insync.replicas' in self) ||
-                        [string(self['min.insync.replicas']).replace(' ', '')].all(x, [double(x)].all(n, (n > 9.2e18 ||
-                        n == double(int(n))) && 1.0 <= n && n <= 2147483647.0))
+                        [string(self['min.insync.replicas']).replace(' ', '')].all(x,
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 2147483647.0)))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -1437,16 +1455,18 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('retention.bytes' in self) ||
                         [string(self['retention.bytes']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0', '1',
-                        '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n, (n >
-                        9.2e18 || n == double(int(n))) && -9.223372036854776e+18 <= n && n <= 9.223372036854776e+18) :
-                        [['kib', 'mib', 'gib', 'tib', 'pib', 'ki', 'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb',
-                        'b', 'k', 'm', 'g', 't', 'p'].filter(u, x.endsWith(u))[0]].all(u, [double(x.substring(0,
-                        x.size() - u.size())) * {'b': 1.0, 'kib': 1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi':
-                        1048576.0, 'gib': 1073741824.0, 'gi': 1073741824.0, 'tib': 1099511627776.0, 'ti':
-                        1099511627776.0, 'pib': 1125899906842624.0, 'pi': 1125899906842624.0, 'kb': 1000.0, 'k': 1000.0,
-                        'mb': 1000000.0, 'm': 1000000.0, 'gb': 1000000000.0, 'g': 1000000000.0, 'tb': 1000000000000.0,
-                        't': 1000000000000.0, 'pb': 1000000000000000.0, 'p': 1000000000000000.0}[u]].all(n, n >= 0.0 &&
-                        -9.223372036854776e+18 <= n && n <= 9.223372036854776e+18))))
+                        '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && -9.223372036854776e+18 <= n && n <= 9.223372036854776e+18))
+                        : (x.matches('^[0-9]+([.][0-9]+)?(b|[kmgtp]i?b?)$') && [['kib', 'mib', 'gib', 'tib', 'pib',
+                        'ki', 'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g', 't',
+                        'p'].filter(u, x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) * {'b':
+                        1.0, 'kib': 1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0, 'gi':
+                        1073741824.0, 'tib': 1099511627776.0, 'ti': 1099511627776.0, 'pib': 1125899906842624.0, 'pi':
+                        1125899906842624.0, 'kb': 1000.0, 'k': 1000.0, 'mb': 1000000.0, 'm': 1000000.0, 'gb':
+                        1000000000.0, 'g': 1000000000.0, 'tb': 1000000000000.0, 't': 1000000000000.0, 'pb':
+                        1000000000000000.0, 'p': 1000000000000000.0}[u]].all(n, n >= 0.0 && -9.223372036854776e+18 <= n
+                        && n <= 9.223372036854776e+18)))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -1454,10 +1474,11 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('retention.ms' in self) ||
                         [string(self['retention.ms']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0', '1', '2',
-                        '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n, (n >
-                        9.2e18 || n == double(int(n))) && -1.0 <= n && n <= 9.223372036854776e+18) : (x.endsWith('d') ||
-                        x.endsWith('w')) ? double(x.substring(0, x.size() - 1)) >= 0.0 : ['h', 'm', 's'].exists(c,
-                        x.endsWith(c)) && !x.endsWith('us') && !x.endsWith('ns') && duration(x) >= duration('0s')))
+                        '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && -1.0 <= n && n <= 9.223372036854776e+18)) :
+                        ((x.matches('^[0-9]+([.][0-9]+)?[dw]$') && double(x.substring(0, x.size() - 1)) >= 0.0) ||
+                        (x.matches('^([0-9]+([.][0-9]+)?(ms|[hms]))+$') && duration(x) >= duration('0s')))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -1465,16 +1486,18 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('segment.bytes' in self) ||
                         [string(self['segment.bytes']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0', '1', '2',
-                        '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n, (n >
-                        9.2e18 || n == double(int(n))) && 1048576.0 <= n && n <= 2147483647.0) : [['kib', 'mib', 'gib',
-                        'tib', 'pib', 'ki', 'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g',
-                        't', 'p'].filter(u, x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) *
-                        {'b': 1.0, 'kib': 1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0,
-                        'gi': 1073741824.0, 'tib': 1099511627776.0, 'ti': 1099511627776.0, 'pib': 1125899906842624.0,
-                        'pi': 1125899906842624.0, 'kb': 1000.0, 'k': 1000.0, 'mb': 1000000.0, 'm': 1000000.0, 'gb':
+                        '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 1048576.0 <= n && n <= 2147483647.0)) :
+                        (x.matches('^[0-9]+([.][0-9]+)?(b|[kmgtp]i?b?)$') && [['kib', 'mib', 'gib', 'tib', 'pib', 'ki',
+                        'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g', 't', 'p'].filter(u,
+                        x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) * {'b': 1.0, 'kib':
+                        1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0, 'gi':
+                        1073741824.0, 'tib': 1099511627776.0, 'ti': 1099511627776.0, 'pib': 1125899906842624.0, 'pi':
+                        1125899906842624.0, 'kb': 1000.0, 'k': 1000.0, 'mb': 1000000.0, 'm': 1000000.0, 'gb':
                         1000000000.0, 'g': 1000000000.0, 'tb': 1000000000000.0, 't': 1000000000000.0, 'pb':
                         1000000000000000.0, 'p': 1000000000000000.0}[u]].all(n, n >= 0.0 && 1048576.0 <= n && n <=
-                        2147483647.0))))
+                        2147483647.0)))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -1483,16 +1506,18 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('segment.index.bytes' in self) ||
                         [string(self['segment.index.bytes']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0', '1',
-                        '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n, (n >
-                        9.2e18 || n == double(int(n))) && 4.0 <= n && n <= 2147483647.0) : [['kib', 'mib', 'gib', 'tib',
-                        'pib', 'ki', 'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g', 't',
-                        'p'].filter(u, x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) * {'b':
-                        1.0, 'kib': 1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0, 'gi':
+                        '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 4.0 <= n && n <= 2147483647.0)) :
+                        (x.matches('^[0-9]+([.][0-9]+)?(b|[kmgtp]i?b?)$') && [['kib', 'mib', 'gib', 'tib', 'pib', 'ki',
+                        'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g', 't', 'p'].filter(u,
+                        x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) * {'b': 1.0, 'kib':
+                        1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0, 'gi':
                         1073741824.0, 'tib': 1099511627776.0, 'ti': 1099511627776.0, 'pib': 1125899906842624.0, 'pi':
                         1125899906842624.0, 'kb': 1000.0, 'k': 1000.0, 'mb': 1000000.0, 'm': 1000000.0, 'gb':
                         1000000000.0, 'g': 1000000000.0, 'tb': 1000000000000.0, 't': 1000000000000.0, 'pb':
                         1000000000000000.0, 'p': 1000000000000000.0}[u]].all(n, n >= 0.0 && 4.0 <= n && n <=
-                        2147483647.0))))
+                        2147483647.0)))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -1501,10 +1526,11 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('segment.jitter.ms' in self) ||
                         [string(self['segment.jitter.ms']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0', '1',
-                        '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n, (n >
-                        9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 9.223372036854776e+18) : (x.endsWith('d') ||
-                        x.endsWith('w')) ? double(x.substring(0, x.size() - 1)) >= 0.0 : ['h', 'm', 's'].exists(c,
-                        x.endsWith(c)) && !x.endsWith('us') && !x.endsWith('ns') && duration(x) >= duration('0s')))
+                        '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 9.223372036854776e+18)) :
+                        ((x.matches('^[0-9]+([.][0-9]+)?[dw]$') && double(x.substring(0, x.size() - 1)) >= 0.0) ||
+                        (x.matches('^([0-9]+([.][0-9]+)?(ms|[hms]))+$') && duration(x) >= duration('0s')))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -1512,10 +1538,11 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('segment.ms' in self) || [string(self['segment.ms']).replace('
                         ', '')].all(x, [x.lowerAscii()].all(x, ['0', '1', '2', '3', '4', '5', '6', '7', '8', '9',
-                        '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n, (n > 9.2e18 || n == double(int(n))) && 1.0 <=
-                        n && n <= 9.223372036854776e+18) : (x.endsWith('d') || x.endsWith('w')) ? double(x.substring(0,
-                        x.size() - 1)) > 0.0 : ['h', 'm', 's'].exists(c, x.endsWith(c)) && !x.endsWith('us') &&
-                        !x.endsWith('ns') && duration(x) > duration('0s')))
+                        '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 9.223372036854776e+18)) :
+                        ((x.matches('^[0-9]+([.][0-9]+)?[dw]$') && double(x.substring(0, x.size() - 1)) > 0.0) ||
+                        (x.matches('^([0-9]+([.][0-9]+)?(ms|[hms]))+$') && duration(x) > duration('0s')))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -1530,16 +1557,18 @@ spec:
                         unclean.leader.election.enable: write true or false, in quotes
                     - rule: >-
                         oldSelf.orValue({}) == self || !('offsets.topic.num.partitions' in self) ||
-                        [string(self['offsets.topic.num.partitions']).replace(' ', '')].all(x, [double(x)].all(n, (n >
-                        9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 10000.0))
+                        [string(self['offsets.topic.num.partitions']).replace(' ', '')].all(x,
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 10000.0)))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
                         offsets.topic.num.partitions: write a whole number; at least 1 and at most 10000
                     - rule: >-
                         oldSelf.orValue({}) == self || !('offsets.topic.replication.factor' in self) ||
-                        [string(self['offsets.topic.replication.factor']).replace(' ', '')].all(x, [double(x)].all(n, (n
-                        > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 32767.0))
+                        [string(self['offsets.topic.replication.factor']).replace(' ', '')].all(x,
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 32767.0)))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -1548,15 +1577,17 @@ spec:
                         oldSelf.orValue({}) == self || !('offsets.topic.segment.bytes' in self) ||
                         [string(self['offsets.topic.segment.bytes']).replace(' ', '')].all(x, [x.lowerAscii()].all(x,
                         ['0', '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
-                        [double(x)].all(n, (n > 9.2e18 || n == double(int(n))) && 1048576.0 <= n && n <= 2147483647.0) :
-                        [['kib', 'mib', 'gib', 'tib', 'pib', 'ki', 'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb',
-                        'b', 'k', 'm', 'g', 't', 'p'].filter(u, x.endsWith(u))[0]].all(u, [double(x.substring(0,
-                        x.size() - u.size())) * {'b': 1.0, 'kib': 1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi':
-                        1048576.0, 'gib': 1073741824.0, 'gi': 1073741824.0, 'tib': 1099511627776.0, 'ti':
-                        1099511627776.0, 'pib': 1125899906842624.0, 'pi': 1125899906842624.0, 'kb': 1000.0, 'k': 1000.0,
-                        'mb': 1000000.0, 'm': 1000000.0, 'gb': 1000000000.0, 'g': 1000000000.0, 'tb': 1000000000000.0,
-                        't': 1000000000000.0, 'pb': 1000000000000000.0, 'p': 1000000000000000.0}[u]].all(n, n >= 0.0 &&
-                        1048576.0 <= n && n <= 2147483647.0))))
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 1048576.0 <= n && n <= 2147483647.0)) :
+                        (x.matches('^[0-9]+([.][0-9]+)?(b|[kmgtp]i?b?)$') && [['kib', 'mib', 'gib', 'tib', 'pib', 'ki',
+                        'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g', 't', 'p'].filter(u,
+                        x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) * {'b': 1.0, 'kib':
+                        1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0, 'gi':
+                        1073741824.0, 'tib': 1099511627776.0, 'ti': 1099511627776.0, 'pib': 1125899906842624.0, 'pi':
+                        1125899906842624.0, 'kb': 1000.0, 'k': 1000.0, 'mb': 1000000.0, 'm': 1000000.0, 'gb':
+                        1000000000.0, 'g': 1000000000.0, 'tb': 1000000000000.0, 't': 1000000000000.0, 'pb':
+                        1000000000000000.0, 'p': 1000000000000000.0}[u]].all(n, n >= 0.0 && 1048576.0 <= n && n <=
+                        2147483647.0)))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -1565,7 +1596,8 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('transaction.state.log.num.partitions' in self) ||
                         [string(self['transaction.state.log.num.partitions']).replace(' ', '')].all(x,
-                        [double(x)].all(n, (n > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 10000.0))
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 10000.0)))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -1573,15 +1605,17 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('transaction.state.log.replication.factor' in self) ||
                         [string(self['transaction.state.log.replication.factor']).replace(' ', '')].all(x,
-                        [double(x)].all(n, (n > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 32767.0))
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 32767.0)))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
                         transaction.state.log.replication.factor: write a whole number; at least 1 and at most 32767
                     - rule: >-
                         oldSelf.orValue({}) == self || !('transaction.state.log.min.isr' in self) ||
-                        [string(self['transaction.state.log.min.isr']).replace(' ', '')].all(x, [double(x)].all(n, (n >
-                        9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 32767.0))
+                        [string(self['transaction.state.log.min.isr']).replace(' ', '')].all(x,
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 32767.0)))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -1590,15 +1624,17 @@ spec:
                         oldSelf.orValue({}) == self || !('transaction.state.log.segment.bytes' in self) ||
                         [string(self['transaction.state.log.segment.bytes']).replace(' ', '')].all(x,
                         [x.lowerAscii()].all(x, ['0', '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c,
-                        x.endsWith(c)) ? [double(x)].all(n, (n > 9.2e18 || n == double(int(n))) && 1048576.0 <= n && n
-                        <= 2147483647.0) : [['kib', 'mib', 'gib', 'tib', 'pib', 'ki', 'mi', 'gi', 'ti', 'pi', 'kb',
-                        'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g', 't', 'p'].filter(u, x.endsWith(u))[0]].all(u,
-                        [double(x.substring(0, x.size() - u.size())) * {'b': 1.0, 'kib': 1024.0, 'ki': 1024.0, 'mib':
-                        1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0, 'gi': 1073741824.0, 'tib': 1099511627776.0,
-                        'ti': 1099511627776.0, 'pib': 1125899906842624.0, 'pi': 1125899906842624.0, 'kb': 1000.0, 'k':
-                        1000.0, 'mb': 1000000.0, 'm': 1000000.0, 'gb': 1000000000.0, 'g': 1000000000.0, 'tb':
-                        1000000000000.0, 't': 1000000000000.0, 'pb': 1000000000000000.0, 'p':
-                        1000000000000000.0}[u]].all(n, n >= 0.0 && 1048576.0 <= n && n <= 2147483647.0))))
+                        x.endsWith(c)) ? (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') &&
+                        [double(x)].all(n, (n > 9.2e18 || n == double(int(n))) && 1048576.0 <= n && n <= 2147483647.0))
+                        : (x.matches('^[0-9]+([.][0-9]+)?(b|[kmgtp]i?b?)$') && [['kib', 'mib', 'gib', 'tib', 'pib',
+                        'ki', 'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g', 't',
+                        'p'].filter(u, x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) * {'b':
+                        1.0, 'kib': 1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0, 'gi':
+                        1073741824.0, 'tib': 1099511627776.0, 'ti': 1099511627776.0, 'pib': 1125899906842624.0, 'pi':
+                        1125899906842624.0, 'kb': 1000.0, 'k': 1000.0, 'mb': 1000000.0, 'm': 1000000.0, 'gb':
+                        1000000000.0, 'g': 1000000000.0, 'tb': 1000000000000.0, 't': 1000000000000.0, 'pb':
+                        1000000000000000.0, 'p': 1000000000000000.0}[u]].all(n, n >= 0.0 && 1048576.0 <= n && n <=
+                        2147483647.0)))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -1615,31 +1651,35 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('leader.imbalance.check.interval.seconds' in self) ||
                         [string(self['leader.imbalance.check.interval.seconds']).replace(' ', '')].all(x,
-                        [double(x)].all(n, (n > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 86400.0))
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 86400.0)))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
                         leader.imbalance.check.interval.seconds: write a whole number; at least 1 and at most 86400
                     - rule: >-
                         oldSelf.orValue({}) == self || !('reassignment.max.partitions' in self) ||
-                        [string(self['reassignment.max.partitions']).replace(' ', '')].all(x, [double(x)].all(n, (n >
-                        9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 10000.0))
+                        [string(self['reassignment.max.partitions']).replace(' ', '')].all(x,
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 10000.0)))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
                         reassignment.max.partitions: write a whole number; at least 1 and at most 10000
                     - rule: >-
                         oldSelf.orValue({}) == self || !('cluster.max.partitions' in self) ||
-                        [string(self['cluster.max.partitions']).replace(' ', '')].all(x, [double(x)].all(n, (n > 9.2e18
-                        || n == double(int(n))) && 1.0 <= n && n <= 10000000.0))
+                        [string(self['cluster.max.partitions']).replace(' ', '')].all(x,
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 10000000.0)))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
                         cluster.max.partitions: write a whole number; at least 1 and at most 10000000
                     - rule: >-
                         oldSelf.orValue({}) == self || !('broker.max.partitions' in self) ||
-                        [string(self['broker.max.partitions']).replace(' ', '')].all(x, [double(x)].all(n, (n > 9.2e18
-                        || n == double(int(n))) && 1.0 <= n && n <= 1000000.0))
+                        [string(self['broker.max.partitions']).replace(' ', '')].all(x,
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 1000000.0)))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -2621,16 +2661,18 @@ spec:
                         cleanup.policy: write a list of compact and delete
                     - rule: >-
                         oldSelf.orValue({}) == self || !('compression.gzip.level' in self) ||
-                        [string(self['compression.gzip.level']).replace(' ', '')].all(x, [double(x)].all(n, (n > 9.2e18
-                        || n == double(int(n))) && (n == -1.0 || 1.0 <= n && n <= 9.0)))
+                        [string(self['compression.gzip.level']).replace(' ', '')].all(x,
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && (n == -1.0 || 1.0 <= n && n <= 9.0))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
                         compression.gzip.level: write a whole number; at least 1 and at most 9
                     - rule: >-
                         oldSelf.orValue({}) == self || !('compression.lz4.level' in self) ||
-                        [string(self['compression.lz4.level']).replace(' ', '')].all(x, [double(x)].all(n, (n > 9.2e18
-                        || n == double(int(n))) && 1.0 <= n && n <= 17.0))
+                        [string(self['compression.lz4.level']).replace(' ', '')].all(x,
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 17.0)))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -2645,8 +2687,9 @@ spec:
                         compression.type: write one of uncompressed, zstd, lz4, snappy, gzip, producer
                     - rule: >-
                         oldSelf.orValue({}) == self || !('compression.zstd.level' in self) ||
-                        [string(self['compression.zstd.level']).replace(' ', '')].all(x, [double(x)].all(n, (n > 9.2e18
-                        || n == double(int(n))) && -131072.0 <= n && n <= 22.0))
+                        [string(self['compression.zstd.level']).replace(' ', '')].all(x,
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && -131072.0 <= n && n <= 22.0)))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -2654,10 +2697,11 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('delete.retention.ms' in self) ||
                         [string(self['delete.retention.ms']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0', '1',
-                        '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n, (n >
-                        9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 9.223372036854776e+18) : (x.endsWith('d') ||
-                        x.endsWith('w')) ? double(x.substring(0, x.size() - 1)) >= 0.0 : ['h', 'm', 's'].exists(c,
-                        x.endsWith(c)) && !x.endsWith('us') && !x.endsWith('ns') && duration(x) >= duration('0s')))
+                        '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 9.223372036854776e+18)) :
+                        ((x.matches('^[0-9]+([.][0-9]+)?[dw]$') && double(x.substring(0, x.size() - 1)) >= 0.0) ||
+                        (x.matches('^([0-9]+([.][0-9]+)?(ms|[hms]))+$') && duration(x) >= duration('0s')))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -2665,19 +2709,20 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('file.delete.delay.ms' in self) ||
                         [string(self['file.delete.delay.ms']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0',
-                        '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n,
-                        (n > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 9.223372036854776e+18) :
-                        (x.endsWith('d') || x.endsWith('w')) ? double(x.substring(0, x.size() - 1)) >= 0.0 : ['h', 'm',
-                        's'].exists(c, x.endsWith(c)) && !x.endsWith('us') && !x.endsWith('ns') && duration(x) >=
-                        duration('0s')))
+                        '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 9.223372036854776e+18)) :
+                        ((x.matches('^[0-9]+([.][0-9]+)?[dw]$') && double(x.substring(0, x.size() - 1)) >= 0.0) ||
+                        (x.matches('^([0-9]+([.][0-9]+)?(ms|[hms]))+$') && duration(x) >= duration('0s')))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
                         file.delete.delay.ms: write milliseconds, or a time such as 30s, 12h, 7d or 1h30m; at least 0
                     - rule: >-
                         oldSelf.orValue({}) == self || !('flush.messages' in self) ||
-                        [string(self['flush.messages']).replace(' ', '')].all(x, [double(x)].all(n, (n > 9.2e18 || n ==
-                        double(int(n))) && 1.0 <= n && n <= 9.223372036854776e+18))
+                        [string(self['flush.messages']).replace(' ', '')].all(x,
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 9.223372036854776e+18)))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -2685,10 +2730,11 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('flush.ms' in self) || [string(self['flush.ms']).replace(' ',
                         '')].all(x, [x.lowerAscii()].all(x, ['0', '1', '2', '3', '4', '5', '6', '7', '8', '9',
-                        '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n, (n > 9.2e18 || n == double(int(n))) && 0.0 <=
-                        n && n <= 9.223372036854776e+18) : (x.endsWith('d') || x.endsWith('w')) ? double(x.substring(0,
-                        x.size() - 1)) >= 0.0 : ['h', 'm', 's'].exists(c, x.endsWith(c)) && !x.endsWith('us') &&
-                        !x.endsWith('ns') && duration(x) >= duration('0s')))
+                        '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 9.223372036854776e+18)) :
+                        ((x.matches('^[0-9]+([.][0-9]+)?[dw]$') && double(x.substring(0, x.size() - 1)) >= 0.0) ||
+                        (x.matches('^([0-9]+([.][0-9]+)?(ms|[hms]))+$') && duration(x) >= duration('0s')))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -2704,16 +2750,18 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('index.interval.bytes' in self) ||
                         [string(self['index.interval.bytes']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0',
-                        '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n,
-                        (n > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 2147483647.0) : [['kib', 'mib', 'gib',
-                        'tib', 'pib', 'ki', 'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g',
-                        't', 'p'].filter(u, x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) *
-                        {'b': 1.0, 'kib': 1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0,
-                        'gi': 1073741824.0, 'tib': 1099511627776.0, 'ti': 1099511627776.0, 'pib': 1125899906842624.0,
-                        'pi': 1125899906842624.0, 'kb': 1000.0, 'k': 1000.0, 'mb': 1000000.0, 'm': 1000000.0, 'gb':
+                        '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 2147483647.0)) :
+                        (x.matches('^[0-9]+([.][0-9]+)?(b|[kmgtp]i?b?)$') && [['kib', 'mib', 'gib', 'tib', 'pib', 'ki',
+                        'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g', 't', 'p'].filter(u,
+                        x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) * {'b': 1.0, 'kib':
+                        1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0, 'gi':
+                        1073741824.0, 'tib': 1099511627776.0, 'ti': 1099511627776.0, 'pib': 1125899906842624.0, 'pi':
+                        1125899906842624.0, 'kb': 1000.0, 'k': 1000.0, 'mb': 1000000.0, 'm': 1000000.0, 'gb':
                         1000000000.0, 'g': 1000000000.0, 'tb': 1000000000000.0, 't': 1000000000000.0, 'pb':
                         1000000000000000.0, 'p': 1000000000000000.0}[u]].all(n, n >= 0.0 && 0.0 <= n && n <=
-                        2147483647.0))))
+                        2147483647.0)))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -2722,16 +2770,18 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('internal.segment.bytes' in self) ||
                         [string(self['internal.segment.bytes']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0',
-                        '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n,
-                        (n > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 2147483647.0) : [['kib', 'mib', 'gib',
-                        'tib', 'pib', 'ki', 'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g',
-                        't', 'p'].filter(u, x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) *
-                        {'b': 1.0, 'kib': 1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0,
-                        'gi': 1073741824.0, 'tib': 1099511627776.0, 'ti': 1099511627776.0, 'pib': 1125899906842624.0,
-                        'pi': 1125899906842624.0, 'kb': 1000.0, 'k': 1000.0, 'mb': 1000000.0, 'm': 1000000.0, 'gb':
+                        '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 2147483647.0)) :
+                        (x.matches('^[0-9]+([.][0-9]+)?(b|[kmgtp]i?b?)$') && [['kib', 'mib', 'gib', 'tib', 'pib', 'ki',
+                        'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g', 't', 'p'].filter(u,
+                        x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) * {'b': 1.0, 'kib':
+                        1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0, 'gi':
+                        1073741824.0, 'tib': 1099511627776.0, 'ti': 1099511627776.0, 'pib': 1125899906842624.0, 'pi':
+                        1125899906842624.0, 'kb': 1000.0, 'k': 1000.0, 'mb': 1000000.0, 'm': 1000000.0, 'gb':
                         1000000000.0, 'g': 1000000000.0, 'tb': 1000000000000.0, 't': 1000000000000.0, 'pb':
                         1000000000000000.0, 'p': 1000000000000000.0}[u]].all(n, n >= 0.0 && 1.0 <= n && n <=
-                        2147483647.0))))
+                        2147483647.0)))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -2748,16 +2798,18 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('local.retention.bytes' in self) ||
                         [string(self['local.retention.bytes']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0',
-                        '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n,
-                        (n > 9.2e18 || n == double(int(n))) && -2.0 <= n && n <= 9.223372036854776e+18) : [['kib',
-                        'mib', 'gib', 'tib', 'pib', 'ki', 'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b',
-                        'k', 'm', 'g', 't', 'p'].filter(u, x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() -
-                        u.size())) * {'b': 1.0, 'kib': 1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib':
-                        1073741824.0, 'gi': 1073741824.0, 'tib': 1099511627776.0, 'ti': 1099511627776.0, 'pib':
-                        1125899906842624.0, 'pi': 1125899906842624.0, 'kb': 1000.0, 'k': 1000.0, 'mb': 1000000.0, 'm':
-                        1000000.0, 'gb': 1000000000.0, 'g': 1000000000.0, 'tb': 1000000000000.0, 't': 1000000000000.0,
-                        'pb': 1000000000000000.0, 'p': 1000000000000000.0}[u]].all(n, n >= 0.0 && -2.0 <= n && n <=
-                        9.223372036854776e+18))))
+                        '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && -2.0 <= n && n <= 9.223372036854776e+18)) :
+                        (x.matches('^[0-9]+([.][0-9]+)?(b|[kmgtp]i?b?)$') && [['kib', 'mib', 'gib', 'tib', 'pib', 'ki',
+                        'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g', 't', 'p'].filter(u,
+                        x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) * {'b': 1.0, 'kib':
+                        1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0, 'gi':
+                        1073741824.0, 'tib': 1099511627776.0, 'ti': 1099511627776.0, 'pib': 1125899906842624.0, 'pi':
+                        1125899906842624.0, 'kb': 1000.0, 'k': 1000.0, 'mb': 1000000.0, 'm': 1000000.0, 'gb':
+                        1000000000.0, 'g': 1000000000.0, 'tb': 1000000000000.0, 't': 1000000000000.0, 'pb':
+                        1000000000000000.0, 'p': 1000000000000000.0}[u]].all(n, n >= 0.0 && -2.0 <= n && n <=
+                        9.223372036854776e+18)))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -2766,10 +2818,11 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('local.retention.ms' in self) ||
                         [string(self['local.retention.ms']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0', '1',
-                        '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n, (n >
-                        9.2e18 || n == double(int(n))) && -2.0 <= n && n <= 9.223372036854776e+18) : (x.endsWith('d') ||
-                        x.endsWith('w')) ? double(x.substring(0, x.size() - 1)) >= 0.0 : ['h', 'm', 's'].exists(c,
-                        x.endsWith(c)) && !x.endsWith('us') && !x.endsWith('ns') && duration(x) >= duration('0s')))
+                        '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && -2.0 <= n && n <= 9.223372036854776e+18)) :
+                        ((x.matches('^[0-9]+([.][0-9]+)?[dw]$') && double(x.substring(0, x.size() - 1)) >= 0.0) ||
+                        (x.matches('^([0-9]+([.][0-9]+)?(ms|[hms]))+$') && duration(x) >= duration('0s')))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -2777,11 +2830,11 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('max.compaction.lag.ms' in self) ||
                         [string(self['max.compaction.lag.ms']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0',
-                        '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n,
-                        (n > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 9.223372036854776e+18) :
-                        (x.endsWith('d') || x.endsWith('w')) ? double(x.substring(0, x.size() - 1)) > 0.0 : ['h', 'm',
-                        's'].exists(c, x.endsWith(c)) && !x.endsWith('us') && !x.endsWith('ns') && duration(x) >
-                        duration('0s')))
+                        '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 9.223372036854776e+18)) :
+                        ((x.matches('^[0-9]+([.][0-9]+)?[dw]$') && double(x.substring(0, x.size() - 1)) > 0.0) ||
+                        (x.matches('^([0-9]+([.][0-9]+)?(ms|[hms]))+$') && duration(x) > duration('0s')))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -2789,16 +2842,18 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('max.message.bytes' in self) ||
                         [string(self['max.message.bytes']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0', '1',
-                        '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n, (n >
-                        9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 2147483647.0) : [['kib', 'mib', 'gib', 'tib',
-                        'pib', 'ki', 'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g', 't',
-                        'p'].filter(u, x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) * {'b':
-                        1.0, 'kib': 1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0, 'gi':
+                        '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 2147483647.0)) :
+                        (x.matches('^[0-9]+([.][0-9]+)?(b|[kmgtp]i?b?)$') && [['kib', 'mib', 'gib', 'tib', 'pib', 'ki',
+                        'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g', 't', 'p'].filter(u,
+                        x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) * {'b': 1.0, 'kib':
+                        1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0, 'gi':
                         1073741824.0, 'tib': 1099511627776.0, 'ti': 1099511627776.0, 'pib': 1125899906842624.0, 'pi':
                         1125899906842624.0, 'kb': 1000.0, 'k': 1000.0, 'mb': 1000000.0, 'm': 1000000.0, 'gb':
                         1000000000.0, 'g': 1000000000.0, 'tb': 1000000000000.0, 't': 1000000000000.0, 'pb':
                         1000000000000000.0, 'p': 1000000000000000.0}[u]].all(n, n >= 0.0 && 0.0 <= n && n <=
-                        2147483647.0))))
+                        2147483647.0)))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -2808,10 +2863,10 @@ spec:
                         oldSelf.orValue({}) == self || !('message.timestamp.after.max.ms' in self) ||
                         [string(self['message.timestamp.after.max.ms']).replace(' ', '')].all(x, [x.lowerAscii()].all(x,
                         ['0', '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
-                        [double(x)].all(n, (n > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <=
-                        9.223372036854776e+18) : (x.endsWith('d') || x.endsWith('w')) ? double(x.substring(0, x.size() -
-                        1)) >= 0.0 : ['h', 'm', 's'].exists(c, x.endsWith(c)) && !x.endsWith('us') && !x.endsWith('ns')
-                        && duration(x) >= duration('0s')))
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 9.223372036854776e+18)) :
+                        ((x.matches('^[0-9]+([.][0-9]+)?[dw]$') && double(x.substring(0, x.size() - 1)) >= 0.0) ||
+                        (x.matches('^([0-9]+([.][0-9]+)?(ms|[hms]))+$') && duration(x) >= duration('0s')))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -2821,10 +2876,11 @@ spec:
                         oldSelf.orValue({}) == self || !('message.timestamp.before.max.ms' in self) ||
                         [string(self['message.timestamp.before.max.ms']).replace(' ', '')].all(x,
                         [x.lowerAscii()].all(x, ['0', '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c,
-                        x.endsWith(c)) ? [double(x)].all(n, (n > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <=
-                        9.223372036854776e+18) : (x.endsWith('d') || x.endsWith('w')) ? double(x.substring(0, x.size() -
-                        1)) >= 0.0 : ['h', 'm', 's'].exists(c, x.endsWith(c)) && !x.endsWith('us') && !x.endsWith('ns')
-                        && duration(x) >= duration('0s')))
+                        x.endsWith(c)) ? (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') &&
+                        [double(x)].all(n, (n > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <=
+                        9.223372036854776e+18)) : ((x.matches('^[0-9]+([.][0-9]+)?[dw]$') && double(x.substring(0,
+                        x.size() - 1)) >= 0.0) || (x.matches('^([0-9]+([.][0-9]+)?(ms|[hms]))+$') && duration(x) >=
+                        duration('0s')))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -2840,8 +2896,9 @@ spec:
                         message.timestamp.type: write one of CreateTime, LogAppendTime
                     - rule: >-
                         oldSelf.orValue({}) == self || !('min.cleanable.dirty.ratio' in self) ||
-                        [string(self['min.cleanable.dirty.ratio']).replace(' ', '')].all(x, double(x) >= 0.0 &&
-                        double(x) <= 1.0)
+                        [string(self['min.cleanable.dirty.ratio']).replace(' ', '')].all(x,
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && double(x) >= 0.0 &&
+                        double(x) <= 1.0))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -2849,19 +2906,20 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('min.compaction.lag.ms' in self) ||
                         [string(self['min.compaction.lag.ms']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0',
-                        '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n,
-                        (n > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 9.223372036854776e+18) :
-                        (x.endsWith('d') || x.endsWith('w')) ? double(x.substring(0, x.size() - 1)) >= 0.0 : ['h', 'm',
-                        's'].exists(c, x.endsWith(c)) && !x.endsWith('us') && !x.endsWith('ns') && duration(x) >=
-                        duration('0s')))
+                        '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 9.223372036854776e+18)) :
+                        ((x.matches('^[0-9]+([.][0-9]+)?[dw]$') && double(x.substring(0, x.size() - 1)) >= 0.0) ||
+                        (x.matches('^([0-9]+([.][0-9]+)?(ms|[hms]))+$') && duration(x) >= duration('0s')))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
                         min.compaction.lag.ms: write milliseconds, or a time such as 30s, 12h, 7d or 1h30m; at least 0
                     - rule: >-
                         oldSelf.orValue({}) == self || !('min.insync.replicas' in self) ||
-                        [string(self['min.insync.replicas']).replace(' ', '')].all(x, [double(x)].all(n, (n > 9.2e18 ||
-                        n == double(int(n))) && 1.0 <= n && n <= 2147483647.0))
+                        [string(self['min.insync.replicas']).replace(' ', '')].all(x,
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 2147483647.0)))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -2900,16 +2958,18 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('retention.bytes' in self) ||
                         [string(self['retention.bytes']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0', '1',
-                        '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n, (n >
-                        9.2e18 || n == double(int(n))) && -9.223372036854776e+18 <= n && n <= 9.223372036854776e+18) :
-                        [['kib', 'mib', 'gib', 'tib', 'pib', 'ki', 'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb',
-                        'b', 'k', 'm', 'g', 't', 'p'].filter(u, x.endsWith(u))[0]].all(u, [double(x.substring(0,
-                        x.size() - u.size())) * {'b': 1.0, 'kib': 1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi':
-                        1048576.0, 'gib': 1073741824.0, 'gi': 1073741824.0, 'tib': 1099511627776.0, 'ti':
-                        1099511627776.0, 'pib': 1125899906842624.0, 'pi': 1125899906842624.0, 'kb': 1000.0, 'k': 1000.0,
-                        'mb': 1000000.0, 'm': 1000000.0, 'gb': 1000000000.0, 'g': 1000000000.0, 'tb': 1000000000000.0,
-                        't': 1000000000000.0, 'pb': 1000000000000000.0, 'p': 1000000000000000.0}[u]].all(n, n >= 0.0 &&
-                        -9.223372036854776e+18 <= n && n <= 9.223372036854776e+18))))
+                        '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && -9.223372036854776e+18 <= n && n <= 9.223372036854776e+18))
+                        : (x.matches('^[0-9]+([.][0-9]+)?(b|[kmgtp]i?b?)$') && [['kib', 'mib', 'gib', 'tib', 'pib',
+                        'ki', 'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g', 't',
+                        'p'].filter(u, x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) * {'b':
+                        1.0, 'kib': 1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0, 'gi':
+                        1073741824.0, 'tib': 1099511627776.0, 'ti': 1099511627776.0, 'pib': 1125899906842624.0, 'pi':
+                        1125899906842624.0, 'kb': 1000.0, 'k': 1000.0, 'mb': 1000000.0, 'm': 1000000.0, 'gb':
+                        1000000000.0, 'g': 1000000000.0, 'tb': 1000000000000.0, 't': 1000000000000.0, 'pb':
+                        1000000000000000.0, 'p': 1000000000000000.0}[u]].all(n, n >= 0.0 && -9.223372036854776e+18 <= n
+                        && n <= 9.223372036854776e+18)))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -2917,10 +2977,11 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('retention.ms' in self) ||
                         [string(self['retention.ms']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0', '1', '2',
-                        '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n, (n >
-                        9.2e18 || n == double(int(n))) && -1.0 <= n && n <= 9.223372036854776e+18) : (x.endsWith('d') ||
-                        x.endsWith('w')) ? double(x.substring(0, x.size() - 1)) >= 0.0 : ['h', 'm', 's'].exists(c,
-                        x.endsWith(c)) && !x.endsWith('us') && !x.endsWith('ns') && duration(x) >= duration('0s')))
+                        '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && -1.0 <= n && n <= 9.223372036854776e+18)) :
+                        ((x.matches('^[0-9]+([.][0-9]+)?[dw]$') && double(x.substring(0, x.size() - 1)) >= 0.0) ||
+                        (x.matches('^([0-9]+([.][0-9]+)?(ms|[hms]))+$') && duration(x) >= duration('0s')))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -2928,16 +2989,18 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('segment.bytes' in self) ||
                         [string(self['segment.bytes']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0', '1', '2',
-                        '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n, (n >
-                        9.2e18 || n == double(int(n))) && 1048576.0 <= n && n <= 2147483647.0) : [['kib', 'mib', 'gib',
-                        'tib', 'pib', 'ki', 'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g',
-                        't', 'p'].filter(u, x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) *
-                        {'b': 1.0, 'kib': 1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0,
-                        'gi': 1073741824.0, 'tib': 1099511627776.0, 'ti': 1099511627776.0, 'pib': 1125899906842624.0,
-                        'pi': 1125899906842624.0, 'kb': 1000.0, 'k': 1000.0, 'mb': 1000000.0, 'm': 1000000.0, 'gb':
+                        '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 1048576.0 <= n && n <= 2147483647.0)) :
+                        (x.matches('^[0-9]+([.][0-9]+)?(b|[kmgtp]i?b?)$') && [['kib', 'mib', 'gib', 'tib', 'pib', 'ki',
+                        'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g', 't', 'p'].filter(u,
+                        x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) * {'b': 1.0, 'kib':
+                        1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0, 'gi':
+                        1073741824.0, 'tib': 1099511627776.0, 'ti': 1099511627776.0, 'pib': 1125899906842624.0, 'pi':
+                        1125899906842624.0, 'kb': 1000.0, 'k': 1000.0, 'mb': 1000000.0, 'm': 1000000.0, 'gb':
                         1000000000.0, 'g': 1000000000.0, 'tb': 1000000000000.0, 't': 1000000000000.0, 'pb':
                         1000000000000000.0, 'p': 1000000000000000.0}[u]].all(n, n >= 0.0 && 1048576.0 <= n && n <=
-                        2147483647.0))))
+                        2147483647.0)))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -2946,16 +3009,18 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('segment.index.bytes' in self) ||
                         [string(self['segment.index.bytes']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0', '1',
-                        '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n, (n >
-                        9.2e18 || n == double(int(n))) && 4.0 <= n && n <= 2147483647.0) : [['kib', 'mib', 'gib', 'tib',
-                        'pib', 'ki', 'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g', 't',
-                        'p'].filter(u, x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) * {'b':
-                        1.0, 'kib': 1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0, 'gi':
+                        '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 4.0 <= n && n <= 2147483647.0)) :
+                        (x.matches('^[0-9]+([.][0-9]+)?(b|[kmgtp]i?b?)$') && [['kib', 'mib', 'gib', 'tib', 'pib', 'ki',
+                        'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g', 't', 'p'].filter(u,
+                        x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) * {'b': 1.0, 'kib':
+                        1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0, 'gi':
                         1073741824.0, 'tib': 1099511627776.0, 'ti': 1099511627776.0, 'pib': 1125899906842624.0, 'pi':
                         1125899906842624.0, 'kb': 1000.0, 'k': 1000.0, 'mb': 1000000.0, 'm': 1000000.0, 'gb':
                         1000000000.0, 'g': 1000000000.0, 'tb': 1000000000000.0, 't': 1000000000000.0, 'pb':
                         1000000000000000.0, 'p': 1000000000000000.0}[u]].all(n, n >= 0.0 && 4.0 <= n && n <=
-                        2147483647.0))))
+                        2147483647.0)))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -2964,10 +3029,11 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('segment.jitter.ms' in self) ||
                         [string(self['segment.jitter.ms']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0', '1',
-                        '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n, (n >
-                        9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 9.223372036854776e+18) : (x.endsWith('d') ||
-                        x.endsWith('w')) ? double(x.substring(0, x.size() - 1)) >= 0.0 : ['h', 'm', 's'].exists(c,
-                        x.endsWith(c)) && !x.endsWith('us') && !x.endsWith('ns') && duration(x) >= duration('0s')))
+                        '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 9.223372036854776e+18)) :
+                        ((x.matches('^[0-9]+([.][0-9]+)?[dw]$') && double(x.substring(0, x.size() - 1)) >= 0.0) ||
+                        (x.matches('^([0-9]+([.][0-9]+)?(ms|[hms]))+$') && duration(x) >= duration('0s')))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -2975,10 +3041,11 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('segment.ms' in self) || [string(self['segment.ms']).replace('
                         ', '')].all(x, [x.lowerAscii()].all(x, ['0', '1', '2', '3', '4', '5', '6', '7', '8', '9',
-                        '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n, (n > 9.2e18 || n == double(int(n))) && 1.0 <=
-                        n && n <= 9.223372036854776e+18) : (x.endsWith('d') || x.endsWith('w')) ? double(x.substring(0,
-                        x.size() - 1)) > 0.0 : ['h', 'm', 's'].exists(c, x.endsWith(c)) && !x.endsWith('us') &&
-                        !x.endsWith('ns') && duration(x) > duration('0s')))
+                        '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 9.223372036854776e+18)) :
+                        ((x.matches('^[0-9]+([.][0-9]+)?[dw]$') && double(x.substring(0, x.size() - 1)) > 0.0) ||
+                        (x.matches('^([0-9]+([.][0-9]+)?(ms|[hms]))+$') && duration(x) > duration('0s')))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-

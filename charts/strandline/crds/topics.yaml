@@ -234,16 +234,18 @@ spec:
                         cleanup.policy: write a list of compact and delete
                     - rule: >-
                         oldSelf.orValue({}) == self || !('compression.gzip.level' in self) ||
-                        [string(self['compression.gzip.level']).replace(' ', '')].all(x, [double(x)].all(n, (n > 9.2e18
-                        || n == double(int(n))) && (n == -1.0 || 1.0 <= n && n <= 9.0)))
+                        [string(self['compression.gzip.level']).replace(' ', '')].all(x,
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && (n == -1.0 || 1.0 <= n && n <= 9.0))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
                         compression.gzip.level: write a whole number; at least 1 and at most 9
                     - rule: >-
                         oldSelf.orValue({}) == self || !('compression.lz4.level' in self) ||
-                        [string(self['compression.lz4.level']).replace(' ', '')].all(x, [double(x)].all(n, (n > 9.2e18
-                        || n == double(int(n))) && 1.0 <= n && n <= 17.0))
+                        [string(self['compression.lz4.level']).replace(' ', '')].all(x,
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 17.0)))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -258,8 +260,9 @@ spec:
                         compression.type: write one of uncompressed, zstd, lz4, snappy, gzip, producer
                     - rule: >-
                         oldSelf.orValue({}) == self || !('compression.zstd.level' in self) ||
-                        [string(self['compression.zstd.level']).replace(' ', '')].all(x, [double(x)].all(n, (n > 9.2e18
-                        || n == double(int(n))) && -131072.0 <= n && n <= 22.0))
+                        [string(self['compression.zstd.level']).replace(' ', '')].all(x,
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && -131072.0 <= n && n <= 22.0)))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -267,10 +270,11 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('delete.retention.ms' in self) ||
                         [string(self['delete.retention.ms']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0', '1',
-                        '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n, (n >
-                        9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 9.223372036854776e+18) : (x.endsWith('d') ||
-                        x.endsWith('w')) ? double(x.substring(0, x.size() - 1)) >= 0.0 : ['h', 'm', 's'].exists(c,
-                        x.endsWith(c)) && !x.endsWith('us') && !x.endsWith('ns') && duration(x) >= duration('0s')))
+                        '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 9.223372036854776e+18)) :
+                        ((x.matches('^[0-9]+([.][0-9]+)?[dw]$') && double(x.substring(0, x.size() - 1)) >= 0.0) ||
+                        (x.matches('^([0-9]+([.][0-9]+)?(ms|[hms]))+$') && duration(x) >= duration('0s')))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -278,19 +282,20 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('file.delete.delay.ms' in self) ||
                         [string(self['file.delete.delay.ms']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0',
-                        '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n,
-                        (n > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 9.223372036854776e+18) :
-                        (x.endsWith('d') || x.endsWith('w')) ? double(x.substring(0, x.size() - 1)) >= 0.0 : ['h', 'm',
-                        's'].exists(c, x.endsWith(c)) && !x.endsWith('us') && !x.endsWith('ns') && duration(x) >=
-                        duration('0s')))
+                        '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 9.223372036854776e+18)) :
+                        ((x.matches('^[0-9]+([.][0-9]+)?[dw]$') && double(x.substring(0, x.size() - 1)) >= 0.0) ||
+                        (x.matches('^([0-9]+([.][0-9]+)?(ms|[hms]))+$') && duration(x) >= duration('0s')))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
                         file.delete.delay.ms: write milliseconds, or a time such as 30s, 12h, 7d or 1h30m; at least 0
                     - rule: >-
                         oldSelf.orValue({}) == self || !('flush.messages' in self) ||
-                        [string(self['flush.messages']).replace(' ', '')].all(x, [double(x)].all(n, (n > 9.2e18 || n ==
-                        double(int(n))) && 1.0 <= n && n <= 9.223372036854776e+18))
+                        [string(self['flush.messages']).replace(' ', '')].all(x,
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 9.223372036854776e+18)))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -298,10 +303,11 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('flush.ms' in self) || [string(self['flush.ms']).replace(' ',
                         '')].all(x, [x.lowerAscii()].all(x, ['0', '1', '2', '3', '4', '5', '6', '7', '8', '9',
-                        '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n, (n > 9.2e18 || n == double(int(n))) && 0.0 <=
-                        n && n <= 9.223372036854776e+18) : (x.endsWith('d') || x.endsWith('w')) ? double(x.substring(0,
-                        x.size() - 1)) >= 0.0 : ['h', 'm', 's'].exists(c, x.endsWith(c)) && !x.endsWith('us') &&
-                        !x.endsWith('ns') && duration(x) >= duration('0s')))
+                        '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 9.223372036854776e+18)) :
+                        ((x.matches('^[0-9]+([.][0-9]+)?[dw]$') && double(x.substring(0, x.size() - 1)) >= 0.0) ||
+                        (x.matches('^([0-9]+([.][0-9]+)?(ms|[hms]))+$') && duration(x) >= duration('0s')))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -317,16 +323,18 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('index.interval.bytes' in self) ||
                         [string(self['index.interval.bytes']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0',
-                        '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n,
-                        (n > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 2147483647.0) : [['kib', 'mib', 'gib',
-                        'tib', 'pib', 'ki', 'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g',
-                        't', 'p'].filter(u, x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) *
-                        {'b': 1.0, 'kib': 1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0,
-                        'gi': 1073741824.0, 'tib': 1099511627776.0, 'ti': 1099511627776.0, 'pib': 1125899906842624.0,
-                        'pi': 1125899906842624.0, 'kb': 1000.0, 'k': 1000.0, 'mb': 1000000.0, 'm': 1000000.0, 'gb':
+                        '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 2147483647.0)) :
+                        (x.matches('^[0-9]+([.][0-9]+)?(b|[kmgtp]i?b?)$') && [['kib', 'mib', 'gib', 'tib', 'pib', 'ki',
+                        'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g', 't', 'p'].filter(u,
+                        x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) * {'b': 1.0, 'kib':
+                        1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0, 'gi':
+                        1073741824.0, 'tib': 1099511627776.0, 'ti': 1099511627776.0, 'pib': 1125899906842624.0, 'pi':
+                        1125899906842624.0, 'kb': 1000.0, 'k': 1000.0, 'mb': 1000000.0, 'm': 1000000.0, 'gb':
                         1000000000.0, 'g': 1000000000.0, 'tb': 1000000000000.0, 't': 1000000000000.0, 'pb':
                         1000000000000000.0, 'p': 1000000000000000.0}[u]].all(n, n >= 0.0 && 0.0 <= n && n <=
-                        2147483647.0))))
+                        2147483647.0)))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -335,16 +343,18 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('internal.segment.bytes' in self) ||
                         [string(self['internal.segment.bytes']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0',
-                        '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n,
-                        (n > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 2147483647.0) : [['kib', 'mib', 'gib',
-                        'tib', 'pib', 'ki', 'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g',
-                        't', 'p'].filter(u, x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) *
-                        {'b': 1.0, 'kib': 1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0,
-                        'gi': 1073741824.0, 'tib': 1099511627776.0, 'ti': 1099511627776.0, 'pib': 1125899906842624.0,
-                        'pi': 1125899906842624.0, 'kb': 1000.0, 'k': 1000.0, 'mb': 1000000.0, 'm': 1000000.0, 'gb':
+                        '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 2147483647.0)) :
+                        (x.matches('^[0-9]+([.][0-9]+)?(b|[kmgtp]i?b?)$') && [['kib', 'mib', 'gib', 'tib', 'pib', 'ki',
+                        'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g', 't', 'p'].filter(u,
+                        x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) * {'b': 1.0, 'kib':
+                        1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0, 'gi':
+                        1073741824.0, 'tib': 1099511627776.0, 'ti': 1099511627776.0, 'pib': 1125899906842624.0, 'pi':
+                        1125899906842624.0, 'kb': 1000.0, 'k': 1000.0, 'mb': 1000000.0, 'm': 1000000.0, 'gb':
                         1000000000.0, 'g': 1000000000.0, 'tb': 1000000000000.0, 't': 1000000000000.0, 'pb':
                         1000000000000000.0, 'p': 1000000000000000.0}[u]].all(n, n >= 0.0 && 1.0 <= n && n <=
-                        2147483647.0))))
+                        2147483647.0)))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -361,16 +371,18 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('local.retention.bytes' in self) ||
                         [string(self['local.retention.bytes']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0',
-                        '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n,
-                        (n > 9.2e18 || n == double(int(n))) && -2.0 <= n && n <= 9.223372036854776e+18) : [['kib',
-                        'mib', 'gib', 'tib', 'pib', 'ki', 'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b',
-                        'k', 'm', 'g', 't', 'p'].filter(u, x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() -
-                        u.size())) * {'b': 1.0, 'kib': 1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib':
-                        1073741824.0, 'gi': 1073741824.0, 'tib': 1099511627776.0, 'ti': 1099511627776.0, 'pib':
-                        1125899906842624.0, 'pi': 1125899906842624.0, 'kb': 1000.0, 'k': 1000.0, 'mb': 1000000.0, 'm':
-                        1000000.0, 'gb': 1000000000.0, 'g': 1000000000.0, 'tb': 1000000000000.0, 't': 1000000000000.0,
-                        'pb': 1000000000000000.0, 'p': 1000000000000000.0}[u]].all(n, n >= 0.0 && -2.0 <= n && n <=
-                        9.223372036854776e+18))))
+                        '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && -2.0 <= n && n <= 9.223372036854776e+18)) :
+                        (x.matches('^[0-9]+([.][0-9]+)?(b|[kmgtp]i?b?)$') && [['kib', 'mib', 'gib', 'tib', 'pib', 'ki',
+                        'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g', 't', 'p'].filter(u,
+                        x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) * {'b': 1.0, 'kib':
+                        1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0, 'gi':
+                        1073741824.0, 'tib': 1099511627776.0, 'ti': 1099511627776.0, 'pib': 1125899906842624.0, 'pi':
+                        1125899906842624.0, 'kb': 1000.0, 'k': 1000.0, 'mb': 1000000.0, 'm': 1000000.0, 'gb':
+                        1000000000.0, 'g': 1000000000.0, 'tb': 1000000000000.0, 't': 1000000000000.0, 'pb':
+                        1000000000000000.0, 'p': 1000000000000000.0}[u]].all(n, n >= 0.0 && -2.0 <= n && n <=
+                        9.223372036854776e+18)))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -379,10 +391,11 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('local.retention.ms' in self) ||
                         [string(self['local.retention.ms']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0', '1',
-                        '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n, (n >
-                        9.2e18 || n == double(int(n))) && -2.0 <= n && n <= 9.223372036854776e+18) : (x.endsWith('d') ||
-                        x.endsWith('w')) ? double(x.substring(0, x.size() - 1)) >= 0.0 : ['h', 'm', 's'].exists(c,
-                        x.endsWith(c)) && !x.endsWith('us') && !x.endsWith('ns') && duration(x) >= duration('0s')))
+                        '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && -2.0 <= n && n <= 9.223372036854776e+18)) :
+                        ((x.matches('^[0-9]+([.][0-9]+)?[dw]$') && double(x.substring(0, x.size() - 1)) >= 0.0) ||
+                        (x.matches('^([0-9]+([.][0-9]+)?(ms|[hms]))+$') && duration(x) >= duration('0s')))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -390,11 +403,11 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('max.compaction.lag.ms' in self) ||
                         [string(self['max.compaction.lag.ms']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0',
-                        '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n,
-                        (n > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 9.223372036854776e+18) :
-                        (x.endsWith('d') || x.endsWith('w')) ? double(x.substring(0, x.size() - 1)) > 0.0 : ['h', 'm',
-                        's'].exists(c, x.endsWith(c)) && !x.endsWith('us') && !x.endsWith('ns') && duration(x) >
-                        duration('0s')))
+                        '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 9.223372036854776e+18)) :
+                        ((x.matches('^[0-9]+([.][0-9]+)?[dw]$') && double(x.substring(0, x.size() - 1)) > 0.0) ||
+                        (x.matches('^([0-9]+([.][0-9]+)?(ms|[hms]))+$') && duration(x) > duration('0s')))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -402,16 +415,18 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('max.message.bytes' in self) ||
                         [string(self['max.message.bytes']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0', '1',
-                        '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n, (n >
-                        9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 2147483647.0) : [['kib', 'mib', 'gib', 'tib',
-                        'pib', 'ki', 'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g', 't',
-                        'p'].filter(u, x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) * {'b':
-                        1.0, 'kib': 1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0, 'gi':
+                        '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 2147483647.0)) :
+                        (x.matches('^[0-9]+([.][0-9]+)?(b|[kmgtp]i?b?)$') && [['kib', 'mib', 'gib', 'tib', 'pib', 'ki',
+                        'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g', 't', 'p'].filter(u,
+                        x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) * {'b': 1.0, 'kib':
+                        1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0, 'gi':
                         1073741824.0, 'tib': 1099511627776.0, 'ti': 1099511627776.0, 'pib': 1125899906842624.0, 'pi':
                         1125899906842624.0, 'kb': 1000.0, 'k': 1000.0, 'mb': 1000000.0, 'm': 1000000.0, 'gb':
                         1000000000.0, 'g': 1000000000.0, 'tb': 1000000000000.0, 't': 1000000000000.0, 'pb':
                         1000000000000000.0, 'p': 1000000000000000.0}[u]].all(n, n >= 0.0 && 0.0 <= n && n <=
-                        2147483647.0))))
+                        2147483647.0)))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -421,10 +436,10 @@ spec:
                         oldSelf.orValue({}) == self || !('message.timestamp.after.max.ms' in self) ||
                         [string(self['message.timestamp.after.max.ms']).replace(' ', '')].all(x, [x.lowerAscii()].all(x,
                         ['0', '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
-                        [double(x)].all(n, (n > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <=
-                        9.223372036854776e+18) : (x.endsWith('d') || x.endsWith('w')) ? double(x.substring(0, x.size() -
-                        1)) >= 0.0 : ['h', 'm', 's'].exists(c, x.endsWith(c)) && !x.endsWith('us') && !x.endsWith('ns')
-                        && duration(x) >= duration('0s')))
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 9.223372036854776e+18)) :
+                        ((x.matches('^[0-9]+([.][0-9]+)?[dw]$') && double(x.substring(0, x.size() - 1)) >= 0.0) ||
+                        (x.matches('^([0-9]+([.][0-9]+)?(ms|[hms]))+$') && duration(x) >= duration('0s')))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -434,10 +449,11 @@ spec:
                         oldSelf.orValue({}) == self || !('message.timestamp.before.max.ms' in self) ||
                         [string(self['message.timestamp.before.max.ms']).replace(' ', '')].all(x,
                         [x.lowerAscii()].all(x, ['0', '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c,
-                        x.endsWith(c)) ? [double(x)].all(n, (n > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <=
-                        9.223372036854776e+18) : (x.endsWith('d') || x.endsWith('w')) ? double(x.substring(0, x.size() -
-                        1)) >= 0.0 : ['h', 'm', 's'].exists(c, x.endsWith(c)) && !x.endsWith('us') && !x.endsWith('ns')
-                        && duration(x) >= duration('0s')))
+                        x.endsWith(c)) ? (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') &&
+                        [double(x)].all(n, (n > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <=
+                        9.223372036854776e+18)) : ((x.matches('^[0-9]+([.][0-9]+)?[dw]$') && double(x.substring(0,
+                        x.size() - 1)) >= 0.0) || (x.matches('^([0-9]+([.][0-9]+)?(ms|[hms]))+$') && duration(x) >=
+                        duration('0s')))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -453,8 +469,9 @@ spec:
                         message.timestamp.type: write one of CreateTime, LogAppendTime
                     - rule: >-
                         oldSelf.orValue({}) == self || !('min.cleanable.dirty.ratio' in self) ||
-                        [string(self['min.cleanable.dirty.ratio']).replace(' ', '')].all(x, double(x) >= 0.0 &&
-                        double(x) <= 1.0)
+                        [string(self['min.cleanable.dirty.ratio']).replace(' ', '')].all(x,
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && double(x) >= 0.0 &&
+                        double(x) <= 1.0))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -462,19 +479,20 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('min.compaction.lag.ms' in self) ||
                         [string(self['min.compaction.lag.ms']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0',
-                        '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n,
-                        (n > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 9.223372036854776e+18) :
-                        (x.endsWith('d') || x.endsWith('w')) ? double(x.substring(0, x.size() - 1)) >= 0.0 : ['h', 'm',
-                        's'].exists(c, x.endsWith(c)) && !x.endsWith('us') && !x.endsWith('ns') && duration(x) >=
-                        duration('0s')))
+                        '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 9.223372036854776e+18)) :
+                        ((x.matches('^[0-9]+([.][0-9]+)?[dw]$') && double(x.substring(0, x.size() - 1)) >= 0.0) ||
+                        (x.matches('^([0-9]+([.][0-9]+)?(ms|[hms]))+$') && duration(x) >= duration('0s')))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
                         min.compaction.lag.ms: write milliseconds, or a time such as 30s, 12h, 7d or 1h30m; at least 0
                     - rule: >-
                         oldSelf.orValue({}) == self || !('min.insync.replicas' in self) ||
-                        [string(self['min.insync.replicas']).replace(' ', '')].all(x, [double(x)].all(n, (n > 9.2e18 ||
-                        n == double(int(n))) && 1.0 <= n && n <= 2147483647.0))
+                        [string(self['min.insync.replicas']).replace(' ', '')].all(x,
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 2147483647.0)))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -513,16 +531,18 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('retention.bytes' in self) ||
                         [string(self['retention.bytes']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0', '1',
-                        '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n, (n >
-                        9.2e18 || n == double(int(n))) && -9.223372036854776e+18 <= n && n <= 9.223372036854776e+18) :
-                        [['kib', 'mib', 'gib', 'tib', 'pib', 'ki', 'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb',
-                        'b', 'k', 'm', 'g', 't', 'p'].filter(u, x.endsWith(u))[0]].all(u, [double(x.substring(0,
-                        x.size() - u.size())) * {'b': 1.0, 'kib': 1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi':
-                        1048576.0, 'gib': 1073741824.0, 'gi': 1073741824.0, 'tib': 1099511627776.0, 'ti':
-                        1099511627776.0, 'pib': 1125899906842624.0, 'pi': 1125899906842624.0, 'kb': 1000.0, 'k': 1000.0,
-                        'mb': 1000000.0, 'm': 1000000.0, 'gb': 1000000000.0, 'g': 1000000000.0, 'tb': 1000000000000.0,
-                        't': 1000000000000.0, 'pb': 1000000000000000.0, 'p': 1000000000000000.0}[u]].all(n, n >= 0.0 &&
-                        -9.223372036854776e+18 <= n && n <= 9.223372036854776e+18))))
+                        '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && -9.223372036854776e+18 <= n && n <= 9.223372036854776e+18))
+                        : (x.matches('^[0-9]+([.][0-9]+)?(b|[kmgtp]i?b?)$') && [['kib', 'mib', 'gib', 'tib', 'pib',
+                        'ki', 'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g', 't',
+                        'p'].filter(u, x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) * {'b':
+                        1.0, 'kib': 1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0, 'gi':
+                        1073741824.0, 'tib': 1099511627776.0, 'ti': 1099511627776.0, 'pib': 1125899906842624.0, 'pi':
+                        1125899906842624.0, 'kb': 1000.0, 'k': 1000.0, 'mb': 1000000.0, 'm': 1000000.0, 'gb':
+                        1000000000.0, 'g': 1000000000.0, 'tb': 1000000000000.0, 't': 1000000000000.0, 'pb':
+                        1000000000000000.0, 'p': 1000000000000000.0}[u]].all(n, n >= 0.0 && -9.223372036854776e+18 <= n
+                        && n <= 9.223372036854776e+18)))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -530,10 +550,11 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('retention.ms' in self) ||
                         [string(self['retention.ms']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0', '1', '2',
-                        '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n, (n >
-                        9.2e18 || n == double(int(n))) && -1.0 <= n && n <= 9.223372036854776e+18) : (x.endsWith('d') ||
-                        x.endsWith('w')) ? double(x.substring(0, x.size() - 1)) >= 0.0 : ['h', 'm', 's'].exists(c,
-                        x.endsWith(c)) && !x.endsWith('us') && !x.endsWith('ns') && duration(x) >= duration('0s')))
+                        '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && -1.0 <= n && n <= 9.223372036854776e+18)) :
+                        ((x.matches('^[0-9]+([.][0-9]+)?[dw]$') && double(x.substring(0, x.size() - 1)) >= 0.0) ||
+                        (x.matches('^([0-9]+([.][0-9]+)?(ms|[hms]))+$') && duration(x) >= duration('0s')))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -541,16 +562,18 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('segment.bytes' in self) ||
                         [string(self['segment.bytes']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0', '1', '2',
-                        '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n, (n >
-                        9.2e18 || n == double(int(n))) && 1048576.0 <= n && n <= 2147483647.0) : [['kib', 'mib', 'gib',
-                        'tib', 'pib', 'ki', 'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g',
-                        't', 'p'].filter(u, x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) *
-                        {'b': 1.0, 'kib': 1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0,
-                        'gi': 1073741824.0, 'tib': 1099511627776.0, 'ti': 1099511627776.0, 'pib': 1125899906842624.0,
-                        'pi': 1125899906842624.0, 'kb': 1000.0, 'k': 1000.0, 'mb': 1000000.0, 'm': 1000000.0, 'gb':
+                        '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 1048576.0 <= n && n <= 2147483647.0)) :
+                        (x.matches('^[0-9]+([.][0-9]+)?(b|[kmgtp]i?b?)$') && [['kib', 'mib', 'gib', 'tib', 'pib', 'ki',
+                        'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g', 't', 'p'].filter(u,
+                        x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) * {'b': 1.0, 'kib':
+                        1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0, 'gi':
+                        1073741824.0, 'tib': 1099511627776.0, 'ti': 1099511627776.0, 'pib': 1125899906842624.0, 'pi':
+                        1125899906842624.0, 'kb': 1000.0, 'k': 1000.0, 'mb': 1000000.0, 'm': 1000000.0, 'gb':
                         1000000000.0, 'g': 1000000000.0, 'tb': 1000000000000.0, 't': 1000000000000.0, 'pb':
                         1000000000000000.0, 'p': 1000000000000000.0}[u]].all(n, n >= 0.0 && 1048576.0 <= n && n <=
-                        2147483647.0))))
+                        2147483647.0)))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -559,16 +582,18 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('segment.index.bytes' in self) ||
                         [string(self['segment.index.bytes']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0', '1',
-                        '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n, (n >
-                        9.2e18 || n == double(int(n))) && 4.0 <= n && n <= 2147483647.0) : [['kib', 'mib', 'gib', 'tib',
-                        'pib', 'ki', 'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g', 't',
-                        'p'].filter(u, x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) * {'b':
-                        1.0, 'kib': 1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0, 'gi':
+                        '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 4.0 <= n && n <= 2147483647.0)) :
+                        (x.matches('^[0-9]+([.][0-9]+)?(b|[kmgtp]i?b?)$') && [['kib', 'mib', 'gib', 'tib', 'pib', 'ki',
+                        'mi', 'gi', 'ti', 'pi', 'kb', 'mb', 'gb', 'tb', 'pb', 'b', 'k', 'm', 'g', 't', 'p'].filter(u,
+                        x.endsWith(u))[0]].all(u, [double(x.substring(0, x.size() - u.size())) * {'b': 1.0, 'kib':
+                        1024.0, 'ki': 1024.0, 'mib': 1048576.0, 'mi': 1048576.0, 'gib': 1073741824.0, 'gi':
                         1073741824.0, 'tib': 1099511627776.0, 'ti': 1099511627776.0, 'pib': 1125899906842624.0, 'pi':
                         1125899906842624.0, 'kb': 1000.0, 'k': 1000.0, 'mb': 1000000.0, 'm': 1000000.0, 'gb':
                         1000000000.0, 'g': 1000000000.0, 'tb': 1000000000000.0, 't': 1000000000000.0, 'pb':
                         1000000000000000.0, 'p': 1000000000000000.0}[u]].all(n, n >= 0.0 && 4.0 <= n && n <=
-                        2147483647.0))))
+                        2147483647.0)))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -577,10 +602,11 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('segment.jitter.ms' in self) ||
                         [string(self['segment.jitter.ms']).replace(' ', '')].all(x, [x.lowerAscii()].all(x, ['0', '1',
-                        '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n, (n >
-                        9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 9.223372036854776e+18) : (x.endsWith('d') ||
-                        x.endsWith('w')) ? double(x.substring(0, x.size() - 1)) >= 0.0 : ['h', 'm', 's'].exists(c,
-                        x.endsWith(c)) && !x.endsWith('us') && !x.endsWith('ns') && duration(x) >= duration('0s')))
+                        '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 0.0 <= n && n <= 9.223372036854776e+18)) :
+                        ((x.matches('^[0-9]+([.][0-9]+)?[dw]$') && double(x.substring(0, x.size() - 1)) >= 0.0) ||
+                        (x.matches('^([0-9]+([.][0-9]+)?(ms|[hms]))+$') && duration(x) >= duration('0s')))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-
@@ -588,10 +614,11 @@ spec:
                     - rule: >-
                         oldSelf.orValue({}) == self || !('segment.ms' in self) || [string(self['segment.ms']).replace('
                         ', '')].all(x, [x.lowerAscii()].all(x, ['0', '1', '2', '3', '4', '5', '6', '7', '8', '9',
-                        '.'].exists(c, x.endsWith(c)) ? [double(x)].all(n, (n > 9.2e18 || n == double(int(n))) && 1.0 <=
-                        n && n <= 9.223372036854776e+18) : (x.endsWith('d') || x.endsWith('w')) ? double(x.substring(0,
-                        x.size() - 1)) > 0.0 : ['h', 'm', 's'].exists(c, x.endsWith(c)) && !x.endsWith('us') &&
-                        !x.endsWith('ns') && duration(x) > duration('0s')))
+                        '.'].exists(c, x.endsWith(c)) ?
+                        (x.matches('^[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?$') && [double(x)].all(n, (n
+                        > 9.2e18 || n == double(int(n))) && 1.0 <= n && n <= 9.223372036854776e+18)) :
+                        ((x.matches('^[0-9]+([.][0-9]+)?[dw]$') && double(x.substring(0, x.size() - 1)) > 0.0) ||
+                        (x.matches('^([0-9]+([.][0-9]+)?(ms|[hms]))+$') && duration(x) > duration('0s')))))
                       optionalOldSelf: true
                       reason: FieldValueInvalid
                       message: >-

@@ -71,11 +71,13 @@ def _checked(kind: str, config: Mapping[str, str]) -> dict[str, str]:
 # -- CEL rules ----------------------------------------------------------------------------------------------------------
 
 # The API server limits the estimated cost of rules, based on the longest possible value. Kubernetes 1.30 assumes 3 MiB
-# regardless of maxLength, so the rules avoid operations that scan the whole value, especially regular expressions.
+# regardless of maxLength, so the rules scan the whole value as rarely as possible.
 # Before about Kubernetes 1.33, status updates of an object that predates these rules fail unless the rules themselves
 # accept an unchanged value.
 _UNCHANGED = "oldSelf.orValue({}) == self"
 _ENDS_WITH_DIGIT = "['0', '1', '2', '3', '4', '5', '6', '7', '8', '9', '.'].exists(c, x.endsWith(c))"
+_NUMBER = "[0-9]+([.][0-9]+)?"
+_FLOAT = "[+-]?([0-9]+[.]?[0-9]*|[.][0-9]+)([eE][+-]?[0-9]{1,2})?"
 
 
 def rules(table: Table) -> list[dict[str, str]]:
@@ -117,16 +119,16 @@ def _whole(config: TopicConfig) -> tuple[str, str]:
     in_range = f"{float(least)!r} <= n && n <= {float(most)!r}"
     if config.also_valid is not None:
         in_range = f"(n == {float(config.also_valid)!r} || {in_range})"
-    plain = f"[double(x)].all(n, (n > 9.2e18 || n == double(int(n))) && {in_range})"
+    plain = _if_matches(_FLOAT, f"[double(x)].all(n, (n > 9.2e18 || n == double(int(n))) && {in_range})")
     limits = [] if config.minimum is None else [f"at least {least}"]
     limits += [] if most == LONG_MAX else [f"at most {most}"]
     advice = "; ".join([unit.advice, " and ".join(limits)]) if limits else unit.advice
     if unit is Unit.TIME:
         above = ">" if least > 0 else ">="
-        days = f"(x.endsWith('d') || x.endsWith('w')) ? double(x.substring(0, x.size() - 1)) {above} 0.0"
-        # CEL durations have no days or weeks, and the Python library ignores everything after the first unit.
-        known = "['h', 'm', 's'].exists(c, x.endsWith(c)) && !x.endsWith('us') && !x.endsWith('ns')"
-        other = f"{days} : {known} && duration(x) {above} duration('0s')"
+        days = _if_matches(f"{_NUMBER}[dw]", f"double(x.substring(0, x.size() - 1)) {above} 0.0")
+        shorter = _if_matches(f"({_NUMBER}(ms|[hms]))+", f"duration(x) {above} duration('0s')")
+        # CEL durations have no days or weeks.
+        other = f"({days} || {shorter})"
     elif unit is Unit.SIZE:
         factors = (
             "{" + ", ".join(f"'{suffix}': {float(factor)!r}" for suffix, factor in unit.factors.items()) + "}"
@@ -136,9 +138,15 @@ def _whole(config: TopicConfig) -> tuple[str, str]:
         )
         number = f"double(x.substring(0, x.size() - u.size())) * {factors}[u]"
         other = f"[{suffixes}.filter(u, x.endsWith(u))[0]].all(u, [{number}].all(n, n >= 0.0 && {in_range}))"
+        other = _if_matches(f"{_NUMBER}(b|[kmgtp]i?b?)", other)
     else:
         return plain, advice
     return f"[x.lowerAscii()].all(x, {_ENDS_WITH_DIGIT} ? {plain} : {other})", advice
+
+
+def _if_matches(pattern: str, condition: str) -> str:
+    """Guard a conversion of `x`, because the API server would report its failure instead of the rule's message."""
+    return f"(x.matches('^{pattern}$') && {condition})"
 
 
 def _word(config: TopicConfig) -> tuple[str, str]:
@@ -149,7 +157,9 @@ def _word(config: TopicConfig) -> tuple[str, str]:
         in_range = (
             f"double(x) >= {float(config.minimum or 0)!r} && double(x) <= {float(config.maximum or 0)!r}"
         )
-        return in_range, f'a number from {config.minimum} to {config.maximum}, in quotes: "0.5"'
+        return _if_matches(
+            _FLOAT, in_range
+        ), f'a number from {config.minimum} to {config.maximum}, in quotes: "0.5"'
     if config.type is not ConfigType.LIST:
         return f"x in [{', '.join(map(repr, config.choices))}]", f"one of {', '.join(config.choices)}"
     item = "|".join(config.choices) or "[0-9]+:[0-9]+"

@@ -8,7 +8,6 @@ import pytest
 
 from strandline_operator.validation.config_rules import TABLES, config_problems, rules, with_rules
 from strandline_operator.validation.schema import (
-    EVALUATION_ERRORS,
     definitions_directory,
     evaluate,
     with_optional,
@@ -31,10 +30,8 @@ def test_the_definitions_have_the_rules_of_the_table(kind: str) -> None:
 
 
 def holds(expression: str, config: dict[str, str]) -> bool:
-    try:
-        return evaluate(with_optional(expression, is_there=False), {"self": config}) is True
-    except EVALUATION_ERRORS:  # refuses, as on an API server
-        return False
+    # An evaluation error fails the test, because the API server would show it instead of the rule's message.
+    return evaluate(with_optional(expression, is_there=False), {"self": config}) is True
 
 
 @pytest.mark.parametrize("kind", TABLES)
