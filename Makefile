@@ -191,7 +191,7 @@ fuzz: $(STAMP) ## coverage-guided fuzzing of every decoder, 60 s each [installs 
 
 .PHONY: docs
 docs: $(STAMP) ## regenerate the generated documentation pages
-	$(BIN)/python docs/generate.py
+	$(BIN)/python -m docs.generate
 
 HELM ?= helm
 .PHONY: manifests

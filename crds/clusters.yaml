@@ -411,7 +411,7 @@ spec:
                             maxLength: 253
                 brokerConfig:
                   description: >-
-                    Broker settings, with the names in docs/configuration.md or Kafka's names, such as
+                    Broker settings, with the names in docs/reference/broker-settings.md or Kafka's names, such as
                     tiering_uploads_max or max.connections. Settings that other fields control are not allowed here. A
                     change causes a rolling restart.
                   type: object

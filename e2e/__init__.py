@@ -1,1 +1,1 @@
-"""End-to-end tests: the product as its users meet it, on a real Kubernetes cluster (docs/kubernetes.md)."""
+"""End-to-end tests: the product as its users meet it, on a real Kubernetes cluster (docs/testing.md)."""

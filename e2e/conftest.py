@@ -28,7 +28,7 @@ NAMESPACE = "strandline-e2e"
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line(
-        "markers", "e2e: needs a Kubernetes cluster with nodes, and images (docs/kubernetes.md)"
+        "markers", "e2e: needs a Kubernetes cluster with nodes, and images (docs/testing.md)"
     )
 
 

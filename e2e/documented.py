@@ -1,6 +1,6 @@
-"""Runs the commands of docs/kubernetes.md word for word, so that the page cannot differ from what is tested.
+"""Runs the commands of the install and upgrade guides word for word, so that the guides cannot differ from what is tested.
 
-A tested block is the `console` block after `<!-- tested: NAME -->`. The page sets REPOSITORY and TAG in the shell.
+A tested block is the `console` block after `<!-- tested: NAME -->`. The guides set REPOSITORY and TAG in the shell.
 """
 
 from __future__ import annotations
@@ -12,17 +12,17 @@ import textwrap
 
 from e2e.environment import ROOT, Environment
 
-PAGE = ROOT / "docs" / "kubernetes.md"
+PAGES = (ROOT / "docs" / "guides" / "install.md", ROOT / "docs" / "guides" / "upgrade.md")
 BLOCKS = ("install", "upgrade-operator", "upgrade-brokers")
 _TIMEOUT_S = 900.0
 _PROGRAMS = 'kubectl() { command "$KUBECTL" "$@"; }; helm() { command "$HELM" "$@"; }\n'
 
 
 def commands(name: str) -> list[str]:
-    """Return the commands of a block without their prompts. Raises AssertionError if the page lacks the block."""
+    """Return the commands of a block without their prompts. Raises AssertionError if the guides lack the block."""
     pattern = rf"<!-- tested: {re.escape(name)} -->\n *```console\n(.*?)```"
-    blocks = re.findall(pattern, PAGE.read_text(encoding="utf-8"), re.DOTALL)
-    assert len(blocks) == 1, f"{PAGE.name} has {len(blocks)} blocks marked `tested: {name}`"
+    blocks = re.findall(pattern, "".join(page.read_text(encoding="utf-8") for page in PAGES), re.DOTALL)
+    assert len(blocks) == 1, f"the guides have {len(blocks)} blocks marked `tested: {name}`"
     return re.findall(r"^\$ ((?:.*\\\n)*.*)", textwrap.dedent(blocks[0]), re.MULTILINE)
 
 

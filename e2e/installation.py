@@ -1,4 +1,4 @@
-"""Installing the operator and the examples as docs/kubernetes.md says, and taking everything away again."""
+"""Installing the operator and the examples as docs/guides/install.md says, and taking everything away again."""
 
 from __future__ import annotations
 

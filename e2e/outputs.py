@@ -1,4 +1,4 @@
-"""Writes what a real API server prints for the examples into docs/kubernetes.md, measured times into docs/benchmarks.md.
+"""Writes kubectl output for the examples into docs/guides/install.md, and measured times into docs/benchmarks.md.
 
     python -m e2e.outputs              # both; the environment of the tests, and the operator runs, as E2E_KEEP=1 leaves it
     python -m e2e.outputs --measured   # what the tests measured alone
@@ -21,8 +21,7 @@ from e2e.kube import Kube, is_ready, wait_for
 from e2e.measured import DATA, MEASURES, Measured
 
 PAGES = {
-    "get-wide": ROOT / "docs" / "kubernetes.md",
-    "scaling": ROOT / "docs" / "kubernetes.md",
+    "get-wide": ROOT / "docs" / "guides" / "install.md",
     "measured": ROOT / "docs" / "benchmarks.md",
 }
 NAMESPACE = "shop"
@@ -41,8 +40,6 @@ def main() -> int:
     parts = {} if "--measured" in sys.argv[1:] else printed(Kube(environment))
     measured = Measured(environment.results)
     parts["measured"] = measured_table(measured)
-    if measured.seen.get("scaling"):
-        parts["scaling"] = "\n".join(["```console", *measured.seen["scaling"], "```"])
     for name, part in parts.items():
         PAGES[name].write_text(replaced(PAGES[name].read_text(), name, part))
     return 0

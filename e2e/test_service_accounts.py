@@ -220,7 +220,7 @@ def _ours(kind: str, name: str, spec: dict[str, Any]) -> dict[str, Any]:
 
 
 def _pod(kube: Kube, name: str) -> dict[str, Any]:
-    """Return a pod as docs/kubernetes.md shows it."""
+    """Return a pod as docs/guides/authentication.md shows it."""
     token = {"audience": f"strandline:{NAMESPACE}/{CLUSTER}", "path": "token", "expirationSeconds": TOKEN_S}
     sources = [{"serviceAccountToken": token}, {"configMap": {"name": "authority"}}]
     container = {

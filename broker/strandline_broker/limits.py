@@ -1,6 +1,6 @@
 """Uniform handling of limits: the request gets a Kafka error, a counter is incremented and a warning is logged.
 
-The table "Limits" in `docs/operations.md` lists the limits, and `/metrics` exports `reached` as
+`docs/reference/limits.md` lists the limits, and `/metrics` exports `reached` as
 `strandline_limits_reached_total`. The `net` package enforces the limits on connections and incoming bytes. Every log line
 that an untrusted client can trigger goes through a `RateLimitedLog`.
 """

@@ -116,7 +116,7 @@ class AccessControl(RuleBasedStateMachine):
     def set_client_rules(self, acls, damaged):
         self.world.set_client_rules(acls, damaged)
 
-    # A stopped broker cannot learn of a Cluster that is created and deleted again before it starts (docs/security.md).
+    # A stopped broker cannot learn of a Cluster that is created and deleted again before it starts.
     @precondition(lambda self: self.world.cluster_exists or self.world.broker is not None)
     @rule(
         allow_everyone=st.booleans(),

@@ -19,6 +19,8 @@ RULES = (
     tier_rules.processes_and_sleeps,
     page_rules.broken_links,
     page_rules.stale_pages,
+    page_rules.long_guides,
+    page_rules.unlisted_pages,
 )
 
 

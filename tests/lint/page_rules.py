@@ -12,6 +12,12 @@ from tests.lint.repository import Finding, Repository
 _CODE_BLOCK = re.compile(r"```.*?```", re.DOTALL)
 _LINK = re.compile(r"\]\(([^)\s]+)\)")
 _HEADING = re.compile(r"^#+ (.+)$", re.MULTILINE)
+_EXPLICIT_ANCHOR = re.compile(r'<a id="([^"]+)">')
+_WORD = re.compile(r"\S*\w\S*")
+# Pages that users read from top to bottom. Reference pages are for look-up, and internals are for contributors.
+_GUIDE = re.compile(r"README\.md|docs/(getting-started|concepts|operations|guides/.+)\.md")
+# Ten minutes at 200 words per minute, including tables and code.
+MAX_GUIDE_WORDS = 2_000
 
 
 def broken_links(repository: Repository) -> Iterator[Finding]:
@@ -24,17 +30,41 @@ def broken_links(repository: Repository) -> Iterator[Finding]:
                 continue
             name, _, anchor = link.partition("#")
             target = page.location.parent / name if name else page.location
-            if not target.exists() or (anchor and anchor not in _anchors(target)):
+            if not target.exists() or (anchor and anchor not in anchors(target)):
                 yield Finding(page.path, page.line_at(match.start()), f"broken link to {link}")
 
 
 def stale_pages(repository: Repository) -> Iterator[Finding]:
     for name, text in generated_pages().items():
-        if (repository.root / "docs" / name).read_text(encoding="utf-8") != text:
+        page = repository.root / "docs" / name
+        if not page.exists() or page.read_text(encoding="utf-8") != text:
             yield Finding(f"docs/{name}", 1, "this generated page is out of date; run `make docs`")
 
 
-def _anchors(page: Path) -> set[str]:
-    """Return the anchors that Git hosts derive from the headings of a page."""
-    headings = _HEADING.findall(page.read_text(encoding="utf-8")) if page.is_file() else []
-    return {re.sub(r"[^\w\- ]", "", heading).lower().replace(" ", "-") for heading in headings}
+def long_guides(repository: Repository) -> Iterator[Finding]:
+    for page in repository.pages:
+        if _GUIDE.fullmatch(page.path) and (words := len(_WORD.findall(page.text))) > MAX_GUIDE_WORDS:
+            yield Finding(
+                page.path, 1, f"{words} words, but a guide may have {MAX_GUIDE_WORDS}; split it by task"
+            )
+
+
+def unlisted_pages(repository: Repository) -> Iterator[Finding]:
+    """Report pages in docs/ that no README.md in docs/ links to, because the site's navigation would omit them."""
+    manual = [page for page in repository.pages if page.path.startswith("docs/")]
+    indexes = [page for page in manual if page.location.name == "README.md"]
+    listed = {index.location.parent / link for index in indexes for link in _LINK.findall(index.text)}
+    for page in manual:
+        if page.location not in listed and page.path != "docs/README.md":
+            yield Finding(
+                page.path, 1, "add this page to docs/README.md, or to the README.md of its directory"
+            )
+
+
+def anchors(page: Path) -> set[str]:
+    """Return the explicit anchors of a page, and those that Git hosts derive from its headings."""
+    text = page.read_text(encoding="utf-8") if page.is_file() else ""
+    derived = {
+        re.sub(r"[^\w\- ]", "", heading).lower().replace(" ", "-") for heading in _HEADING.findall(text)
+    }
+    return derived | set(_EXPLICIT_ANCHOR.findall(text))

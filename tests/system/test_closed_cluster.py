@@ -1,4 +1,4 @@
-"""The steps of docs/security.md, with its manifests, as clients of `strandline dev` see them."""
+"""The steps of docs/guides/authorization.md, with its manifests, as clients of `strandline dev` see them."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.harness.dev_cluster import DevCluster
 from tests.harness.ports import reserve_ports
 from tests.harness.waiting import wait_for
 
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "security.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs" / "guides" / "authorization.md"
 REFUSED = "Topic authorization failed"
 
 

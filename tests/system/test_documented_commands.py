@@ -28,7 +28,11 @@ ROOT = Path(__file__).resolve().parents[2]
 PAGES = (
     "README.md",
     "CONTRIBUTING.md",
-    *(f"docs/{page.name}" for page in sorted((ROOT / "docs").glob("*.md"))),
+    *(
+        str(page.relative_to(ROOT))
+        for page in sorted((ROOT / "docs").rglob("*.md"))
+        if page.name != "getting-started.md"
+    ),
 )
 PROGRAM = Path(sys.executable).with_name("strandline")
 OPTIONS = ("--config", "group.initial.rebalance.delay.ms=0", "--config", "offsets.topic.num.partitions=1")
@@ -42,7 +46,7 @@ CANNOT_RUN = {
     "strandline tier restore --bucket s3://NAME/PREFIX": "needs Kubernetes and an S3 server",
 }
 # What these pages print is the same each time; elsewhere it has ids, dates and sizes.
-PRINTS_THE_SAME = ("README.md", "docs/records.md")
+PRINTS_THE_SAME = ("README.md", "docs/guides/command-line.md")
 CLUSTER_OF_THE_DOCS = "3824a165-bb2e-45ed-9e7e-66ac4fa5a42a"
 
 

@@ -126,14 +126,3 @@ def test_queries_name_metrics_and_labels_that_exist(tmp_path: Path, monkeypatch:
                 assert shown <= left, rule["alert"]
 
     run_on_real_time(scenario())
-
-
-def test_every_alert_links_to_a_heading_of_the_manual() -> None:
-    manual = (ROOT / "docs" / "operations.md").read_text(encoding="utf-8")
-    headings = re.findall(r"^#+ (.+)$", manual, re.MULTILINE)
-    anchors = {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
-    chart = yaml.safe_load((ROOT / "charts" / "strandline" / "Chart.yaml").read_text(encoding="utf-8"))
-    for rule in rules():
-        page, _, anchor = rule["annotations"]["runbook_url"].partition("#")
-        assert page == f"{chart['home']}/blob/main/docs/operations.md"
-        assert anchor in anchors, rule["alert"]

@@ -1,4 +1,4 @@
-"""Clients that log in with a token: their settings are what `docs/listeners.md` shows."""
+"""Clients that log in with a token: their settings are what `docs/guides/authentication.md` shows."""
 
 from __future__ import annotations
 

@@ -8,7 +8,7 @@ server checks it, uploads also carry `Content-MD5`, which every server supports 
 to compute. A server that rejects unknown checksum headers, such as Backblaze B2, gets only MD5.
 
 *Large objects* use multipart uploads and become visible on completion. A failed upload is aborted. If the process dies
-first, a lifecycle rule must remove the parts (see docs/tiering.md).
+first, a lifecycle rule must remove the parts (see docs/guides/tiering.md).
 
 *Copies* run on the server, which sends nothing until it has finished. Large objects are copied in parts, so that each
 request stays within the read timeout and S3's limit of 5 GiB.

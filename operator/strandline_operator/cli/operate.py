@@ -28,7 +28,7 @@ import click
 def operator(liveness: str, log_level: str) -> None:
     """Run the operator until SIGTERM. It manages the brokers of each Cluster and the partitions of each Topic.
 
-    Settings come from STRANDLINE_OPERATOR_<NAME> (docs/kubernetes.md). The operator uses the pod's service account,
+    Settings come from STRANDLINE_OPERATOR_<NAME>. The operator uses the pod's service account,
     or else $KUBECONFIG.
     """
     from strandline_broker.cluster.kubernetes_access import AccessError, find_access

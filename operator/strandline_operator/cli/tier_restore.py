@@ -1,4 +1,4 @@
-"""`strandline tier restore`: creates a new cluster from the contents of a bucket (design 7.3, docs/tiering.md).
+"""`strandline tier restore`: creates a new cluster from the contents of a bucket (design 7.3, docs/guides/recovery.md).
 
 The target is a `strandline dev` data directory or a Kubernetes namespace, and must be empty. The order of the writes
 makes an interruption safe:

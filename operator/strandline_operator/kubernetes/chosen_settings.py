@@ -1,4 +1,4 @@
-"""Validates `spec.brokerConfig`, which accepts the names in `docs/configuration.md` and Kafka's names.
+"""Validates `spec.brokerConfig`, which accepts the names in `docs/reference/broker-settings.md` and Kafka's names.
 
 Listeners, data directories and secret paths are reserved for the operator. An invalid or reserved setting is omitted,
 because it could stop brokers from starting, and a condition reports it.

@@ -117,7 +117,7 @@ def children(blueprint: Blueprint) -> list[Object]:
 
 
 def broker_settings(blueprint: Blueprint) -> dict[str, Any]:
-    """Return the configuration that all brokers share, under the names of `docs/configuration.md`."""
+    """Return the configuration that all brokers share, under the names of `docs/reference/broker-settings.md`."""
     listeners = blueprint.listeners
     names = [(listener.name, listener.port, listener.security_protocol) for listener in listeners]
     names.append((INTERNAL_LISTENER, blueprint.internal_port, "PLAINTEXT"))

@@ -3,13 +3,8 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from docs.generate import (
-    Handler,
-    compatibility_page,
-    configuration_page,
-    read_handlers,
-    typed_default,
-)
+from docs.generators.compatibility import Handler, compatibility_page, differences_page, read_handlers
+from docs.generators.settings import broker_page, typed_default
 
 from strandline_broker.api.dispatch import build_registry
 from strandline_broker.cluster.cluster_settings import CLUSTER_SETTINGS
@@ -24,7 +19,7 @@ def test_the_pages_show_defaults_that_can_be_typed(config: TopicConfig) -> None:
 
 
 def test_every_setting_of_a_broker_says_what_it_means() -> None:
-    rows = [line for line in configuration_page().splitlines() if line.startswith("| `")]
+    rows = [line for line in broker_page().splitlines() if line.startswith("| `")]
     assert len(rows) > 30
     assert all(len(row.split(" | ")[-1]) > 15 for row in rows)
 
@@ -39,11 +34,12 @@ def test_every_handler_states_its_differences() -> None:
 
 
 def test_the_table_has_every_api_of_kafka() -> None:
-    page = compatibility_page([Handler(ApiKey.FETCH, 4, 18, "none known.", "")])
+    handlers = [Handler(ApiKey.FETCH, 4, 18, "none known.", "")]
+    page = compatibility_page(handlers)
     assert "| 1 | Fetch | 4-18 | 4-18 |" in page
     assert "| 47 | OffsetDelete | - | 0 |" in page
     assert page.count("\n| ") == len(KAFKA_RANGES) + 1
-    assert page.endswith("### Fetch\n\nNone known.\n")
+    assert differences_page(handlers).endswith("## Fetch\n\nNone known.\n")
 
 
 def write(folder: Path, name: str, title: str) -> None:

@@ -95,5 +95,25 @@ def test_broken_links(check):
 
 def test_stale_pages(check):
     files = {f"docs/{name}": text for name, text in generated_pages().items()}
-    files["docs/configuration.md"] += "An edit by hand.\n"
-    assert check(page_rules.stale_pages, files) == ["docs/configuration.md:1"]
+    files["docs/reference/broker-settings.md"] += "An edit by hand.\n"
+    assert check(page_rules.stale_pages, files) == ["docs/reference/broker-settings.md:1"]
+
+
+def test_long_guides(check):
+    at_the_limit = "| word " * page_rules.MAX_GUIDE_WORDS
+    files = {
+        "docs/guides/a.md": at_the_limit,
+        "docs/guides/b.md": at_the_limit + "more",
+        "docs/reference/c.md": at_the_limit + "more",
+    }
+    assert check(page_rules.long_guides, files) == ["docs/guides/b.md:1"]
+
+
+def test_unlisted_pages(check):
+    files = {
+        "docs/README.md": "- [Records](adr/README.md)\n",
+        "docs/adr/README.md": "- [One](1.md)\n",
+        "docs/adr/1.md": "[Two](2.md)\n",
+        "docs/adr/2.md": "",
+    }
+    assert check(page_rules.unlisted_pages, files) == ["docs/adr/2.md:1"]

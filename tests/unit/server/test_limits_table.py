@@ -1,4 +1,4 @@
-"""The table of limits in docs/operations.md, compared with the program.
+"""The tables in docs/reference/limits.md, compared with the program.
 
 A row names a setting (`max_connections`) or a constant by its path in `strandline_broker`: `monitoring.http.HTTP_IDLE_S`,
 or a dataclass field. Its default is written as people do: `10,000`, `16 KiB`, `30 s`, `none`. To add a row, nothing
@@ -19,7 +19,7 @@ import pytest
 from strandline_broker.config.broker import BrokerConfig
 from strandline_broker.net.limits import Limits
 
-PAGE = Path(__file__).resolve().parents[3] / "docs" / "operations.md"
+PAGE = Path(__file__).resolve().parents[3] / "docs" / "reference" / "limits.md"
 UNITS = {"KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
 TIMES_MS = {"ms": 1, "s": 1_000, "min": 60_000, "h": 3_600_000}
 
@@ -36,10 +36,10 @@ NO_BOUNDS = {
 
 def rows() -> list[tuple[str, str]]:
     """Return name and default of every row."""
-    section = PAGE.read_text(encoding="utf-8").partition("\n## Limits\n")[2].partition("\n## ")[0]
-    cells = [re.split(r"\s*\|\s*", line)[1:-1] for line in section.splitlines() if line.startswith("|")]
-    assert all(len(row) == 4 for row in cells), "bound, name, default, at the bound"
-    return [(name.strip("`"), default) for _, name, default, _ in cells[2:]]
+    lines = PAGE.read_text(encoding="utf-8").splitlines()
+    cells = [re.split(r"\s*\|\s*", line)[1:-1] for line in lines if line.startswith("| ")]
+    assert all(len(row) == 4 for row in cells), "limit, name, default, at the limit"
+    return [(name.strip("`"), default) for _, name, default, _ in cells if name != "name"]
 
 
 def value_of(name: str) -> Any:

@@ -1,0 +1,130 @@
+"""The pages of broker settings, topic settings and chart values."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import fields
+from typing import Final
+
+from docs.generators.markdown import ROOT, code, one_of, page, table
+
+from strandline_broker.cluster.cluster_settings import CLUSTER_SETTINGS
+from strandline_broker.cluster.topic_config import LONG_MAX, TABLE, ConfigType, TopicConfig, Unit
+from strandline_broker.config.broker import BrokerConfig, spec_of
+
+_BROKER_INTRODUCTION: Final = """\
+Set these in `spec.brokerConfig` of a Cluster, or with `strandline dev --config key=value`. `strandline broker` takes each
+setting from the first of these sources that has it:
+
+1. `--set key=value`
+2. the environment variable `STRANDLINE_<KEY>`
+3. the YAML file given with `--config FILE`
+4. the default
+
+Kafka's names also work. Times and sizes accept the same [units](../guides/topics.md#configure-a-topic) as topic settings.
+`kafka-configs.sh` can change `max.connections`, `max.connections.per.ip` and `producer.id.expiration.ms` in running
+brokers. For settings such as `retention.ms`, see [Topic settings](topic-settings.md).
+"""
+# A setting is in the first section that has a prefix of its name, or else in "General".
+_SECTIONS: Final = {
+    "Listeners and TLS": ("listener", "advertised_", "inter_broker_", "ssl_", "tls_", "http_"),
+    "Authentication and authorization": (
+        "sasl_",
+        "authorizer_",
+        "super_",
+        "allow_",
+        "connection_failed",
+        "connections_max_reauth",
+    ),
+    "Connections and requests": (
+        "socket_",
+        "queued_",
+        "max_",
+        "connections_",
+        "partial_",
+        "fetch_",
+        "request_",
+    ),
+    "Logs and replication": (
+        "flush",
+        "log_retention",
+        "log_flush",
+        "log_open",
+        "log_cleaner",
+        "replica_",
+        "producer_",
+    ),
+    "Groups and transactions": ("group_", "offset", "transaction"),
+    "Tiered storage": ("tiering_",),
+}
+
+
+def broker_page() -> str:
+    """Return the page of broker settings."""
+    sections: dict[str, list[tuple[str, ...]]] = {title: [] for title in ("General", *_SECTIONS)}
+    for field in fields(BrokerConfig):
+        spec = spec_of(field.metadata)
+        title = next(
+            (title for title, prefixes in _SECTIONS.items() if field.name.startswith(prefixes)), "General"
+        )
+        sections[title].append(
+            (code(field.name), code(field.default), code(spec.kafka), spec.doc + one_of(spec.choices))
+        )
+    header = ("setting", "default", "Kafka's name", "description")
+    blocks = (f"## {title}\n\n{table(header, rows)}" for title, rows in sections.items())
+    return page("Broker settings", "the declarations in config/broker.py", _BROKER_INTRODUCTION, *blocks)
+
+
+def topic_page() -> str:
+    """Return the page of the settings in `spec.config`."""
+    return page(
+        "Topic settings",
+        "cluster/topic_config.py and cluster/cluster_settings.py",
+        "Set these in `spec.config` of a Topic, or as defaults in `spec.config` of a Cluster. The\n"
+        "[topic guide](../guides/topics.md#configure-a-topic) explains precedence and units.",
+        _config_table(config for config in TABLE if not config.internal),
+        "## Cluster-wide settings",
+        "These settings are valid only in `spec.config` of a Cluster.",
+        _config_table(CLUSTER_SETTINGS.values()),
+    )
+
+
+def _config_table(configs: Iterable[TopicConfig]) -> str:
+    rows = [
+        (code(config.name), typed_default(config), config.documentation + _allowed(config))
+        for config in configs
+    ]
+    return table(("setting", "default", "description"), rows)
+
+
+def typed_default(config: TopicConfig) -> str:
+    """Return a default in the largest unit that divides it, such as `1w` or `1GiB`."""
+    if config.default == str(LONG_MAX):
+        return "no limit"
+    unit = Unit.of(config.name)
+    if not config.default.isdigit() or unit is Unit.NOTHING or int(config.default) == 0:
+        return f"`{config.default}`" if config.default else ""
+    number = int(config.default)
+    names = ("w", "d", "h", "m", "s", "ms") if unit is Unit.TIME else ("TiB", "GiB", "MiB", "KiB", "B")
+    name = next(name for name in names if number % unit.factors[name.lower()] == 0)
+    return f"`{number // unit.factors[name.lower()]}{'' if name == 'B' else name}`"
+
+
+def _allowed(config: TopicConfig) -> str:
+    if config.choices and config.type is not ConfigType.LIST:
+        return one_of(config.choices)
+    if config.minimum is not None and config.maximum is not None:
+        return f" {config.minimum:,} to {config.maximum:,}."
+    return ""
+
+
+def chart_page() -> str:
+    """Return the page of chart values. It shows values.yaml, whose comments are the documentation."""
+    values = (ROOT / "charts" / "strandline" / "values.yaml").read_text(encoding="utf-8")
+    introduction = "These are the values of the [Helm chart](../guides/install.md), with their defaults."
+    return page("Chart values", "charts/strandline/values.yaml", introduction, f"```yaml\n{values}```")
+
+
+def pages() -> dict[str, str]:
+    """Return the pages by their paths below docs/reference."""
+    return {"broker-settings.md": broker_page(), "topic-settings.md": topic_page(), "chart.md": chart_page()}
