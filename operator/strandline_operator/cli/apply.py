@@ -53,7 +53,7 @@ _REPLICAS = "replicas"
 POLL_INTERVAL_S = 1.0
 # The pause between polls is at least this multiple of the time that a poll takes.
 REST_FACTOR = 20
-LOOKS_BEFORE_PRUNING = 2
+POLLS_BEFORE_PRUNING = 2
 # Kind and name of an object.
 Key = tuple[str, str]
 Planned = tuple[Document, ObjectChange]
@@ -61,7 +61,7 @@ Planned = tuple[Document, ObjectChange]
 Signature = tuple[tuple[str, int, int, int], ...]
 
 # Number of manifests that are written concurrently.
-_AT_ONCE = 64
+_WRITE_CONCURRENCY = 64
 _STDIN = "-"
 
 
@@ -184,7 +184,7 @@ async def _apply_all(data_dir: Path, documents: Sequence[Document], *, dry_run: 
                 rejections.append(str(written))
                 continue
             click.echo(f"{_label(document)} {written.outcome}")
-            if written.outcome is Applied.CONFIGURED and (source := await _followed_file(store, document)):
+            if written.outcome is Applied.CONFIGURED and (source := await _watched_file(store, document)):
                 click.echo(
                     f"warning: {source} in the --manifests directory declares {document.key[1]} too, and takes effect "
                     "at the next start: change it there",
@@ -234,10 +234,10 @@ async def _write_each(
         except (ManifestError, StoreError) as error:
             return error
 
-    for first in range(0, len(planned), _AT_ONCE):
-        some = planned[first : first + _AT_ONCE]
-        results = await asyncio.gather(*itertools.starmap(write, some))
-        for (document, _), result in zip(some, results, strict=True):
+    for first in range(0, len(planned), _WRITE_CONCURRENCY):
+        batch = planned[first : first + _WRITE_CONCURRENCY]
+        results = await asyncio.gather(*itertools.starmap(write, batch))
+        for (document, _), result in zip(batch, results, strict=True):
             yield document, result
 
 
@@ -250,7 +250,7 @@ def _print_warnings(document: Document, change: ObjectChange) -> None:
         click.echo(safe(f"warning: {_label(document)}: {warning}"), err=True)
 
 
-async def _followed_file(store: SqliteStore, document: Document) -> str:
+async def _watched_file(store: SqliteStore, document: Document) -> str:
     """Return the file of `strandline dev --manifests` that also declares a Topic, unless it is this one."""
     kind, name = document.key
     if kind != TOPIC:
@@ -279,34 +279,34 @@ class FolderSync:
     ) -> None:
         self._path = path
         self._store = store
-        self._say = say
+        self._report = say
         self._keep_replicas = keep_replicas
         self._config = dict(config or {})
         self._signature: Signature | None = None
         self._known: Known = {}
-        self._look_s = 0.0
+        self._poll_duration_s = 0.0
         # The last applied version of each object, for detecting changes.
         self._applied: dict[Key, Document] = {}
         self._missing: dict[Key, int] = {}
-        self._said: set[str] = set()
+        self._reported: set[str] = set()
 
     async def follow(self) -> None:
         """Poll the directory until cancelled."""
         while True:
-            await asyncio.sleep(max(POLL_INTERVAL_S, REST_FACTOR * self._look_s))
+            await asyncio.sleep(max(POLL_INTERVAL_S, REST_FACTOR * self._poll_duration_s))
             try:
                 await self.sync()
             except StoreError as error:
-                self._say_once(f"the cluster store is unavailable: {error}")
+                self._report_once(f"the cluster store is unavailable: {error}")
                 self._signature = None  # Forces a full sync on the next poll.
 
     async def sync(self) -> list[str]:
         """Poll once. Returns the names of the Topics that are declared in the directory and exist in the store."""
-        begun = time.monotonic()
+        started_s = time.monotonic()
         signature = await asyncio.to_thread(_signature_of, self._path)
-        self._look_s = time.monotonic() - begun
+        self._poll_duration_s = time.monotonic() - started_s
         if signature is None:
-            self._say_once(f"{self._path} is missing; nothing is changed until it exists again")
+            self._report_once(f"{self._path} is missing; nothing is changed until it exists again")
             return []
         if signature == self._signature and not self._missing:
             return []
@@ -317,13 +317,15 @@ class FolderSync:
             return []  # The directory was removed during this poll.
         if self._signature is None:
             for line in content.skipped():
-                self._say(line)
+                self._report(line)
         if signature != self._signature:
-            self._said.clear()
+            self._reported.clear()
         for problem in content.problems:
-            self._say_once(f"rejected: {problem}")
+            self._report_once(f"rejected: {problem}")
         for file in sorted(content.unclear & {document.file for document in self._applied.values()}):
-            self._say_once(f"{file} contains no manifest now; its objects are kept until the file is removed")
+            self._report_once(
+                f"{file} contains no manifest now; its objects are kept until the file is removed"
+            )
         present = await self._apply(content)
         await self._prune(content)
         if self._signature is None:
@@ -337,11 +339,11 @@ class FolderSync:
             for document in content.documents
             if (before := self._applied.get(document.key)) is None or before.object != document.object
         }
-        marked = [self._marked(document) for document in due.values()]
+        marked = [self._with_overrides(document) for document in due.values()]
         async for document, change in self._write(marked):
             self._applied[document.key] = due.pop(document.key)
             if change.outcome is not Applied.UNCHANGED:
-                self._say(f"{_label(document)} {change.outcome}")
+                self._report(f"{_label(document)} {change.outcome}")
         present = {document.key: document for document in content.documents if document.key not in due}
         self._applied |= present
         return [name for kind, name in present if kind == TOPIC]
@@ -353,35 +355,35 @@ class FolderSync:
         planner = await ApplyPlanner.read(self._store, documents)
         planned, rejections = await _plan_each(planner, documents)
         for rejection in rejections:
-            self._say_once(f"rejected: {rejection}")
+            self._report_once(f"rejected: {rejection}")
         for document, change in planned:
             for warning in change.warnings:
-                self._say(f"warning: {_label(document)}: {warning}")
+                self._report(f"warning: {_label(document)}: {warning}")
             # As on Kubernetes, the manifest is still applied, because it may also enable authorization.
             if problem := planner.scale_down_problem(change):
-                self._say(f"warning: {_label(document)}: no broker is removed yet, because {problem}")
+                self._report(f"warning: {_label(document)}: no broker is removed yet, because {problem}")
         async for document, result in _write_each(planner, planned):
             if isinstance(result, StoreError):
                 raise result
             if isinstance(result, ManifestError):
-                self._say_once(f"rejected: {result}")
+                self._report_once(f"rejected: {result}")
             else:
                 yield document, result
 
-    def _marked(self, document: Document) -> Document:
+    def _with_overrides(self, document: Document) -> Document:
         """Return the document with its source annotation and the command line's overrides."""
         marked = _with_source(document)
         if document.key[0] == CLUSTER and self._config:
             spec = marked.object["spec"]
             config = {**(spec.get("config") or {}), **self._config}
             marked = replace(marked, object={**marked.object, "spec": {**spec, "config": config}})
-        if document.key[0] == CLUSTER and not self._wants_other_number(
+        if document.key[0] == CLUSTER and not self._replicas_changed(
             self._applied.get(document.key), document
         ):
             return replace(marked, given=marked.given - {_REPLICAS})
         return marked
 
-    def _wants_other_number(self, before: Document | None, document: Document) -> bool:
+    def _replicas_changed(self, before: Document | None, document: Document) -> bool:
         if before is None:
             return not self._keep_replicas
         was, now = ((_REPLICAS in one.given, one.object["spec"][_REPLICAS]) for one in (before, document))
@@ -395,18 +397,18 @@ class FolderSync:
             if key not in declared and not content.bad_files and document.file not in content.unclear
         }
         topic_names = _topic_names(content) if self._missing else set()
-        for key, looks in list(self._missing.items()):
-            if looks < LOOKS_BEFORE_PRUNING:
+        for key, polls in list(self._missing.items()):
+            if polls < POLLS_BEFORE_PRUNING:
                 continue
             del self._missing[key]
             del self._applied[key]
             kind, name = key
             if kind == CLUSTER:
-                self._say(
+                self._report(
                     f"{kind.lower()}/{name} is no longer in {self._path}; the running cluster is unchanged"
                 )
             elif await _delete(self._store, kind, name, still_declared=topic_names):
-                self._say(f"{kind.lower()}/{name} deleted: its manifest was removed")
+                self._report(f"{kind.lower()}/{name} deleted: its manifest was removed")
 
     async def _report_leftovers(self, declared: set[Key]) -> None:
         objects, _ = await self._store.list(TOPIC)
@@ -416,15 +418,15 @@ class FolderSync:
                 ANNOTATION_SOURCE in (metadata.get("annotations") or {})
                 and (TOPIC, metadata["name"]) not in declared
             ):
-                self._say(
+                self._report(
                     f"topic/{metadata['name']} came from {metadata['annotations'][ANNOTATION_SOURCE]}, which is gone; it "
                     "stays (delete it with Kafka's tools, or restore the file and remove it while this runs)"
                 )
 
-    def _say_once(self, text: str) -> None:
-        if text not in self._said:
-            self._said.add(text)
-            self._say(text)
+    def _report_once(self, text: str) -> None:
+        if text not in self._reported:
+            self._reported.add(text)
+            self._report(text)
 
 
 def _with_source(document: Document) -> Document:

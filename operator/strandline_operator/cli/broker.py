@@ -26,7 +26,7 @@ def broker(file: str | None, assignments: tuple[str, ...]) -> None:
     """Run one broker until SIGTERM. Every key can also come from the environment as STRANDLINE_<KEY>."""
     from strandline_broker.config.broker import ConfigError, load
 
-    _end_with_supervisor()
+    _exit_with_supervisor()
     try:
         config = load(file, assignments)
     except ConfigError as error:
@@ -42,7 +42,7 @@ def broker(file: str | None, assignments: tuple[str, ...]) -> None:
     os._exit(code)
 
 
-def _end_with_supervisor() -> None:
+def _exit_with_supervisor() -> None:
     expected = os.environ.pop(SUPERVISOR_VARIABLE, None)
     if expected is None:
         return

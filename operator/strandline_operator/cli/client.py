@@ -31,12 +31,12 @@ T = TypeVar("T")
 
 TIMEOUT_S = 30.0
 """Timeout for one request."""
-PATIENCE_S = 60
+RECORD_TIMEOUT_S = 60
 """Timeout for the next record of a partition that has more records."""
-_CONNECT_S = 15.0
+_CONNECT_TIMEOUT_S = 15.0
 _FIRST_PROBE_S = 0.5
 # Timeout during shell completion.
-_TAB_S = 1.0
+_COMPLETION_TIMEOUT_S = 1.0
 _MAX_NAMES = 1000
 _SERVERS = "bootstrap.servers"
 _NEXT_STEPS = {
@@ -115,12 +115,12 @@ def cluster_options(command: Command) -> Command:
 
     @functools.wraps(command)
     def run(*args: Any, **options: Any) -> Any:
-        for name in _CHOICE:
+        for name in _CLUSTER_PARAMETERS:
             options.pop(name)
         target = target_of(click.get_current_context())
         try:
             return command(*args, target=target, **options)
-        except NoAnswerError as error:
+        except NoResponseError as error:
             step = target.unreachable() or "; its brokers are slow or stopped: try again"
             raise click.ClickException(f"{error.message}{step}") from None
 
@@ -130,7 +130,7 @@ def cluster_options(command: Command) -> Command:
 
 
 # The parameter names of `_CLUSTER_OPTIONS`.
-_CHOICE = ("server", "data_dir", "client_settings", "properties")
+_CLUSTER_PARAMETERS = ("server", "data_dir", "client_settings", "properties")
 _CLUSTER_OPTIONS = (
     click.option(
         "--server",
@@ -169,11 +169,11 @@ _CLUSTER_OPTIONS = (
 )
 
 
-class NoAnswerError(click.ClickException):
+class NoResponseError(click.ClickException):
     """A broker that the command needs did not respond."""
 
 
-class _Silent:
+class _NullLogger:
     """Discards librdkafka's log. Relevant failures also reach the error callback."""
 
     def log(self, *_: object, **__: object) -> None:
@@ -182,7 +182,7 @@ class _Silent:
 
 def target_of(ctx: click.Context) -> Target:
     """Return the cluster that a command's options select. Raises ClickException."""
-    server, data_dir, assignments, properties = map(ctx.params.get, _CHOICE)
+    server, data_dir, assignments, properties = map(ctx.params.get, _CLUSTER_PARAMETERS)
     settings, optional = client_settings.load(properties, assignments or ())
     own = settings.pop(_SERVERS, None)
     # The command line overrides the properties file, which overrides the environment.
@@ -200,7 +200,7 @@ class Target:
     server: str | None
     data_dir: Path
     settings: Mapping[str, str]
-    patience_s: float = _CONNECT_S
+    connect_timeout_s: float = _CONNECT_TIMEOUT_S
     """Timeout for the first response."""
     failures: deque[KafkaError] = field(default_factory=lambda: deque(maxlen=20))
     """Connection errors that the clients reported, oldest first."""
@@ -249,7 +249,7 @@ class Target:
         admin = self._create_admin()
         # Neither probe names a topic, so neither needs a permission. The first has a small response, but librdkafka
         # sends it only to the controller, which may be down. Any broker responds to the second.
-        brokers = self._reach(
+        brokers = self._connect(
             admin,
             lambda timeout_s: admin.describe_cluster(request_timeout=timeout_s).result().nodes,
             lambda timeout_s: admin.list_topics(timeout=timeout_s).brokers.values(),
@@ -260,7 +260,9 @@ class Target:
     def metadata(self) -> Any:
         """Return the ClusterMetadata with all topics. This needs only the bootstrap address, such as a forwarded port."""
         admin = self._create_admin()
-        return self._reach(admin, lambda timeout_s: admin.list_topics(timeout=timeout_s), bootstrap_only=True)
+        return self._connect(
+            admin, lambda timeout_s: admin.list_topics(timeout=timeout_s), bootstrap_only=True
+        )
 
     def _create_admin(self) -> AdminClient:
         from confluent_kafka.admin import AdminClient
@@ -273,7 +275,7 @@ class Target:
         from confluent_kafka import Producer
 
         producer = self._create(Producer, {**settings, **self.settings})
-        found = self._reach(producer, lambda timeout_s: producer.list_topics(topic, timeout=timeout_s))
+        found = self._connect(producer, lambda timeout_s: producer.list_topics(topic, timeout=timeout_s))
         self._require_reachable(found.brokers.values())
         return producer
 
@@ -307,17 +309,17 @@ class Target:
             **settings,
             _SERVERS: self.addresses,
             "error_cb": self.failures.append,
-            "logger": _Silent(),
+            "logger": _NullLogger(),
         }
         client = client_settings.create_client(kind, config, self.optional)
         self.clients.append(client)
         return client
 
-    def _reach(self, client: Any, *probes: Callable[[float], T], bootstrap_only: bool = False) -> T:
+    def _connect(self, client: Any, *probes: Callable[[float], T], bootstrap_only: bool = False) -> T:
         """Call the probes in turn, with growing timeouts, and return the first result. Raises ClickException."""
         from confluent_kafka import KafkaError, KafkaException
 
-        end = time.monotonic() + self.patience_s
+        end = time.monotonic() + self.connect_timeout_s
         timeout_s = _FIRST_PROBE_S
         while True:
             for probe in probes:
@@ -331,18 +333,18 @@ class Target:
                     if not (bootstrap_only and self.unreachable()):
                         final |= {KafkaError._ALL_BROKERS_DOWN, KafkaError._RESOLVE}
                     if time.monotonic() > end or final & {failure.code() for failure in self.failures}:
-                        raise click.ClickException(self._why_not(error.args[0])) from None
+                        raise click.ClickException(self._explain_connection_failure(error.args[0])) from None
             timeout_s = max(_FIRST_PROBE_S, min(2 * timeout_s, end - time.monotonic()))
 
     def _require_reachable(self, brokers: Iterable[Any]) -> None:
         advertised.require_reachable(self.addresses, {one.id: (one.host, one.port) for one in brokers})
 
-    def _why_not(self, error: KafkaError) -> str:
+    def _explain_connection_failure(self, error: KafkaError) -> str:
         from confluent_kafka import KafkaError as Kafka
 
-        told = [one for one in self.failures if one.code() != Kafka._ALL_BROKERS_DOWN] or [error]
-        reason = _reason(told[-1].str())
-        if told[-1].code() in (Kafka._AUTHENTICATION, Kafka._SSL):
+        causes = [one for one in self.failures if one.code() != Kafka._ALL_BROKERS_DOWN] or [error]
+        reason = _reason(causes[-1].str())
+        if causes[-1].code() in (Kafka._AUTHENTICATION, Kafka._SSL):
             step = "check security.protocol, sasl.* and ssl.* in the file of --properties"
         elif unreachable := self.unreachable():
             return f"{self.addresses} responds{unreachable}"
@@ -377,7 +379,7 @@ async def _stored_addresses(data_dir: Path) -> str:
     return ",".join(found)
 
 
-def answer(future: Future[T]) -> T:
+def result_of(future: Future[T]) -> T:
     """Return the result of an admin request. Raises ClickException."""
     from confluent_kafka import KafkaException
 
@@ -386,15 +388,15 @@ def answer(future: Future[T]) -> T:
     except KafkaException as error:
         raise failed(explain(error.args[0]), error.args[0]) from None
     except TimeoutError:
-        raise NoAnswerError(f"no response within {TIMEOUT_S:.0f} s") from None
+        raise NoResponseError(f"no response within {TIMEOUT_S:.0f} s") from None
 
 
 def failed(message: str, error: KafkaError) -> click.ClickException:
     """Convert a librdkafka error to the exception that the command raises."""
     from confluent_kafka import KafkaError as Kafka
 
-    silence = (Kafka._TIMED_OUT, Kafka._MSG_TIMED_OUT, Kafka._TRANSPORT, Kafka.REQUEST_TIMED_OUT)
-    return NoAnswerError(message) if error.code() in silence else click.ClickException(message)
+    no_response_codes = (Kafka._TIMED_OUT, Kafka._MSG_TIMED_OUT, Kafka._TRANSPORT, Kafka.REQUEST_TIMED_OUT)
+    return NoResponseError(message) if error.code() in no_response_codes else click.ClickException(message)
 
 
 def is_error(future: Future[Any], *codes: int) -> bool:
@@ -421,13 +423,13 @@ def is_end(partition: tuple[str, int], error: KafkaError) -> bool:
 
     # librdkafka looks for the coordinator even of a consumer that joins no group. For a member of a group, the
     # caller must treat GROUP_AUTHORIZATION_FAILED as permanent.
-    passing = (
+    transient_codes = (
         Kafka._PARTITION_EOF,
         Kafka._TRANSPORT,
         Kafka._ALL_BROKERS_DOWN,
         Kafka.GROUP_AUTHORIZATION_FAILED,
     )
-    if not error.retriable() and error.code() not in passing:
+    if not error.retriable() and error.code() not in transient_codes:
         raise click.ClickException(f"{partition[0]}-{partition[1]}: {explain(error)}")
     return error.code() == Kafka._PARTITION_EOF
 
@@ -442,7 +444,7 @@ def permitted_topics(admin: AdminClient, names: Collection[str], operation: str)
         TopicCollection(list(names)), include_authorized_operations=True, request_timeout=TIMEOUT_S
     )
     found = {
-        name: answer(future).authorized_operations
+        name: result_of(future).authorized_operations
         for name, future in futures.items()
         if not is_error(future, KafkaError.UNKNOWN_TOPIC_OR_PART)
     }
@@ -488,9 +490,9 @@ def names_of(kind: str) -> Callable[[click.Context, click.Parameter, str], list[
 
     def complete(ctx: click.Context, _: click.Parameter, incomplete: str) -> list[str]:
         try:
-            target = replace(target_of(ctx), patience_s=_TAB_S)
+            target = replace(target_of(ctx), connect_timeout_s=_COMPLETION_TIMEOUT_S)
             if target.server or kind == "groups":
-                found = _asked_names(target, kind)
+                found = _fetch_names(target, kind)
             else:
                 import asyncio
 
@@ -498,15 +500,21 @@ def names_of(kind: str) -> Callable[[click.Context, click.Parameter, str], list[
         except Exception:  # noqa: BLE001 - an error message would corrupt the user's command line
             return []
         # Internal topics are offered only after the user has typed a prefix.
-        fitting = {name for name in found if name.startswith(incomplete) and (incomplete or name[:2] != "__")}
-        return sorted(fitting)[:_MAX_NAMES]
+        matching = {
+            name for name in found if name.startswith(incomplete) and (incomplete or name[:2] != "__")
+        }
+        return sorted(matching)[:_MAX_NAMES]
 
     return complete
 
 
-def _asked_names(target: Target, kind: str) -> list[str]:
+def _fetch_names(target: Target, kind: str) -> list[str]:
     if kind == "groups":
-        listed = target.admin().list_consumer_groups(request_timeout=_TAB_S).result(_TAB_S)
+        listed = (
+            target.admin()
+            .list_consumer_groups(request_timeout=_COMPLETION_TIMEOUT_S)
+            .result(_COMPLETION_TIMEOUT_S)
+        )
         return [one.group_id for one in listed.valid]
     found = target.metadata()
     return [str(one) for one in (found.brokers if kind == "brokers" else found.topics)]

@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from strandline_operator.cli.client import (
-    PATIENCE_S,
+    RECORD_TIMEOUT_S,
     TIMEOUT_S,
-    NoAnswerError,
+    NoResponseError,
     Option,
     Target,
     cluster_options,
@@ -167,7 +167,7 @@ def consume(
     settings = {"enable.partition.eof": bool(group) or not follow, "queued.max.messages.kbytes": 32 << 10}
     with target.consumer(settings, group) as consumer:
         reader = _Reader(
-            consumer, wanted, format_json if as_json else as_text, follow=follow, remember=bool(group)
+            consumer, wanted, format_json if as_json else as_text, follow=follow, commit=bool(group)
         )
         try:
             if group:
@@ -213,38 +213,38 @@ class _Reader:
         format_record: Callable[[Message], bytes],
         *,
         follow: bool,
-        remember: bool,
+        commit: bool,
     ) -> None:
         self._consumer = consumer
         self._is_wanted = is_wanted
         self._format = format_record
         self._follow = follow
-        self._remember = remember
+        self._commit = commit
         self._ends: dict[Partition, int] = {}
-        self._open: set[Partition] = set()
+        self._unfinished: set[Partition] = set()
 
     def assign(self, first: dict[Partition, int], ends: dict[Partition, int]) -> None:
         """Read each partition from its offset in `first` up to its offset in `ends`, if `ends` is not empty."""
         from confluent_kafka import TopicPartition
 
         self._ends = ends
-        self._open = {one for one, offset in first.items() if not ends or offset < ends[one]}
-        self._consumer.assign([TopicPartition(*one, first[one]) for one in self._open])
+        self._unfinished = {one for one, offset in first.items() if not ends or offset < ends[one]}
+        self._consumer.assign([TopicPartition(*one, first[one]) for one in self._unfinished])
 
     def join(self, topic: str, blocked: dict[Partition, int]) -> None:
         """Subscribe to the topic as a group member. `blocked` has the first offsets of open transactions."""
 
         def assigned(consumer: Consumer, partitions: Sequence[Any]) -> None:
-            self._open = {(one.topic, one.partition) for one in partitions}
+            self._unfinished = {(one.topic, one.partition) for one in partitions}
             if not partitions:
                 click.echo(f"other members of the group read all partitions of {topic}", err=True)
             # librdkafka reports no end for a partition whose position is after an open transaction.
             stalled = [one for one in partitions if (one.topic, one.partition) in blocked]
             for one in consumer.committed(stalled, timeout=TIMEOUT_S) if stalled else ():
                 if one.offset > blocked[one.topic, one.partition]:
-                    self._open.discard((one.topic, one.partition))
+                    self._unfinished.discard((one.topic, one.partition))
 
-        self._open = {(topic, _UNKNOWN)}
+        self._unfinished = {(topic, _UNKNOWN)}
         self._consumer.subscribe([topic], on_assign=assigned)
 
     def run(self, count: int | None) -> int:
@@ -252,44 +252,44 @@ class _Reader:
         printed = 0
         output = sys.stdout.buffer
         idle_since: float | None = None
-        while (self._open or self._follow) and (count is None or printed < count):
+        while (self._unfinished or self._follow) and (count is None or printed < count):
             message = self._consumer.poll(0)
             if message is None:
                 output.flush()
                 message = self._consumer.poll(_POLL_S)
             if message is None:
                 idle_since = idle_since or time.monotonic()
-                if not self._follow and time.monotonic() - idle_since > PATIENCE_S:
-                    raise NoAnswerError(f"no response within {PATIENCE_S} s")
+                if not self._follow and time.monotonic() - idle_since > RECORD_TIMEOUT_S:
+                    raise NoResponseError(f"no response within {RECORD_TIMEOUT_S} s")
                 continue
-            place = (str(message.topic()), int(message.partition() or 0))
+            topic_partition = (str(message.topic()), int(message.partition() or 0))
             error = message.error()
             if error is not None:
-                self._note(place, error, int(message.offset() or 0))
+                self._handle_error(topic_partition, error, int(message.offset() or 0))
                 continue
             idle_since = None
-            end = self._ends.get(place)
+            end = self._ends.get(topic_partition)
             if end is None or int(message.offset() or 0) < end:
                 if self._is_wanted(message):
                     output.write(self._format(message) + b"\n")
                     printed += 1
-                if self._remember:
+                if self._commit:
                     self._consumer.store_offsets(message)
             if end is not None and int(message.offset() or 0) + 1 >= end:
-                self._open.discard(place)
+                self._unfinished.discard(topic_partition)
         output.flush()
         return printed
 
-    def _note(self, place: Partition, error: Any, offset: int) -> None:
+    def _handle_error(self, topic_partition: Partition, error: Any, offset: int) -> None:
         from confluent_kafka import KafkaError, TopicPartition
 
-        if self._remember and error.code() == KafkaError.GROUP_AUTHORIZATION_FAILED:
+        if self._commit and error.code() == KafkaError.GROUP_AUTHORIZATION_FAILED:
             raise click.ClickException(f"{explain(error)}; --group needs the permission Read on the group")
-        if is_end(place, error):
-            self._open.discard(place)
-            if self._remember and offset > 0:
+        if is_end(topic_partition, error):
+            self._unfinished.discard(topic_partition)
+            if self._commit and offset > 0:
                 # Commit past trailing transaction markers, so that tools that subtract offsets show no lag.
-                self._consumer.store_offsets(offsets=[TopicPartition(*place, offset)])
+                self._consumer.store_offsets(offsets=[TopicPartition(*topic_partition, offset)])
 
 
 def _headers(message: Message) -> list[tuple[str, bytes | None]]:

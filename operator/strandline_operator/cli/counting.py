@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from strandline_operator.cli.client import PATIENCE_S, NoAnswerError, Target, is_end, permitted_topics
+from strandline_operator.cli.client import RECORD_TIMEOUT_S, NoResponseError, Target, is_end, permitted_topics
 from strandline_operator.cli.positions import Kind, Partition, Position, list_offsets, resolve
 
 if TYPE_CHECKING:
@@ -26,7 +26,7 @@ _LAG_RECORDS: Final = 20_000
 _LAG_RECORDS_PER_PARTITION: Final = 2_000
 _LAG_BYTES: Final = 64 << 20
 _LAG_ROUNDS: Final = 10
-_LAG_PATIENCE_S: Final = 15
+_LAG_TIMEOUT_S: Final = 15
 _MIN_WINDOW: Final = 16
 _SETTINGS: Final = {
     "enable.partition.eof": True,
@@ -41,7 +41,7 @@ def _scan(
     consumer: Consumer,
     ranges: Mapping[Partition, range],
     visit: Callable[[Partition, int, int], bool],
-    patience_s: float,
+    timeout_s: float,
 ) -> Iterator[Partition]:
     """Call `visit` with partition, offset and size of each record in `ranges`, until it returns False for a partition.
 
@@ -54,18 +54,18 @@ def _scan(
     if not pending:
         return
     consumer.incremental_assign([TopicPartition(*one, ranges[one].start) for one in pending])
-    deadline = time.monotonic() + patience_s
+    deadline = time.monotonic() + timeout_s
     while pending:
         message = consumer.poll(0.2)
         if time.monotonic() > deadline:
-            raise NoAnswerError(f"no response within {patience_s} s")
+            raise NoResponseError(f"no response within {timeout_s} s")
         if message is None:
             continue
         partition, offset = (str(message.topic()), int(message.partition() or 0)), int(message.offset() or 0)
         error = message.error()
         if (error is not None and not is_end(partition, error)) or partition not in pending:
             continue
-        deadline, stop = time.monotonic() + patience_s, ranges[partition].stop
+        deadline, stop = time.monotonic() + timeout_s, ranges[partition].stop
         wants_more = error is not None or offset >= stop or visit(partition, offset, len(message))
         is_complete = error is not None or offset + 1 >= stop
         if is_complete or not wants_more:
@@ -101,7 +101,7 @@ def locate(
         while missing:
             ranges = {one: range(max(first[one], starts[one] - window), starts[one]) for one in missing}
             found = {one: deque(maxlen=count) for one, count in missing.items()}
-            for one in _scan(consumer, ranges, visit, PATIENCE_S):
+            for one in _scan(consumer, ranges, visit, RECORD_TIMEOUT_S):
                 missing[one] -= len(found[one])
                 starts[one] = ranges[one].start if missing[one] else found[one][0]
             missing = {one: count for one, count in missing.items() if count and starts[one] > first[one]}
@@ -172,7 +172,7 @@ def _count_skipped(
             for one, starts in pending.items()
             if starts and bytes_left > 0
         }
-        complete = set(_scan(consumer, ranges, visit, _LAG_PATIENCE_S))
+        complete = set(_scan(consumer, ranges, visit, _LAG_TIMEOUT_S))
         for one, offsets in ranges.items():
             end = offsets.stop if one in complete else found[one][-1] + 1
             for start in [at for at in pending[one] if offsets.start <= at < end]:

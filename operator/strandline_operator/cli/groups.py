@@ -12,12 +12,12 @@ from strandline_operator.cli.client import (
     TIMEOUT_S,
     Option,
     Target,
-    answer,
     cluster_options,
     explain,
     find_topic,
     names_argument,
     names_of,
+    result_of,
 )
 from strandline_operator.cli.counting import lags, locate
 from strandline_operator.cli.output import WIDE, output_option, print_object, printable
@@ -57,13 +57,18 @@ def list_groups(names: Sequence[str], output: str, target: Target) -> None:
     chosen = sorted(names or known)
     committed = _committed(admin, chosen)
     positions = {position for offsets in committed.values() for position in offsets.items()}
-    behind = lags(target, admin, positions, list_offsets(admin, {place for place, _ in positions}, "latest"))
+    lag_by_position = lags(
+        target,
+        admin,
+        positions,
+        list_offsets(admin, {topic_partition for topic_partition, _ in positions}, "latest"),
+    )
     found: list[dict[str, Any]] = [
         {
             "group": name,
             "state": _state(known[name]),
             "topics": sorted({topic for topic, _ in committed[name]}),
-            "lag": sum(behind.get(position, 0) for position in committed[name].items()),
+            "lag": sum(lag_by_position.get(position, 0) for position in committed[name].items()),
         }
         for name in chosen
     ]
@@ -78,8 +83,11 @@ def list_groups(names: Sequence[str], output: str, target: Target) -> None:
     if output == WIDE:
         columns += ["MEMBERS", "COORDINATOR"]
         for name, future in admin.describe_consumer_groups(chosen, request_timeout=30).items():
-            about = answer(future)
-            more[name] = str(len(about.members)), str(about.coordinator.id if about.coordinator else "")
+            description = result_of(future)
+            more[name] = (
+                str(len(description.members)),
+                str(description.coordinator.id if description.coordinator else ""),
+            )
     rows = [
         (one["group"], one["state"], str(one["lag"]), ",".join(one["topics"]), *more.get(one["group"], ()))
         for one in found
@@ -110,40 +118,52 @@ def describe(names: Sequence[str], output: str, target: Target) -> None:
 
 def _all_groups(admin: AdminClient) -> dict[str, Any]:
     """Return the listing of each group by name, and warn about brokers that did not list theirs."""
-    listed = answer(admin.list_consumer_groups(request_timeout=TIMEOUT_S))
+    listed = result_of(admin.list_consumer_groups(request_timeout=TIMEOUT_S))
     for error in listed.errors:
         click.echo(f"some groups may be missing: {explain(error)}", err=True)
     return {one.group_id: one for one in listed.valid}
 
 
 def _described(target: Target, admin: AdminClient, group: str) -> dict[str, Any]:
-    about = _find(admin, group)
+    description = _find(admin, group)
     committed = _committed(admin, [group])[group]
     readers = {
-        (place.topic, place.partition): member
-        for member in about.members
-        for place in member.assignment.topic_partitions
+        (topic_partition.topic, topic_partition.partition): member
+        for member in description.members
+        for topic_partition in member.assignment.topic_partitions
     }
     places = sorted(committed.keys() | readers.keys())
     # Members may read topics that this user may not describe. OffsetFetch and a list of all topics omit those.
     visible = {topic for topic, _ in committed}
     if any(topic not in visible for topic, _ in readers):
         visible.update(admin.list_topics(timeout=30).topics)
-    ends = list_offsets(admin, [place for place in places if place[0] in visible], "latest")
-    behind = lags(target, admin, [(place, committed.get(place, 0)) for place in ends], ends)
+    ends = list_offsets(
+        admin, [topic_partition for topic_partition in places if topic_partition[0] in visible], "latest"
+    )
+    lag_by_position = lags(
+        target,
+        admin,
+        [(topic_partition, committed.get(topic_partition, 0)) for topic_partition in ends],
+        ends,
+    )
     partitions = [
         {
-            "topic": place[0],
-            "partition": place[1],
-            "committed": committed.get(place),
-            "end": ends.get(place),
-            "lag": behind.get((place, committed.get(place, 0))),
-            "client": readers[place].client_id if place in readers else None,
-            "host": readers[place].host if place in readers else None,
+            "topic": topic_partition[0],
+            "partition": topic_partition[1],
+            "committed": committed.get(topic_partition),
+            "end": ends.get(topic_partition),
+            "lag": lag_by_position.get((topic_partition, committed.get(topic_partition, 0))),
+            "client": readers[topic_partition].client_id if topic_partition in readers else None,
+            "host": readers[topic_partition].host if topic_partition in readers else None,
         }
-        for place in places
+        for topic_partition in places
     ]
-    return {"group": group, "state": _state(about), "members": len(about.members), "partitions": partitions}
+    return {
+        "group": group,
+        "state": _state(description),
+        "members": len(description.members),
+        "partitions": partitions,
+    }
 
 
 @groups.command()
@@ -189,16 +209,16 @@ def reset(
     if position is None:
         raise click.UsageError(f"--to is required: strandline groups reset {names[0]} --to beginning")
     admin = target.admin()
-    asks = not (yes or dry_run) and sys.stdin.isatty()
+    prompts = not (yes or dry_run) and sys.stdin.isatty()
     # Validate every group before changing any.
     planned = [(group, *_plan(target, admin, group, topic, position, dry_run=dry_run)) for group in names]
     for group, before, after in planned:
-        if asks:
+        if prompts:
             _print_moves(before, after, "WOULD BE")
             click.confirm(f"Move group {printable(group)}?", abort=True)
         if not dry_run:
-            _move(admin, group, after)
-        if not asks:
+            _commit_offsets(admin, group, after)
+        if not prompts:
             _print_moves(before, after, "WOULD BE" if dry_run else "NOW")
 
 
@@ -206,11 +226,11 @@ def _plan(
     target: Target, admin: AdminClient, group: str, topic: str | None, position: Position, *, dry_run: bool
 ) -> tuple[dict[Partition, int], dict[Partition, int]]:
     """Return a group's current offsets and its offsets after the reset. Raises ClickException."""
-    about = _find(admin, group)
-    if about.members and not dry_run:
-        clients = ", ".join(sorted({printable(member.client_id) for member in about.members})[:5])
+    description = _find(admin, group)
+    if description.members and not dry_run:
+        clients = ", ".join(sorted({printable(member.client_id) for member in description.members})[:5])
         raise click.ClickException(
-            f"group {group} has {len(about.members)} members ({clients}); stop them first, or preview with --dry-run"
+            f"group {group} has {len(description.members)} members ({clients}); stop them first, or preview with --dry-run"
         )
     before = _committed(admin, [group])[group]
     places = [(topic, one.id) for one in find_topic(admin, topic).partitions] if topic else sorted(before)
@@ -220,20 +240,20 @@ def _plan(
     return before, after
 
 
-def _move(admin: AdminClient, group: str, after: dict[Partition, int]) -> None:
+def _commit_offsets(admin: AdminClient, group: str, after: dict[Partition, int]) -> None:
     from confluent_kafka import ConsumerGroupTopicPartitions, TopicPartition
 
-    moved = [TopicPartition(*place, offset) for place, offset in after.items()]
+    moved = [TopicPartition(*topic_partition, offset) for topic_partition, offset in after.items()]
     futures = admin.alter_consumer_group_offsets([ConsumerGroupTopicPartitions(group, moved)])
-    for one in answer(futures[group]).topic_partitions:
+    for one in result_of(futures[group]).topic_partitions:
         if one.error:
             raise click.ClickException(f"{one.topic}-{one.partition}: {explain(one.error)}")
 
 
 def _print_moves(before: dict[Partition, int], after: dict[Partition, int], column: str) -> None:
     rows = [
-        (place[0], str(place[1]), str(before.get(place, "-")), str(offset))
-        for place, offset in sorted(after.items())
+        (topic_partition[0], str(topic_partition[1]), str(before.get(topic_partition, "-")), str(offset))
+        for topic_partition, offset in sorted(after.items())
     ]
     _print_table(("TOPIC", "PARTITION", "BEFORE", column), rows)
 
@@ -256,7 +276,7 @@ def delete(names: Sequence[str], target: Target) -> None:
     failures = []
     for name, future in admin.delete_consumer_groups(list(names), request_timeout=30).items():
         try:
-            answer(future)
+            result_of(future)
         except click.ClickException as error:
             failures.append(f"group {name}: {error.message}")
         else:
@@ -267,9 +287,9 @@ def delete(names: Sequence[str], target: Target) -> None:
 
 def _find(admin: AdminClient, group: str) -> Any:
     """Return the description of a group. Raises ClickException if the group does not exist."""
-    about = answer(admin.describe_consumer_groups([group], request_timeout=30)[group])
-    if about.members or _state(about) != "dead":
-        return about
+    description = result_of(admin.describe_consumer_groups([group], request_timeout=30)[group])
+    if description.members or _state(description) != "dead":
+        return description
     raise _unknown(group, _all_groups(admin))
 
 
@@ -291,7 +311,7 @@ def _committed(admin: AdminClient, names: Iterable[str]) -> dict[str, dict[Parti
     return {
         name: {
             (one.topic, one.partition): one.offset
-            for one in answer(future).topic_partitions
+            for one in result_of(future).topic_partitions
             if one.offset != _NO_OFFSET
         }
         for name, future in asked.items()

@@ -33,7 +33,7 @@ from strandline_broker.cluster.model import (
 from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_broker.cluster.store import NotFound
 from strandline_operator.cli import summary
-from strandline_operator.cli.client import TIMEOUT_S, Target, answer, cluster_options, names_argument
+from strandline_operator.cli.client import TIMEOUT_S, Target, cluster_options, names_argument, result_of
 from strandline_operator.cli.layout import CLUSTER_NAME, DEFAULT_DATA_DIR, DataDir, open_store
 from strandline_operator.cli.output import WIDE, listed, output_option, print_object, printable, to_yaml
 from strandline_operator.cli.words import Commands
@@ -244,7 +244,7 @@ def _stored_brokers(folder: Path) -> list[_Broker]:
 
 def _remote_brokers(target: Target) -> list[_Broker]:
     admin = target.admin()
-    cluster = answer(admin.describe_cluster(request_timeout=TIMEOUT_S))
+    cluster = result_of(admin.describe_cluster(request_timeout=TIMEOUT_S))
     leads: dict[int, int] = {}
     for topic in admin.list_topics(timeout=TIMEOUT_S).topics.values():
         for part in topic.partitions.values():

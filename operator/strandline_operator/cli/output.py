@@ -14,7 +14,7 @@ import click
 
 Command = Callable[..., Any]
 TABLE, WIDE, JSON, YAML, NAME = "table", "wide", "json", "yaml", "name"
-FOR_PROGRAMS = (JSON, YAML, NAME)
+MACHINE_FORMATS = (JSON, YAML, NAME)
 # Control characters except tab, Unicode line separators, and bidirectional overrides.
 _UNSAFE = re.compile("[\x00-\x08\x0a-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
 _UNSAFE_IN_LINES = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
@@ -53,7 +53,7 @@ def print_object(output: str, value: Any, names: Iterable[str] = ()) -> bool:
     elif output == NAME:
         for name in names:
             click.echo(printable(name))
-    return output in FOR_PROGRAMS
+    return output in MACHINE_FORMATS
 
 
 def listed(items: Sequence[Any], *, one: bool) -> Any:

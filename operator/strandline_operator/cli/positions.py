@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 import click
 
-from strandline_operator.cli.client import TIMEOUT_S, answer, is_error
+from strandline_operator.cli.client import TIMEOUT_S, is_error, result_of
 from strandline_operator.validation.quantity import parse_duration_ms
 
 if TYPE_CHECKING:
@@ -27,7 +27,7 @@ _WORDS = {
     "end": "end",
     "latest": "end",
 }
-_HOW = (
+_USAGE = (
     "write beginning, end, an offset such as 42, -10 for the last ten of each partition, a time such as "
     "2026-12-24T18:00, or 15m for 15 minutes ago"
 )
@@ -68,7 +68,7 @@ def parse(text: str, now_ms: int) -> Position:
     try:
         return Position(Kind.TIME, round(datetime.fromisoformat(text.strip()).timestamp() * 1000))
     except (ValueError, OverflowError):
-        raise ValueError(f"{text!r} is not a valid position: {_HOW}") from None
+        raise ValueError(f"{text!r} is not a valid position: {_USAGE}") from None
 
 
 class PositionType(click.ParamType[Position]):
@@ -105,11 +105,13 @@ def list_offsets(
 
     named: Any = OffsetSpec
     spec = named.for_timestamp(at) if isinstance(at, int) else getattr(named, at)()
-    asked = {TopicPartition(topic, number): spec for topic, number in partitions}
+    requests = {TopicPartition(topic, number): spec for topic, number in partitions}
     isolation = IsolationLevel.READ_COMMITTED if committed else IsolationLevel.READ_UNCOMMITTED
-    found = admin.list_offsets(asked, isolation_level=isolation, request_timeout=TIMEOUT_S) if asked else {}
+    found = (
+        admin.list_offsets(requests, isolation_level=isolation, request_timeout=TIMEOUT_S) if requests else {}
+    )
     return {
-        (one.topic, one.partition): answer(future).offset
+        (one.topic, one.partition): result_of(future).offset
         for one, future in found.items()
         if not is_error(future, KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError._UNKNOWN_PARTITION)
     }

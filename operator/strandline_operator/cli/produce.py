@@ -43,10 +43,10 @@ _BINARY = "binary"
 _STDIN = "-"
 _FIELDS = ("key", "keyBase64", "value", "valueBase64", "headers", "timestamp")
 # Fields that `consume --json` prints and `produce` ignores.
-_PLACE = ("topic", "partition", "offset")
+_IGNORED_FIELDS = ("topic", "partition", "offset")
 _LIKE_SECONDS = range(10**9, 10**10)
 # Number of metadata requests to wait for an auto-created topic.
-_LOOKS = 10
+_TOPIC_POLLS = 10
 
 
 class Record(NamedTuple):
@@ -158,7 +158,7 @@ def _check_topic(producer: Producer, topic: str) -> None:
     """Check that the topic exists or is being auto-created. Raises ClickException."""
     from confluent_kafka import KafkaError
 
-    for _ in range(_LOOKS):
+    for _ in range(_TOPIC_POLLS):
         error = producer.list_topics(topic, timeout=30).topics[topic].error
         if error is None or error.code() == KafkaError.LEADER_NOT_AVAILABLE:
             return
@@ -174,7 +174,7 @@ class _Writer:
     def __init__(self, producer: Producer, topic: str, partition: int) -> None:
         from confluent_kafka import KafkaException
 
-        self._refused = KafkaException
+        self._kafka_exception = KafkaException
         self._producer = producer
         self._topic = topic
         self._partition = partition
@@ -217,7 +217,7 @@ class _Writer:
                 line_number = error.args[1] if len(error.args) > 1 else number
                 raise InputError(f"{source}line {line_number} {error.args[0]}") from None
 
-    def _send(self, record: Record, place: str) -> None:
+    def _send(self, record: Record, location: str) -> None:
         while True:
             try:
                 self._producer.produce(
@@ -227,26 +227,26 @@ class _Writer:
                     headers=record.headers,
                     partition=self._partition,
                     timestamp=record.timestamp,
-                    on_delivery=functools.partial(self._delivered, place),
+                    on_delivery=functools.partial(self._delivered, location),
                 )
             except BufferError:
                 self._producer.poll(0.5)
-            except self._refused as error:
-                self._fail(place, error.args[0])
+            except self._kafka_exception as error:
+                self._fail(location, error.args[0])
                 return
             else:
                 self._producer.poll(0)
                 return
 
-    def _delivered(self, place: str, error: KafkaError | None, _: object) -> None:
+    def _delivered(self, location: str, error: KafkaError | None, _: object) -> None:
         if error is None:
             self._written += 1
         else:
-            self._fail(place, error)
+            self._fail(location, error)
 
-    def _fail(self, place: str, error: KafkaError) -> None:
+    def _fail(self, location: str, error: KafkaError) -> None:
         if not self._failure:
-            self._failure = f"{place} was not written: {explain(error)}"
+            self._failure = f"{location} was not written: {explain(error)}"
             self._error = error
 
 
@@ -352,7 +352,7 @@ def parse_json(line: bytes, common: Headers) -> Record:
     if not isinstance(found, dict):
         raise InputError("is not a JSON object; without --json, lines are sent as they are")
     for name in found:
-        if name not in _FIELDS + _PLACE:
+        if name not in _FIELDS + _IGNORED_FIELDS:
             raise InputError(
                 f"has the unknown field {name!r}{did_you_mean(name, _FIELDS)}; to send whole objects, omit --json"
             )

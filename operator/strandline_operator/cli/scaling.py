@@ -42,7 +42,7 @@ from strandline_operator.cli.apply_plan import ANNOTATION_SOURCE
 from strandline_operator.cli.client import names_of
 from strandline_operator.cli.inspect import read_slices, store_options, with_store
 from strandline_operator.cli.layout import CLUSTER_NAME, INTERNAL_LISTENER, DataDir
-from strandline_operator.cli.output import FOR_PROGRAMS, print_object
+from strandline_operator.cli.output import MACHINE_FORMATS, print_object
 from strandline_operator.cli.scale_check import empties_more, scale_down_problem, scale_down_warning
 from strandline_operator.cli.stored_cluster import read_world
 from strandline_operator.controller.conditions import Reason
@@ -54,7 +54,7 @@ LOOK_S = 0.3
 # Without --wait, stop waiting for a plan after this time, because the controller may be waiting for brokers.
 PLAN_TIMEOUT_S = 15.0
 # The controller retries a rejected plan after ten seconds.
-REFUSED_AGAIN_S = 12.0
+REJECTION_RETRY_S = 12.0
 HTTP_TIMEOUT_S = 3.0
 MOVE_COLUMNS = ("PARTITION", "FROM", "TO", "TO-COPY", "REASON")
 _BROKER = re.compile(r"(?:(?:broker|node)s?[-/ ]?)?([0-9]{1,4})", re.IGNORECASE)
@@ -286,13 +286,13 @@ class Seen:
             (
                 one
                 for one in self.rebalances
-                if _is_refused(one) and summary.is_automatic(one) and one.leaving == self.emptied
+                if _is_rejected(one) and summary.is_automatic(one) and one.leaving == self.emptied
             ),
             None,
         )
 
     @property
-    def way_back(self) -> str:
+    def undo_commands(self) -> str:
         """The commands that cancel the drain or removal."""
         ways = []
         if leaving := self.emptied - set(range(self.cluster.replicas)):
@@ -305,9 +305,9 @@ class Seen:
         """Describe the remaining work, or return an empty string if brokers and partitions match the Cluster's spec."""
         cluster = self.cluster
         wanted = frozenset(range(cluster.replicas))
-        at_work = [one for one in self.rebalances if summary.is_at_work(one)]
-        if at_work:
-            return summary.rebalance_line(at_work[0], self.slices)
+        active = [one for one in self.rebalances if summary.is_at_work(one)]
+        if active:
+            return summary.rebalance_line(active[0], self.slices)
         if missing := wanted - self.runs:
             why = summary.condition(cluster.status, Reason.WAITING_FOR_BROKERS).get("message", "")
             return f"waiting for {summary.brokers_text(missing)} to serve{f'; {why}' if why else ''}"
@@ -353,7 +353,7 @@ class _Session:
 
     def say(self, text: str) -> None:
         """Print a progress line. With a machine-readable output format, it goes to standard error."""
-        click.echo(text, err=self._output in FOR_PROGRAMS)
+        click.echo(text, err=self._output in MACHINE_FORMATS)
 
     def _print(self, obj: Object) -> bool:
         return print_object(self._output, obj, [f"{obj['kind'].lower()}/{obj['metadata']['name']}"])
@@ -441,24 +441,24 @@ class _Session:
                 )
             self.say(f"{self.not_running()}: the change takes effect then")
             return
-        begun = time.monotonic()
+        started_s = time.monotonic()
         seen = await self.look()
         # An existing rejection may be stale, so wait for the controller's retry before reporting it.
         former = seen.refused
-        said = ""
+        last_line = ""
         while text := seen.unfinished():
-            waited_s = time.monotonic() - begun
+            waited_s = time.monotonic() - started_s
             refused = seen.refused
-            if refused is not None and (refused != former or waited_s > REFUSED_AGAIN_S):
+            if refused is not None and (refused != former or waited_s > REJECTION_RETRY_S):
                 await self._report_rejection(old, new, seen, wait=wait)
                 return
             planned = any(summary.is_at_work(one) and one.plan for one in seen.rebalances)
             if not wait and (planned or waited_s > PLAN_TIMEOUT_S):
                 self.say(f"{text}; follow the progress with: strandline status")
                 return
-            if wait and text != said:
+            if wait and text != last_line:
                 self.say(text)
-                said = text
+                last_line = text
             await self._pause()
             seen = await self.look()
         self.say("done")
@@ -474,9 +474,7 @@ class _Session:
                     CLUSTER, new.name, uid=new.uid, tests=[("/spec", new.spec)], operations=operations
                 )
                 raise click.ClickException(f"{reason}; the change was reverted")
-        message = (
-            f"{reason}. The request to empty these brokers stays in force; to withdraw it: {seen.way_back}"
-        )
+        message = f"{reason}. The request to empty these brokers stays in force; to withdraw it: {seen.undo_commands}"
         if wait or old.spec == new.spec or empties_more(old, new):
             raise click.ClickException(message)
         self.warn(message)
@@ -497,9 +495,9 @@ class _Session:
         spec: dict[str, Any] = {"clusterRef": {"name": cluster}, "mode": mode.value}
         if leaving:
             spec["leavingBrokers"] = sorted(leaving)
-        uid = await self._make(new_object(REBALANCE, name, spec))
-        one, seen = await self._until(name, uid, lambda one: one.plan is not None or _is_refused(one))
-        if _is_refused(one):
+        uid = await self._create_rebalance(new_object(REBALANCE, name, spec))
+        one, seen = await self._wait_until(name, uid, lambda one: one.plan is not None or _is_rejected(one))
+        if _is_rejected(one):
             # The controller retries a rejected Rebalance, so it could start after this command has failed.
             with contextlib.suppress(Conflict, NotFound):
                 await self._store.delete_if(REBALANCE, name, uid=uid)
@@ -515,16 +513,16 @@ class _Session:
             if one.plan and not leaving:
                 self.say("execute it with: strandline rebalance --run")
             return
-        said = ""
+        last_line = ""
 
         def show(one: Rebalance, seen: Seen) -> None:
-            nonlocal said
+            nonlocal last_line
             line = summary.rebalance_line(one, seen.slices)
-            if line != said and not one.ended:
+            if line != last_line and not one.ended:
                 self.say(line)
-            said = line
+            last_line = line
 
-        one, _ = await self._until(name, uid, lambda one: one.ended, show)
+        one, _ = await self._wait_until(name, uid, lambda one: one.ended, show)
         self.say(f"{one.status.get('phase', '')}: {one.status.get('message', '')}")
         self._print(await self._store.get(REBALANCE, name))
         if one.status.get("phase") != "Done":
@@ -532,7 +530,7 @@ class _Session:
                 "the plan was not completed; start again with: strandline rebalance --run"
             )
 
-    async def _make(self, obj: Object) -> str:
+    async def _create_rebalance(self, obj: Object) -> str:
         """Create a Rebalance, replacing the previous one of the same name, and return its UID."""
         name = obj["metadata"]["name"]
 
@@ -552,7 +550,7 @@ class _Session:
 
         return await retry_on_conflict(attempt, changed=(AlreadyExists, Conflict, NotFound))
 
-    async def _until(
+    async def _wait_until(
         self,
         name: str,
         uid: str,
@@ -575,28 +573,28 @@ class _Session:
     async def cancel(self) -> None:
         """Cancel the active Rebalance, unless the controller created it to drain brokers."""
         seen = await self.look()
-        at_work = [one for one in seen.rebalances if summary.is_at_work(one)]
-        chosen = next((one for one in at_work if not (summary.is_automatic(one) and one.leaving)), None)
+        active = [one for one in seen.rebalances if summary.is_at_work(one)]
+        chosen = next((one for one in active if not (summary.is_automatic(one) and one.leaving)), None)
         if chosen is None:
-            raise click.ClickException(_why_not_cancelled(seen, at_work))
+            raise click.ClickException(_explain_no_cancel(seen, active))
         operations = [{"op": "add", "path": "/spec/mode", "value": RebalanceMode.CANCEL.value}]
         await self._store.patch_if(REBALANCE, chosen.name, uid=chosen.uid, tests=[], operations=operations)
-        one, _ = await self._until(chosen.name, chosen.uid, lambda one: one.ended)
+        one, _ = await self._wait_until(chosen.name, chosen.uid, lambda one: one.ended)
         self.say(one.status.get("message", ""))
         self._print(await self._store.get(REBALANCE, chosen.name))
 
 
-def _is_refused(one: Rebalance) -> bool:
+def _is_rejected(one: Rebalance) -> bool:
     return one.status.get("phase") == "Refused"
 
 
-def _why_not_cancelled(seen: Seen, at_work: Sequence[Rebalance]) -> str:
+def _explain_no_cancel(seen: Seen, active: Sequence[Rebalance]) -> str:
     """Explain why nothing can be cancelled, and what to do instead."""
-    if not at_work:
+    if not active:
         return "no partitions are being moved that could be cancelled: strandline status"
-    emptied = at_work[0].leaving
+    emptied = active[0].leaving
     what = f"{summary.brokers_text(emptied)} {'is' if len(emptied) == 1 else 'are'} being emptied"
-    return f"{what}; to cancel that: {seen.way_back}"
+    return f"{what}; to cancel that: {seen.undo_commands}"
 
 
 def move_row(move: Move, copied: Mapping[tuple[str, int], int]) -> summary.Row:

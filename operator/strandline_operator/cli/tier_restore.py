@@ -93,7 +93,7 @@ _MIN_ISR = "min.insync.replicas"
 
 ANNOTATION_RESTORED_AT = "strandline.io/restored-at"
 DEFAULT_BROKERS = 3
-_NAMED = 5
+_MAX_NAMES = 5
 """Maximum number of names in an error message."""
 
 PROGRESS_INTERVAL_S = 2.0
@@ -128,18 +128,18 @@ async def restore(
     options: RestoreOptions,
 ) -> Restore:
     """Plan the restore and, unless it is a dry run, execute it. Raises ClickException."""
-    async with opened(bucket) as store, _explained(options.source), open_target() as target:
+    async with opened(bucket) as store, _translate_errors(options.source), open_target() as target:
         try:
             _check_volumes(target)
             await check_empty(target, options.source)
             identity = await identify(target, options.source)
             return await _plan_and_copy(store, bucket.location, target, identity, options)
         except NotEmptyError as error:
-            raise TargetError(f"{error}. {await _way_out(target, bucket, options)}") from error
+            raise TargetError(f"{error}. {await _empty_target_advice(target, bucket, options)}") from error
     raise AssertionError("one of them raised")
 
 
-async def _way_out(target: Target, bucket: BucketChoice, options: RestoreOptions) -> str:
+async def _empty_target_advice(target: Target, bucket: BucketChoice, options: RestoreOptions) -> str:
     """Return instructions for getting an empty target, ending with the command to run.
 
     The instructions must never delete a Topic while its Cluster exists. The old cluster would mark the topic as deleted
@@ -235,7 +235,7 @@ async def _plan_and_copy(
     await settle(target, options.source, identity)
     if target.layout is not None:
         record_bucket(target.layout, location)
-    copying = BucketRestore(store, log_check=BatchCheck if options.deep else None, changed=_ProgressShown())
+    copying = BucketRestore(store, log_check=BatchCheck if options.deep else None, changed=_ProgressPrinter())
     await copying.topics(topics.topics)
     await copying.offsets(offsets)
     await create_objects(target, objects)
@@ -266,7 +266,7 @@ def _placement_notes(topics: Sequence[TopicPlan], brokers: int, target: Target) 
 
 
 @contextlib.asynccontextmanager
-async def _explained(source: UUID) -> AsyncIterator[None]:
+async def _translate_errors(source: UUID) -> AsyncIterator[None]:
     """Translate the errors of a restore into messages with a next step."""
     again = "run the same command again to resume"
     try:
@@ -291,7 +291,7 @@ async def _explained(source: UUID) -> AsyncIterator[None]:
         raise click.ClickException(f"the temporary directory cannot be used: {error}; {again}") from error
 
 
-class _ProgressShown:
+class _ProgressPrinter:
     """Prints progress to standard error at regular intervals."""
 
     def __init__(self) -> None:
@@ -343,7 +343,7 @@ async def dev_target(data_dir: Path, *, dry_run: bool) -> AsyncIterator[Target]:
     """Lock a data directory and yield it as the target, creating it if necessary. Raises TargetError."""
     layout = DataDir(data_dir)
     where = f"the cluster in {layout.path}"
-    if not layout.store_file.exists() and (dry_run or _volume_of(layout) is not None):
+    if not layout.store_file.exists() and (dry_run or _any_broker_volume(layout) is not None):
         yield Target(None, CLUSTER_NAME, where, layout)
         return
     try:
@@ -359,7 +359,7 @@ async def dev_target(data_dir: Path, *, dry_run: bool) -> AsyncIterator[Target]:
         layout.release()
 
 
-def _volume_of(layout: DataDir) -> Path | None:
+def _any_broker_volume(layout: DataDir) -> Path | None:
     """Return the directory of any broker that has run, or None."""
     directories = map(layout.broker_dir, layout.broker_ids())
     return next((one for one in directories if (one / "data" / "meta.json").exists()), None)
@@ -367,7 +367,7 @@ def _volume_of(layout: DataDir) -> Path | None:
 
 def _check_volumes(target: Target) -> None:
     """Reject a directory with broker volumes. They belong to another cluster, or make the restore unnecessary."""
-    if target.layout is not None and (volume := _volume_of(target.layout)) is not None:
+    if target.layout is not None and (volume := _any_broker_volume(target.layout)) is not None:
         raise NotEmptyError(
             f"{volume} has the volume of a broker, which may hold records that the bucket lacks"
         )
@@ -414,7 +414,7 @@ async def check_empty(target: Target, source: UUID) -> None:
         if (topic := Topic.from_object(obj)).cluster == target.cluster and not _is_restored(obj, source)
     ]
     if topics:
-        raise NotEmptyError(f"{target.where} is not empty: it has {_several('topic', topics)}")
+        raise NotEmptyError(f"{target.where} is not empty: it has {_format_names('topic', topics)}")
     others: list[str] = []
     for obj in (await store.list(PARTITION_SET))[0]:
         try:
@@ -429,9 +429,9 @@ async def check_empty(target: Target, source: UUID) -> None:
             raise NotEmptyError(f"{target.where} was restored from {source}, and has been started since")
     if others:
         raise NotEmptyError(
-            f"{target.where} is not empty: it has partitions of {_several('topic', sorted(set(others)))}. A cluster that "
-            "has run may have committed offsets of its own: restore before its first start (in Kubernetes before the "
-            "Cluster is applied)"
+            f"{target.where} is not empty: it has partitions of {_format_names('topic', sorted(set(others)))}. "
+            "A cluster that has run may have its own committed offsets, so restore before its first start "
+            "(in Kubernetes, before the Cluster is applied)"
         )
 
 
@@ -473,9 +473,9 @@ def _annotation(obj: Object, name: str) -> str:
     return text
 
 
-def _several(what: str, names: list[str]) -> str:
-    more = f" and {len(names) - _NAMED} more" if len(names) > _NAMED else ""
-    return f"the {what}{'s' if len(names) > 1 else ''} {', '.join(names[:_NAMED])}{more}"
+def _format_names(what: str, names: list[str]) -> str:
+    more = f" and {len(names) - _MAX_NAMES} more" if len(names) > _MAX_NAMES else ""
+    return f"the {what}{'s' if len(names) > 1 else ''} {', '.join(names[:_MAX_NAMES])}{more}"
 
 
 # -- cluster identity ---------------------------------------------------------------------------------------------------
@@ -562,7 +562,7 @@ async def _check_same_objects(target: Target, objects: RestoredObjects) -> None:
 
 
 def _require_same(kind: str, stored: Object, wanted: Object) -> None:
-    if _substance(kind, stored) != _substance(kind, wanted):
+    if _identifying_fields(kind, stored) != _identifying_fields(kind, wanted):
         raise NotEmptyError(
             f"{kind} {wanted['metadata']['name']} exists with another spec, because an earlier restore had other "
             "options or the bucket has changed"
@@ -584,7 +584,7 @@ async def _create_missing(store: ClusterStore, kind: str, objects: Iterable[Obje
             _require_same(kind, await store.get(kind, obj["metadata"]["name"]), obj)
 
 
-def _substance(kind: str, obj: Object) -> Any:
+def _identifying_fields(kind: str, obj: Object) -> Any:
     """Return the fields that must match an object from an earlier run. Replica placement may differ."""
     spec = obj["spec"]
     if kind == PARTITION_SET:

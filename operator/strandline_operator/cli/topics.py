@@ -12,16 +12,16 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from strandline_operator.cli.client import (
-    NoAnswerError,
+    NoResponseError,
     Option,
     Target,
-    answer,
     cluster_options,
     find_topic,
     is_error,
     names_argument,
     no_topic,
     permitted_topics,
+    result_of,
 )
 from strandline_operator.cli.output import WIDE, listed, output_option, print_object, printable
 from strandline_operator.cli.words import Commands
@@ -212,12 +212,15 @@ def _described(admin: AdminClient, name: str) -> dict[str, Any]:
     from strandline_operator.cli.positions import list_offsets
 
     found = find_topic(admin, name).partitions
-    places = [(name, one.id) for one in found]
-    first, ends = list_offsets(admin, places, "earliest"), list_offsets(admin, places, "latest")
+    topic_partitions = [(name, one.id) for one in found]
+    first, ends = (
+        list_offsets(admin, topic_partitions, "earliest"),
+        list_offsets(admin, topic_partitions, "latest"),
+    )
     resource = ConfigResource(ConfigResource.Type.TOPIC, name)
     config = {}
     if permitted_topics(admin, [name], "DESCRIBE_CONFIGS"):
-        config = answer(admin.describe_configs([resource], request_timeout=30)[resource])
+        config = result_of(admin.describe_configs([resource], request_timeout=30)[resource])
     else:
         _warn([f"topic/{name}: its settings are omitted, because they need the permission DescribeConfigs"])
     return {
@@ -297,7 +300,7 @@ def create(
         NewTopic(name, num_partitions=partitions or -1, replication_factor=replicas or -1, config=config)
         for name in names
     ]
-    _each("created", target.admin().create_topics(wanted, request_timeout=30))
+    _report_results("created", target.admin().create_topics(wanted, request_timeout=30))
 
 
 @topics.command()
@@ -353,14 +356,14 @@ def alter(
 
     # Everything is validated first, so that a rejected command changes nothing.
     if more:
-        _each(None, admin.create_partitions(more, request_timeout=30, validate_only=True))
+        _report_results(None, admin.create_partitions(more, request_timeout=30, validate_only=True))
     if changes:
-        _each(None, configure(validate_only=True))
+        _report_results(None, configure(validate_only=True))
         for name in names:
             _warn(f"topic/{name}: {loss}" for loss in _config_losses(admin, name, wanted))
-        _each("configured", configure(validate_only=False))
+        _report_results("configured", configure(validate_only=False))
     if more:
-        _each(f"has {partitions} partitions", admin.create_partitions(more, request_timeout=30))
+        _report_results(f"has {partitions} partitions", admin.create_partitions(more, request_timeout=30))
 
 
 def _check_configurable(admin: AdminClient, name: str) -> None:
@@ -383,7 +386,7 @@ def _config_losses(admin: AdminClient, name: str, wanted: Mapping[str, str | Non
     from strandline_operator.controller.losses import config_losses
 
     resource = ConfigResource(ConfigResource.Type.TOPIC, name)
-    entries = answer(admin.describe_configs([resource], request_timeout=30)[resource])
+    entries = result_of(admin.describe_configs([resource], request_timeout=30)[resource])
     before = {key: entry.value for key, entry in entries.items() if entry.value is not None}
     after = {key: value for key, value in {**before, **wanted}.items() if value is not None}
     for key in entries.keys() - after.keys():
@@ -415,7 +418,7 @@ def delete(names: Sequence[str], target: Target) -> None:
         from strandline_operator.cli.undelete import deletion_warnings
 
         _warn(asyncio.run(deletion_warnings(target.folder, names)))
-    _each("deleted", admin.delete_topics(list(names), request_timeout=30))
+    _report_results("deleted", admin.delete_topics(list(names), request_timeout=30))
 
 
 @topics.command()
@@ -459,18 +462,18 @@ def _warn(warnings: Iterable[str]) -> None:
         click.echo(f"warning: {printable(warning)}", err=True)
 
 
-def _each(done: str | None, futures: Mapping[str, Future[Any]]) -> None:
+def _report_results(done: str | None, futures: Mapping[str, Future[Any]]) -> None:
     """Print `done` for each topic that succeeded. Raises ClickException for the others."""
-    refused = []
+    failures = []
     for name, future in futures.items():
         try:
-            answer(future)
-        except NoAnswerError:
+            result_of(future)
+        except NoResponseError:
             raise
         except click.ClickException as error:
-            refused.append(f"topic {name}: {error.message}".replace("NAME", name))
+            failures.append(f"topic {name}: {error.message}".replace("NAME", name))
         else:
             if done is not None:
                 click.echo(f"topic/{name} {done}")
-    if refused:
-        raise click.ClickException("\n".join(refused))
+    if failures:
+        raise click.ClickException("\n".join(failures))

@@ -106,7 +106,7 @@ def add(
     document = _read(file) if file is not None else {"users": {}}
     try:
         check_new_name(name)
-        password = check_password(_ask(password_stdin))
+        password = check_password(_read_password(password_stdin))
     except ValueError as error:
         raise click.ClickException(str(error)) from None
     rng = system_random()
@@ -198,7 +198,7 @@ async def _change_cluster(data_dir: Path, name: str, credentials: dict[str, Any]
         return existed
 
 
-def _ask(password_stdin: bool) -> str:
+def _read_password(password_stdin: bool) -> str:
     """Read the password. Raises ValueError if the input is not valid text."""
     if password_stdin:
         data = sys.stdin.buffer.readline()

@@ -36,10 +36,10 @@ from strandline_operator.kopf_app.volumes import grow_volumes
 from strandline_operator.kubernetes.addresses import (
     ANNOTATION_PLACEMENT,
     cluster_bootstrap,
+    disallowed_rack_key,
     listener_statuses,
     needs_node,
     placement,
-    refused_rack_key,
 )
 from strandline_operator.kubernetes.blueprint import Blueprint, OperatorSettings, blueprint_of
 from strandline_operator.kubernetes.chosen_settings import chosen_settings
@@ -497,7 +497,7 @@ def _asked(obj: object) -> tuple[int, bool] | None:
 
 def outside_troubles(blueprint: Blueprint, blocked: Sequence[Blocked]) -> Iterator[Trouble]:
     """Yield what of a Cluster's spec cannot be carried out, and what stands where its objects should be."""
-    rack_key = refused_rack_key(blueprint)
+    rack_key = disallowed_rack_key(blueprint)
     if rack_key:
         message = (
             f"spec.rack.topologyKey {rack_key} is none of the labels that racks may be taken from "

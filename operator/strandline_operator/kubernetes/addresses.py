@@ -15,7 +15,7 @@ from strandline_broker.cluster.model import Object
 from strandline_operator.kubernetes.blueprint import (
     CLUSTER_IP,
     LOAD_BALANCER,
-    NO_LOGIN,
+    NO_AUTHENTICATION,
     NODE_PORT,
     Blueprint,
     ClientListener,
@@ -31,7 +31,7 @@ _ADDRESS_TYPES: Final = ("ExternalIP", "ExternalDNS", "InternalIP", "Hostname")
 _MAX_ADDRESSES: Final = 3
 
 
-def refused_rack_key(blueprint: Blueprint) -> str:
+def disallowed_rack_key(blueprint: Blueprint) -> str:
     """Return the Cluster's rack label if the installation does not allow it, or else an empty string.
 
     The label's value appears in pods and Kafka metadata, where users without access to Nodes can read it. The
@@ -50,7 +50,7 @@ def _rack_key(blueprint: Blueprint) -> str:
 
 
 def _has_rack(blueprint: Blueprint) -> bool:
-    return bool(blueprint.cluster.spec.get("rack")) and not refused_rack_key(blueprint)
+    return bool(blueprint.cluster.spec.get("rack")) and not disallowed_rack_key(blueprint)
 
 
 def needs_node(blueprint: Blueprint) -> bool:
@@ -149,7 +149,7 @@ def listener_statuses(
 def cluster_bootstrap(blueprint: Blueprint) -> str:
     """Return the in-cluster bootstrap address. It belongs to a single listener, because protocols may differ."""
     inside = [listener for listener in blueprint.listeners if listener.type == CLUSTER_IP]
-    return _inside(blueprint, (inside or list(blueprint.listeners))[0])
+    return _internal_address(blueprint, (inside or list(blueprint.listeners))[0])
 
 
 def command_line_bootstrap(blueprint: Blueprint) -> str:
@@ -160,9 +160,13 @@ def command_line_bootstrap(blueprint: Blueprint) -> str:
 
     def obstacles(listener: ClientListener) -> tuple[bool, bool, bool]:
         advertised_elsewhere = listener.external or listener.advertised_host is not None
-        return advertised_elsewhere, listener.authentication != NO_LOGIN, listener.tls_secret is not None
+        return (
+            advertised_elsewhere,
+            listener.authentication != NO_AUTHENTICATION,
+            listener.tls_secret is not None,
+        )
 
-    return _inside(blueprint, min(blueprint.listeners, key=obstacles))
+    return _internal_address(blueprint, min(blueprint.listeners, key=obstacles))
 
 
 def _addresses(
@@ -172,7 +176,7 @@ def _addresses(
     advertised: Iterable[Mapping[str, Any]],
 ) -> list[str]:
     if listener.type == CLUSTER_IP:
-        return [_inside(blueprint, listener)]
+        return [_internal_address(blueprint, listener)]
     if listener.type == LOAD_BALANCER:
         service = services.get(bounded_name(f"{blueprint.bootstrap_service}-{listener.slug}"))
         host = balancer_host(service) if service is not None else None
@@ -182,7 +186,7 @@ def _addresses(
     return list(found)[:_MAX_ADDRESSES]
 
 
-def _inside(blueprint: Blueprint, listener: ClientListener) -> str:
+def _internal_address(blueprint: Blueprint, listener: ClientListener) -> str:
     return f"{blueprint.bootstrap_service}.{blueprint.namespace}.svc:{listener.port}"
 
 

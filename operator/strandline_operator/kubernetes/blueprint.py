@@ -51,7 +51,7 @@ INTERNAL_LISTENER: Final = "INTER-BROKER"
 CLUSTER_IP: Final = "ClusterIP"
 NODE_PORT: Final = "NodePort"
 LOAD_BALANCER: Final = "LoadBalancer"
-NO_LOGIN: Final = "none"
+NO_AUTHENTICATION: Final = "none"
 SCRAM: Final = "scram-sha-512"
 CLIENT_CERTIFICATE: Final = "tls"
 OAUTH: Final = "oauth"
@@ -194,7 +194,7 @@ class ClientListener:
     type: str = CLUSTER_IP
     advertised_host: str | None = None
     tls_secret: str | None = None
-    authentication: str = NO_LOGIN
+    authentication: str = NO_AUTHENTICATION
     client_ca_secret: str | None = None
     issuer: str | None = None
     node_port: int | None = None
@@ -239,7 +239,7 @@ def client_listeners(spec: Mapping[str, Any]) -> tuple[ClientListener, ...]:
             type=entry.get("type", CLUSTER_IP),
             advertised_host=entry.get("advertisedHost"),
             tls_secret=(entry.get("tls") or {}).get("secretName"),
-            authentication=(entry.get("authentication") or {}).get("type", NO_LOGIN),
+            authentication=(entry.get("authentication") or {}).get("type", NO_AUTHENTICATION),
             client_ca_secret=((entry.get("authentication") or {}).get("clientCa") or {}).get("secretName"),
             issuer=(entry.get("authentication") or {}).get("issuer"),
             traffic_policy=entry.get("externalTrafficPolicy"),
@@ -494,14 +494,14 @@ def blueprint_of(
         if "apps.kubernetes.io/pod-index" in (pod["metadata"].get("labels") or {})
     }
     present = max(brokers, default=-1) + 1
-    places = existing["spec"].get("replicas", 0) if existing is not None else 0
-    replicas = broker_count(state, cluster.replicas, max(places, present))
-    asked_for = {key: value for key, value in cluster.spec.items() if key not in NOT_IN_PODS}
+    set_replicas = existing["spec"].get("replicas", 0) if existing is not None else 0
+    replicas = broker_count(state, cluster.replicas, max(set_replicas, present))
+    pod_fields = {key: value for key, value in cluster.spec.items() if key not in NOT_IN_PODS}
     origin = Origin(
         cluster.meta.generation,
         _settings_digest(settings),
         checksum(settings.image),
-        spec=checksum(asked_for),
+        spec=checksum(pod_fields),
     )
     if existing is None:
         running = next(
@@ -513,8 +513,10 @@ def blueprint_of(
     template = (spec.get("template") or {}).get("spec") or {}
     before = _origin_of(existing, cluster, origin)
     staying = set(range(replicas)).difference(state.leaving if state is not None else ())
-    asked = _image(template)
-    image = asked if _is_settled(brokers, staying, asked) or not before.image else before.image
+    template_image = _image(template)
+    image = (
+        template_image if _is_settled(brokers, staying, template_image) or not before.image else before.image
+    )
     kept = None
     if before.same_cluster(origin):
         changed = before.settings != origin.settings
@@ -570,8 +572,8 @@ def _is_settled(brokers: Mapping[int, Object], staying: Iterable[int], image: st
 def _origin_of(stateful_set: Object, cluster: Cluster, now: Origin) -> Origin:
     """Return the StatefulSet's origin, or infer it if an older operator wrote no annotation."""
     text = (stateful_set["metadata"].get("annotations") or {}).get(ANNOTATION_ORIGIN, "")
-    taken_up: int = cluster.status.get("observedGeneration") or 0
-    return Origin.parse(text) or Origin(taken_up, now.settings, "-")
+    observed_generation: int = cluster.status.get("observedGeneration") or 0
+    return Origin.parse(text) or Origin(observed_generation, now.settings, "-")
 
 
 def _kept(stateful_set: Object, config_map: Object | None) -> Kept | None:

@@ -27,7 +27,7 @@ _FIELDS: Final = {
     "tiering_path_style": "spec.tiering",
 }
 """Settings that have a dedicated Cluster field."""
-OF_THE_OPERATOR: Final = frozenset(_FIELDS) | {
+OPERATOR_SETTINGS: Final = frozenset(_FIELDS) | {
     "broker_id",
     "cluster_id",
     "cluster_name",
@@ -77,7 +77,7 @@ def chosen_settings(spec: Mapping[str, Any]) -> Chosen:
             continue
         if key in _FIELDS:
             problems.append(f"{name}: set {_FIELDS[key]} instead")
-        elif key in OF_THE_OPERATOR:
+        elif key in OPERATOR_SETTINGS:
             problems.append(f"{name}: the operator manages this setting; remove it")
         else:
             settings[key] = parsed

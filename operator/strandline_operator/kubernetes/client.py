@@ -28,12 +28,12 @@ logger = logging.getLogger(__name__)
 
 _APPLY_PATCH: Final = "application/apply-patch+yaml"
 _MERGE_PATCH: Final = "application/merge-patch+json"
-_METADATA_ALONE: Final = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1"
+_METADATA_ONLY: Final = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1"
 _PAGE: Final = 500
 _PAGE_TIMEOUT_S: Final = 30.0
 _WATCH_S: Final = 300
 # The API server sends a bookmark every minute.
-_SILENCE_S: Final = 75.0
+_IDLE_TIMEOUT_S: Final = 75.0
 
 
 class Resource(NamedTuple):
@@ -90,8 +90,8 @@ class KubernetesClient:
         """Return the object, or None if it does not exist."""
         try:
             found: Object = await self._api.request("GET", _path(kind, namespace, name))
-        except ApiRejection as refusal:
-            if refusal.code == 404:
+        except ApiRejection as rejection:
+            if rejection.code == 404:
                 return None
             raise
         return found
@@ -100,10 +100,10 @@ class KubernetesClient:
         """Return only the object's metadata, or None if it does not exist."""
         try:
             found: Object = await self._api.request(
-                "GET", _path(kind, namespace, name), accept=_METADATA_ALONE
+                "GET", _path(kind, namespace, name), accept=_METADATA_ONLY
             )
-        except ApiRejection as refusal:
-            if refusal.code == 404:
+        except ApiRejection as rejection:
+            if rejection.code == 404:
                 return None
             raise
         return found
@@ -148,7 +148,7 @@ class KubernetesClient:
             **_selector("labelSelector", labels),
         }
         lines = LineSplitter()
-        stream = self._api.stream(_path(kind, namespace), query, silence_s=_SILENCE_S)
+        stream = self._api.stream(_path(kind, namespace), query, silence_s=_IDLE_TIMEOUT_S)
         async with contextlib.aclosing(stream) as chunks:
             async for chunk in chunks:
                 for line in lines.feed(chunk):
@@ -169,8 +169,8 @@ class KubernetesClient:
         """Create the object. Returns None if it already exists."""
         try:
             return await self._write("POST", obj, {"fieldManager": FIELD_MANAGER}, JSON, named=False)
-        except ApiRejection as refusal:
-            if refusal.reason == "AlreadyExists":
+        except ApiRejection as rejection:
+            if rejection.reason == "AlreadyExists":
                 return None
             raise
 
@@ -223,8 +223,8 @@ class KubernetesClient:
         body["propagationPolicy"] = "Background"
         try:
             await self._api.request("DELETE", _path(kind, namespace, name), body=orjson.dumps(body))
-        except ApiRejection as refusal:
-            if refusal.code in (404, 409):
+        except ApiRejection as rejection:
+            if rejection.code in (404, 409):
                 return False
             raise
         return True
@@ -248,8 +248,8 @@ class KubernetesClient:
         except Unavailable as error:
             logger.info("pod %s/%s cannot be evicted yet: %s", namespace, pod, error)
             return False
-        except ApiRejection as refusal:
-            if refusal.code in (404, 409):
+        except ApiRejection as rejection:
+            if rejection.code in (404, 409):
                 return False
             raise
         return True

@@ -32,8 +32,8 @@ from strandline_operator.kubernetes.addresses import (
     DEFAULT_RACK_KEY,
     broker_service_name,
     command_line_bootstrap,
+    disallowed_rack_key,
     needs_placement,
-    refused_rack_key,
 )
 from strandline_operator.kubernetes.blueprint import (
     ANNOTATION_ORIGIN,
@@ -94,9 +94,9 @@ _BUCKET_KEYS: Final = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSIO
 USER_ID: Final = 10001
 DEFAULT_SIZE: Final = "10Gi"
 # Grace period after the leadership transfer, for in-flight responses, the last fsync and the last API server write.
-_CLOSING_S: Final = 30
+_SHUTDOWN_MARGIN_S: Final = 30
 # One probe per second for a day, so that slow log recovery never causes a restart.
-_STARTUP_LOOKS: Final = 86_400
+_STARTUP_PROBE_FAILURES: Final = 86_400
 
 
 def children(blueprint: Blueprint) -> list[Object]:
@@ -150,10 +150,10 @@ def broker_settings(blueprint: Blueprint) -> dict[str, Any]:
     if encrypted:
         for key, file in (("ssl_certificate_file", CERTIFICATE_KEY), ("ssl_key_file", PRIVATE_KEY_KEY)):
             settings[key] = ",".join(f"{one.name}={TLS_DIRECTORY}/{one.slug}/{file}" for one in encrypted)
-    return settings | _login_settings(blueprint) | chosen_settings(blueprint.cluster.spec).settings
+    return settings | _authentication_settings(blueprint) | chosen_settings(blueprint.cluster.spec).settings
 
 
-def _login_settings(blueprint: Blueprint) -> dict[str, str]:
+def _authentication_settings(blueprint: Blueprint) -> dict[str, str]:
     """Return the broker settings for client authentication."""
     listeners = blueprint.listeners
     settings = {}
@@ -215,8 +215,8 @@ def config_map(blueprint: Blueprint) -> Object:
 
 def service_account_name(blueprint: Blueprint) -> str:
     """Return the name of the brokers' ServiceAccount: `spec.serviceAccount.name`, or else the generated name."""
-    brought = (blueprint.cluster.spec.get("serviceAccount") or {}).get("name")
-    return str(brought) if brought else blueprint.set_name
+    existing = (blueprint.cluster.spec.get("serviceAccount") or {}).get("name")
+    return str(existing) if existing else blueprint.set_name
 
 
 def services(blueprint: Blueprint) -> Iterator[Object]:
@@ -233,7 +233,10 @@ def services(blueprint: Blueprint) -> Iterator[Object]:
             # interrupt its traffic.
             policy = blueprint.traffic_policies.get(name, "Local")
         bootstrap = _service(blueprint, name, listener.type, (listener,))
-        for service in (bootstrap, *(_of_broker(blueprint, listener, one) for one in blueprint.broker_ids)):
+        for service in (
+            bootstrap,
+            *(_broker_service(blueprint, listener, one) for one in blueprint.broker_ids),
+        ):
             if policy is not None:
                 service["spec"]["externalTrafficPolicy"] = policy
             yield service
@@ -261,7 +264,7 @@ def _service(blueprint: Blueprint, name: str, kind: str, listeners: tuple[Client
     return blueprint.object("v1", "Service", name, spec=spec)
 
 
-def _of_broker(blueprint: Blueprint, listener: ClientListener, broker_id: int) -> Object:
+def _broker_service(blueprint: Blueprint, listener: ClientListener, broker_id: int) -> Object:
     pod = blueprint.pod_name(broker_id)
     service = _service(
         blueprint, broker_service_name(blueprint, listener, broker_id), listener.type, (listener,)
@@ -495,7 +498,7 @@ def _base_template(blueprint: Blueprint) -> dict[str, Any]:
         "automountServiceAccountToken": True,
         # Service links would add variables for every Service, and the broker could mistake them for settings.
         "enableServiceLinks": False,
-        "terminationGracePeriodSeconds": SHUTDOWN_TIMEOUT_MS // 1000 + _CLOSING_S,
+        "terminationGracePeriodSeconds": SHUTDOWN_TIMEOUT_MS // 1000 + _SHUTDOWN_MARGIN_S,
         "securityContext": {
             "runAsNonRoot": True,
             "runAsUser": USER_ID,
@@ -530,7 +533,7 @@ def _spread(blueprint: Blueprint) -> list[dict[str, Any]]:
     keys = [HOST_KEY]
     rack = blueprint.cluster.spec.get("rack")
     # A key in the template counts as allowed (`_rack_keys_in_use`), so a rejected label must not appear there.
-    if rack and not refused_rack_key(blueprint):
+    if rack and not disallowed_rack_key(blueprint):
         keys.insert(0, rack.get("topologyKey", DEFAULT_RACK_KEY))
     constraints: list[dict[str, Any]] = [
         {
@@ -571,7 +574,7 @@ def _container(blueprint: Blueprint) -> dict[str, Any]:
         # The broker writes its incarnation id here, so the operator can tell which incarnation has exited.
         "terminationMessagePath": TERMINATION_MESSAGE_FILE,
         "terminationMessagePolicy": "File",
-        "startupProbe": _probe("/healthz", period_s=1, failures=_STARTUP_LOOKS),
+        "startupProbe": _probe("/healthz", period_s=1, failures=_STARTUP_PROBE_FAILURES),
         "readinessProbe": _probe("/readyz", period_s=2, failures=2),
         # Checks only the process and its event loop, because a restart would not fix other problems.
         "livenessProbe": _probe("/healthz", period_s=10, failures=6),
@@ -653,12 +656,12 @@ def _mounts(blueprint: Blueprint) -> list[dict[str, Any]]:
         ),
         *(
             {"name": volume["name"], "mountPath": path, "readOnly": True}
-            for path, volume in (_login_volumes(blueprint) | _bucket_volumes(blueprint)).items()
+            for path, volume in (_authentication_volumes(blueprint) | _bucket_volumes(blueprint)).items()
         ),
     ]
 
 
-def _login_volumes(blueprint: Blueprint) -> dict[str, dict[str, Any]]:
+def _authentication_volumes(blueprint: Blueprint) -> dict[str, dict[str, Any]]:
     """Return the volumes for client authentication, by mount path.
 
     Only a CA's certificate is mounted, because its key could impersonate any client. The mounted user credentials let a
@@ -745,7 +748,7 @@ def _volumes(blueprint: Blueprint) -> list[dict[str, Any]]:
             for index, listener in enumerate(blueprint.listeners)
             if listener.tls_secret
         ),
-        *_login_volumes(blueprint).values(),
+        *_authentication_volumes(blueprint).values(),
         *_bucket_volumes(blueprint).values(),
     ]
 

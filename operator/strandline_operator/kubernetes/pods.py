@@ -156,12 +156,12 @@ class PodWatcher:
                 ) as events:
                     async for event in events:
                         version = event.object["metadata"]["resourceVersion"]
-                        self._take(event)
+                        self._apply_event(event)
                 if version != began:
                     backoff.reset()
-            except ApiRejection as refusal:
+            except ApiRejection as rejection:
                 # Usually the resource version has expired. Any other problem will recur in the list request.
-                logger.info("listing pods again: %s", refusal)
+                logger.info("listing pods again: %s", rejection)
                 version = None
             except Unavailable as error:
                 logger.warning("cannot watch pods, retrying: %s", error)
@@ -175,7 +175,7 @@ class PodWatcher:
             self._report(pod)
         self._on_change()
 
-    def _take(self, event: WatchEvent) -> None:
+    def _apply_event(self, event: WatchEvent) -> None:
         name = event.object["metadata"]["name"]
         if event.type == "DELETED":
             self.pods.pop(name, None)

@@ -39,15 +39,15 @@ def config_problems(kind: str, spec: Mapping[str, Any], old: Mapping[str, Any] |
     if old is not None and old.get("config") == spec.get("config"):
         return
     given = config_strings(spec.get("config"))
-    sound: dict[str, str] = {}
+    valid: dict[str, str] = {}
     for name, text in given.items():
         try:
-            sound |= _checked(kind, {name: text})
+            valid |= _checked(kind, {name: text})
         except InvalidTopicConfig as error:
             yield Problem(str(error), "spec.config")
-    if len(sound) == len(given):
+    if len(valid) == len(given):
         try:
-            _checked(kind, sound)
+            _checked(kind, valid)
         except InvalidTopicConfig as error:
             yield Problem(str(error), "spec.config")
 
@@ -100,7 +100,11 @@ def rules(table: Table) -> list[dict[str, str]]:
 
 
 def _rule_of(config: TopicConfig) -> dict[str, str]:
-    holds, advice = _whole(config) if config.type in (ConfigType.INT, ConfigType.LONG) else _word(config)
+    holds, advice = (
+        _integer_condition(config)
+        if config.type in (ConfigType.INT, ConfigType.LONG)
+        else _non_integer_condition(config)
+    )
     value = f"string(self['{config.name}']).replace(' ', '')"
     return {
         "rule": f"{_UNCHANGED} || !('{config.name}' in self) || [{value}].all(x, {holds})",
@@ -110,7 +114,7 @@ def _rule_of(config: TopicConfig) -> dict[str, str]:
     }
 
 
-def _whole(config: TopicConfig) -> tuple[str, str]:
+def _integer_condition(config: TopicConfig) -> tuple[str, str]:
     """Return a CEL condition that the string `x` is an integer in range, and the advice for the error message."""
     unit = Unit.of(config.name)
     bound = LONG_MAX if config.type is ConfigType.LONG else (1 << 31) - 1
@@ -149,7 +153,7 @@ def _if_matches(pattern: str, condition: str) -> str:
     return f"(x.matches('^{pattern}$') && {condition})"
 
 
-def _word(config: TopicConfig) -> tuple[str, str]:
+def _non_integer_condition(config: TopicConfig) -> tuple[str, str]:
     """Return a CEL condition on the string `x` for a non-integer setting, and the advice for the error message."""
     if config.type is ConfigType.BOOLEAN:
         return "x.lowerAscii() in ['true', 'false']", "true or false, in quotes"

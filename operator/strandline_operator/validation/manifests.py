@@ -133,8 +133,8 @@ def validate(manifest: Any, old: Mapping[str, Any] | None = None) -> dict[str, A
     if not problems:
         previous = () if old is None else (apply_defaults(dict(old), schema),)
         problems += config_problems(kind, result["spec"], old["spec"] if old is not None else None)
-        said = {problem.field for problem in problems}
-        problems += [p for p in rule_problems(result, schema, *previous) if p.field not in said]
+        reported_fields = {problem.field for problem in problems}
+        problems += [p for p in rule_problems(result, schema, *previous) if p.field not in reported_fields]
     if problems:
         raise ManifestError([problem.of(name) for problem in dict.fromkeys(problems)])
     return result
@@ -231,16 +231,16 @@ def load_text(data: str | bytes, file: str, *, in_folder: bool = False) -> Folde
         else:
             content.problems.append(Problem(str(error), file=file))
         return content
-    places = _Places(text)
+    line_finder = _LineFinder(text)
     for number, manifest in enumerate(documents):
         items = (
             manifest.get("items") if isinstance(manifest, dict) and manifest.get("kind") == "List" else None
         )
         if isinstance(items, list):
             for index, item in enumerate(items):
-                _load_one(item, file, content, places, (number, f"items[{index}]"), in_folder=in_folder)
+                _load_one(item, file, content, line_finder, (number, f"items[{index}]"), in_folder=in_folder)
         elif manifest is not None:
-            _load_one(manifest, file, content, places, (number, ""), in_folder=in_folder)
+            _load_one(manifest, file, content, line_finder, (number, ""), in_folder=in_folder)
     if not (content.documents or content.problems or content.foreign):
         content.unclear.add(file)
     return content
@@ -250,7 +250,7 @@ def _load_one(
     manifest: Any,
     file: str,
     content: FolderContent,
-    places: _Places,
+    line_finder: _LineFinder,
     where: tuple[int, str],
     *,
     in_folder: bool,
@@ -271,7 +271,7 @@ def _load_one(
     except ManifestError as error:
         number, prefix = where
         content.problems += [
-            replace(problem, file=file, line=places.line_of(number, f"{prefix}.{problem.field}"))
+            replace(problem, file=file, line=line_finder.line_of(number, f"{prefix}.{problem.field}"))
             for problem in error.problems
         ]
 
@@ -284,7 +284,7 @@ def _is_our_group(version: str, kind: object) -> bool:
     return not slash or difflib.SequenceMatcher(None, group, GROUP).ratio() >= _NEAR_GROUP
 
 
-class _Places:
+class _LineFinder:
     """Finds the line numbers of fields for error messages. The text is parsed again on first use."""
 
     def __init__(self, text: str) -> None:
@@ -393,7 +393,7 @@ def manifest_files(path: Path) -> list[Path]:
                     if _is_folder(entry):
                         (links if entry.is_symlink() else waiting).append(Path(entry))
                     elif Path(entry.name).suffix.lower() in MANIFEST_SUFFIXES:
-                        _keep(files, entry)
+                        _add_file(files, entry)
         except OSError as error:
             name = str(folder.relative_to(path)) if folder != path else str(path)
             raise ManifestError([Problem(f"cannot be read: {error.strerror}", file=name)]) from None
@@ -407,7 +407,7 @@ def _is_folder(entry: os.DirEntry[str]) -> bool:
         return False  # A symlink loop.
 
 
-def _keep(files: dict[tuple[int, int], Path], entry: os.DirEntry[str]) -> None:
+def _add_file(files: dict[tuple[int, int], Path], entry: os.DirEntry[str]) -> None:
     """Add a file unless it is already listed under another name. A dangling symlink is kept, so that it is reported."""
     try:
         status = entry.stat()

@@ -171,7 +171,7 @@ def test_a_refusal_names_the_way_back() -> None:
     refused = rebalance({"phase": "Refused", "message": "no"}, leaving=(1, 2))
     found = seen(2, 3, refused, spec={"drainedBrokers": [1]})
     assert found.refused is refused
-    assert found.way_back == "strandline scale 3; strandline uncordon 1"
+    assert found.undo_commands == "strandline scale 3; strandline uncordon 1"
     assert seen(3, 3, refused).refused is None, "it is about another wish"
 
 

@@ -22,7 +22,7 @@ from strandline_broker.cluster.model import (
 )
 from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_broker.config.broker import BrokerConfig, load
-from strandline_operator.cli.dev.command import is_loopback, warn_of_strangers
+from strandline_operator.cli.dev.command import is_loopback, warn_if_exposed
 from strandline_operator.cli.dev.processes import (
     DevOptions,
     Restarts,
@@ -207,11 +207,11 @@ def test_who_can_reach_a_host() -> None:
 
 
 def test_what_strangers_can_reach_is_said(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    warn_of_strangers(options_of(tmp_path, 1))
+    warn_if_exposed(options_of(tmp_path, 1))
     assert capsys.readouterr().err == ""
-    warn_of_strangers(options_of(tmp_path, 1, host="0.0.0.0", kafka_host="127.0.0.1"))
+    warn_if_exposed(options_of(tmp_path, 1, host="0.0.0.0", kafka_host="127.0.0.1"))
     assert "need no authentication for status (HTTP) on 0.0.0.0." in capsys.readouterr().err
-    warn_of_strangers(options_of(tmp_path, 1, host="192.0.2.7"))
+    warn_if_exposed(options_of(tmp_path, 1, host="192.0.2.7"))
     assert (
         "records (PLAINTEXT, port 9092) on 192.0.2.7 and status (HTTP) on 192.0.2.7"
         in capsys.readouterr().err

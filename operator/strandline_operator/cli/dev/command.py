@@ -22,7 +22,7 @@ from strandline_operator.cli.dev.processes import (
     broker_settings,
     bucket_access,
     make_processes,
-    normal_key,
+    normalize_key,
     racks_of,
     read_stored,
     stop_orphans,
@@ -148,19 +148,19 @@ def dev(
     given = _given_bucket(bucket, endpoint_url)
     _check_assignments(config)
     _check_listeners(listeners)
-    plain_address, others = _take_plaintext(listeners)
+    plain_address, others = _split_plaintext(listeners)
     layout = DataDir(data_dir)
     processes: list[BrokerProcess] = []
     reserved_ports: dict[int, ExitStack] = {}
     try:
-        _take_over(layout)
+        _lock_and_prepare(layout)
         stored = read_stored(layout, brokers)
         ports = choose_ports(host, port, stored.brokers, plain_address, reserved=reserved_ports)
         location = choose_bucket(layout, given, stored, force=force_bucket, access=bucket_access(config))
         options = DevOptions(
             brokers=_accepted_brokers(brokers, stored),
             host=host,
-            advertise=advertise or (plain_address[0] if plain_address else _reachable(host)),
+            advertise=advertise or (plain_address[0] if plain_address else _default_advertised_host(host)),
             data_dir=layout,
             manifests=manifests,
             flush=flush,
@@ -194,7 +194,7 @@ def dev(
     sys.exit(code)
 
 
-def _take_over(layout: DataDir) -> None:
+def _lock_and_prepare(layout: DataDir) -> None:
     """Lock the data directory and prepare it for new brokers. Raises LayoutError."""
     layout.acquire()
     stop_orphans(layout, _note)
@@ -224,8 +224,10 @@ def _check_assignments(assignments: tuple[str, ...]) -> None:
         key, equals, _ = assignment.partition("=")
         if not equals or not key.strip():
             raise click.UsageError(f"--config {assignment}: expected KEY=VALUE")
-        if normal_key(key) in RESERVED_SETTINGS:
-            raise click.UsageError(f"--config {key}: is controlled by {RESERVED_SETTINGS[normal_key(key)]}")
+        if normalize_key(key) in RESERVED_SETTINGS:
+            raise click.UsageError(
+                f"--config {key}: is controlled by {RESERVED_SETTINGS[normalize_key(key)]}"
+            )
     if assignments:
         _check_values(assignments)
 
@@ -258,7 +260,7 @@ def _check_listeners(listeners: tuple[str, ...]) -> None:
             )
 
 
-def _take_plaintext(listeners: tuple[str, ...]) -> tuple[tuple[str, int] | None, tuple[str, ...]]:
+def _split_plaintext(listeners: tuple[str, ...]) -> tuple[tuple[str, int] | None, tuple[str, ...]]:
     """Return the address that `--listener PLAINTEXT://...` gives, if there is one, and the other listeners."""
     moved = [listener for listener in listeners if listener.upper().startswith(_PLAINTEXT)]
     if len(moved) > 1:
@@ -274,10 +276,10 @@ def _take_plaintext(listeners: tuple[str, ...]) -> tuple[tuple[str, int] | None,
 def _print_warnings(options: DevOptions) -> None:
     for warning in omitted_settings(options.data_dir, options.assignments):
         _note(f"warning: {warning}")
-    warn_of_strangers(options)
+    warn_if_exposed(options)
 
 
-def warn_of_strangers(options: DevOptions) -> None:
+def warn_if_exposed(options: DevOptions) -> None:
     """Warn about the ports that other machines can reach without authentication."""
     kafka_host = options.host if options.kafka_host is None else options.kafka_host
     open_ = [
@@ -311,7 +313,7 @@ def is_loopback(host: str) -> bool:
     return all(ipaddress.ip_address(address).is_loopback for address in found)
 
 
-def _reachable(host: str) -> str:
+def _default_advertised_host(host: str) -> str:
     return "127.0.0.1" if host in _WILDCARDS else host
 
 

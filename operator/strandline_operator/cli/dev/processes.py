@@ -75,7 +75,7 @@ FIRST_DELAY_S = 0.5
 LONGEST_DELAY_S = 10.0
 STABLE_AFTER_S = 10.0
 # How long to wait for an orphaned broker to exit after each signal.
-ORPHAN_PATIENCE_S = 10.0
+ORPHAN_STOP_TIMEOUT_S = 10.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -176,7 +176,7 @@ def make_process(options: DevOptions, broker_id: int, ports: tuple[int, int]) ->
 def bucket_access(assignments: tuple[str, ...]) -> dict[str, Any]:
     """Return the arguments of `open_bucket` that brokers get from `--config` or the environment."""
     pairs = (assignment.partition("=") for assignment in assignments)
-    given = {normal_key(key): value.strip() for key, _, value in pairs}
+    given = {normalize_key(key): value.strip() for key, _, value in pairs}
     access: dict[str, Any] = {
         name: given.get(f"tiering_{name}") or os.environ.get(f"STRANDLINE_TIERING_{name.upper()}") or None
         for name in ("region", "ca_file", "credentials_directory", "path_style")
@@ -204,7 +204,9 @@ def broker_settings(assignments: tuple[str, ...]) -> list[str]:
         return []
     topics = topic_defaults(assignments)
     return [
-        a for a in assignments if normal_key(a.partition("=")[0]) not in {normal_key(key) for key in topics}
+        a
+        for a in assignments
+        if normalize_key(a.partition("=")[0]) not in {normalize_key(key) for key in topics}
     ]
 
 
@@ -215,9 +217,9 @@ def topic_defaults(assignments: tuple[str, ...]) -> dict[str, str]:
     from strandline_broker.cluster.cluster_settings import CLUSTER_SETTINGS
     from strandline_broker.cluster.topic_config import TOPIC_CONFIGS
 
-    known = {normal_key(name): name for name in (*TOPIC_CONFIGS, *CLUSTER_SETTINGS)}
+    known = {normalize_key(name): name for name in (*TOPIC_CONFIGS, *CLUSTER_SETTINGS)}
     pairs = (assignment.partition("=") for assignment in assignments)
-    return {known[normal_key(key)]: value for key, _, value in pairs if normal_key(key) in known}
+    return {known[normalize_key(key)]: value for key, _, value in pairs if normalize_key(key) in known}
 
 
 class Stored(NamedTuple):
@@ -293,7 +295,7 @@ def read_stored(layout: DataDir, wanted: int | None) -> Stored:
         raise LayoutError(f"{layout.store_file} cannot be read: {error}") from error
 
 
-def normal_key(key: str) -> str:
+def normalize_key(key: str) -> str:
     """Normalize a setting's name. Users may write it with dots, dashes or capitals."""
     return key.strip().lower().replace(".", "_").replace("-", "_")
 
@@ -354,7 +356,7 @@ class BrokerProcess:
         self.pidfd = _system_call(_PIDFD_OPEN, self.pid, 0)
         self.started_at = time.monotonic()
         try:
-            _write_whole(self.data_dir.pid_file(self.broker_id), f"{self.pid}\n")
+            _write_atomically(self.data_dir.pid_file(self.broker_id), f"{self.pid}\n")
         except OSError as error:
             # The process is already running, so raising here would leave it unsupervised.
             logger.warning("cannot write the pid file of broker %d: %s", self.broker_id, error)
@@ -395,22 +397,22 @@ class Supervisor:
         self._on_gone = on_gone
         self._stopping = False
         self._timers: dict[int, asyncio.TimerHandle] = {}
-        self._all_ended = loop.create_future()
+        self._all_exited = loop.create_future()
         for process in self.processes:
             if process.pid is not None:
-                loop.add_reader(process.pidfd, self._ended, process)
+                loop.add_reader(process.pidfd, self._handle_exit, process)
 
-    def _ended(self, process: BrokerProcess) -> None:
+    def _handle_exit(self, process: BrokerProcess) -> None:
         self._loop.remove_reader(process.pidfd)
         ran_s = time.monotonic() - process.started_at
         code = process.reap()
-        again = self._on_exit(process, code, ran_s) and not self._stopping
+        restart = self._on_exit(process, code, ran_s) and not self._stopping
         if process.ending:
             self._forget(process)
-        elif again:
+        elif restart:
             delay_s = process.restarts.delay_s(ran_s)
             self._timers[process.broker_id] = self._loop.call_later(delay_s, self._restart, process)
-        self._note_end()
+        self._check_all_exited()
 
     def add(self, process: BrokerProcess) -> None:
         """Start one more broker and keep it running."""
@@ -448,12 +450,12 @@ class Supervisor:
             )
             self._timers[process.broker_id] = self._loop.call_later(delay_s, self._restart, process)
             return
-        self._loop.add_reader(process.pidfd, self._ended, process)
+        self._loop.add_reader(process.pidfd, self._handle_exit, process)
 
-    def _note_end(self) -> None:
+    def _check_all_exited(self) -> None:
         idle = all(process.pid is None for process in self.processes)
-        if self._stopping and idle and not self._all_ended.done():
-            self._all_ended.set_result(None)
+        if self._stopping and idle and not self._all_exited.done():
+            self._all_exited.set_result(None)
 
     async def stop(self, deadline_s: float) -> list[int]:
         """Stop all processes, and kill those still running at the deadline. Returns the ids of the killed brokers."""
@@ -463,11 +465,11 @@ class Supervisor:
         killed: list[int] = []
         try:
             async with asyncio.timeout(deadline_s):
-                await asyncio.shield(self._all_ended)
+                await asyncio.shield(self._all_exited)
         except TimeoutError:
             killed = [process.broker_id for process in self.processes if process.pid is not None]
             self.kill()
-            await self._all_ended
+            await self._all_exited
         return killed
 
     def begin_stop(self) -> None:
@@ -478,7 +480,7 @@ class Supervisor:
         self._timers.clear()
         for process in self.processes:
             process.signal(signal.SIGTERM)
-        self._note_end()
+        self._check_all_exited()
 
     def kill(self) -> None:
         """Send SIGKILL to all processes."""
@@ -525,9 +527,9 @@ def _stop_process(pid: int) -> None:
         return
     try:
         _send_signal(pidfd, signal.SIGTERM)
-        if not select.select([pidfd], [], [], ORPHAN_PATIENCE_S)[0]:
+        if not select.select([pidfd], [], [], ORPHAN_STOP_TIMEOUT_S)[0]:
             _send_signal(pidfd, signal.SIGKILL)
-            select.select([pidfd], [], [], ORPHAN_PATIENCE_S)
+            select.select([pidfd], [], [], ORPHAN_STOP_TIMEOUT_S)
     except ProcessLookupError:
         pass
     finally:
@@ -570,7 +572,7 @@ def _system_call(number: int, *arguments: int) -> int:
     return result
 
 
-def _write_whole(path: Path, text: str) -> None:
+def _write_atomically(path: Path, text: str) -> None:
     """Replace a file atomically."""
     temporary = path.with_suffix(".tmp")
     temporary.write_text(text)

@@ -42,7 +42,7 @@ from strandline_operator.cli.dev.processes import (
     DevOptions,
     Supervisor,
     make_next_process,
-    normal_key,
+    normalize_key,
     topic_defaults,
 )
 from strandline_operator.cli.layout import INTERNAL_LISTENER, LayoutError
@@ -402,7 +402,9 @@ class DevSession:
 def _protocols_of(assignments: Iterable[str]) -> dict[str, str]:
     """Return the security protocol of each listener that has one, by what `--config` says; brokers judge it."""
     key = "listener_security_protocol_map"
-    texts = [text for name, _, text in (one.partition("=") for one in assignments) if normal_key(name) == key]
+    texts = [
+        text for name, _, text in (one.partition("=") for one in assignments) if normalize_key(name) == key
+    ]
     try:
         return parse_protocol_map(texts[-1] if texts else "")
     except ValueError:

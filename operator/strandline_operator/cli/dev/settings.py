@@ -9,7 +9,7 @@ import json
 import os
 from collections.abc import Sequence
 
-from strandline_operator.cli.dev.processes import normal_key
+from strandline_operator.cli.dev.processes import normalize_key
 from strandline_operator.cli.layout import DataDir
 
 _EFFECTS = {
@@ -24,7 +24,7 @@ _EFFECTS = {
 
 def omitted_settings(layout: DataDir, assignments: Sequence[str]) -> list[str]:
     """Return a warning for each protective setting that this start omits, and record those that it has."""
-    given = {normal_key(assignment.partition("=")[0]) for assignment in assignments}
+    given = {normalize_key(assignment.partition("=")[0]) for assignment in assignments}
     current = [name for name in _EFFECTS if name in given or f"STRANDLINE_{name.upper()}" in os.environ]
     try:
         last = json.loads(layout.settings_file.read_bytes()) if layout.settings_file.exists() else []

@@ -9,7 +9,7 @@ from tests.harness.operator.kubernetes.builders import blueprint_of_spec
 
 from strandline_broker.config.broker import BrokerConfig
 from strandline_operator.kopf_app.resources import outside_troubles
-from strandline_operator.kubernetes.chosen_settings import OF_THE_OPERATOR, chosen_settings
+from strandline_operator.kubernetes.chosen_settings import OPERATOR_SETTINGS, chosen_settings
 from strandline_operator.kubernetes.objects import config_map, pod_template
 
 
@@ -50,8 +50,8 @@ def test_the_operator_decides_about_files_and_listeners() -> None:
     words = ("_file_", "data_dir", "directory", "listener", "store", "http_")
     for entry in fields(BrokerConfig):
         if any(word in f"{entry.name}_" for word in words):
-            assert entry.name in OF_THE_OPERATOR, entry.name
-    assert {entry.name for entry in fields(BrokerConfig)} >= OF_THE_OPERATOR
+            assert entry.name in OPERATOR_SETTINGS, entry.name
+    assert {entry.name for entry in fields(BrokerConfig)} >= OPERATOR_SETTINGS
 
 
 def test_pods_are_where_the_cluster_wants_them_and_stay_ours() -> None:

@@ -13,7 +13,7 @@ from tests.harness.operator.kubernetes.builders import SETTINGS, blueprint_of_sp
 
 from strandline_broker.cluster.model import Cluster, ClusterState, Leaving, Object
 from strandline_operator.controller.scaling import broker_count, may_remove
-from strandline_operator.kubernetes.addresses import refused_rack_key
+from strandline_operator.kubernetes.addresses import disallowed_rack_key
 from strandline_operator.kubernetes.blueprint import (
     NOT_IN_PODS,
     Blueprint,
@@ -131,10 +131,10 @@ def test_an_image_that_is_taken_back_gives_way_to_the_one_before() -> None:
 def test_racks_that_are_in_use_stay_though_their_label_is_not_for_new_clusters() -> None:
     spec = {"rack": {"topologyKey": "example.org/shelf"}}
     _, first = built(cluster(**spec), replace(SETTINGS, rack_keys=("example.org/shelf",)), {})
-    assert refused_rack_key(built(cluster(**spec), SETTINGS, first)[0]) == ""
-    assert refused_rack_key(built(cluster(**spec), SETTINGS, {})[0]) == "example.org/shelf"
+    assert disallowed_rack_key(built(cluster(**spec), SETTINGS, first)[0]) == ""
+    assert disallowed_rack_key(built(cluster(**spec), SETTINGS, {})[0]) == "example.org/shelf"
     other = {"rack": {"topologyKey": "example.org/owner"}}
-    assert refused_rack_key(built(cluster(2, **other), SETTINGS, first)[0]) == "example.org/owner"
+    assert disallowed_rack_key(built(cluster(2, **other), SETTINGS, first)[0]) == "example.org/owner"
 
 
 def test_a_refused_label_does_not_become_a_rack_by_being_asked_for_again() -> None:
@@ -142,7 +142,7 @@ def test_a_refused_label_does_not_become_a_rack_by_being_asked_for_again() -> No
     observed: dict[Any, Object] = {}
     for _ in range(3):
         blueprint, observed = built(cluster(**spec), SETTINGS, observed)
-        assert refused_rack_key(blueprint) == "example.org/owner"
+        assert disallowed_rack_key(blueprint) == "example.org/owner"
 
 
 def test_scaling_and_what_is_not_in_pods_restart_no_broker_under_another_operator() -> None:

@@ -7,7 +7,7 @@ from tests.harness.operator.kubernetes.builders import blueprint_of_spec
 
 from strandline_broker.cluster.model import Object
 from strandline_broker.server.endpoints import parse_placement
-from strandline_operator.kubernetes.addresses import needs_node, node_address, placement, refused_rack_key
+from strandline_operator.kubernetes.addresses import disallowed_rack_key, needs_node, node_address, placement
 from strandline_operator.kubernetes.blueprint import OperatorSettings
 from strandline_operator.kubernetes.objects import pod_template
 
@@ -48,10 +48,10 @@ def test_the_rack_is_the_label_of_the_node() -> None:
 
 def test_a_label_that_is_not_for_everybody_is_no_rack() -> None:
     blueprint = blueprint_of_spec({"rack": {"topologyKey": "shelf"}})
-    assert refused_rack_key(blueprint) == "shelf"
+    assert disallowed_rack_key(blueprint) == "shelf"
     assert placement(blueprint, 1, NODE, {}) == "{}"
     for key in ("topology.kubernetes.io/zone", "topology.kubernetes.io/region", "kubernetes.io/hostname"):
-        assert refused_rack_key(blueprint_of_spec({"rack": {"topologyKey": key}})) == ""
+        assert disallowed_rack_key(blueprint_of_spec({"rack": {"topologyKey": key}})) == ""
 
 
 def test_hosts_as_racks_are_one_constraint() -> None:

@@ -10,7 +10,7 @@ from tests.harness.operator.kubernetes.builders import SETTINGS, blueprint_of_sp
 from tests.harness.operator.kubernetes.full_pod import FULL_POD
 
 from strandline_broker.config.broker import RACK_AWARE_REPLICA_SELECTOR
-from strandline_operator.kubernetes.addresses import refused_rack_key
+from strandline_operator.kubernetes.addresses import disallowed_rack_key
 from strandline_operator.kubernetes.blueprint import OperatorSettings, blueprint_of
 from strandline_operator.kubernetes.objects import broker_settings, children, merged_template, network_policy
 from strandline_operator.kubernetes.plan import key_of
@@ -217,7 +217,7 @@ def test_a_spread_constraint_does_not_make_its_label_a_rack():
     constraint = {"topologyKey": "example.org/private", "whenUnsatisfiable": "ScheduleAnyway", "maxSkew": 1}
     observed = observed_after({"pod": {"topologySpreadConstraints": [constraint]}})
     later = cluster_of({"rack": {"topologyKey": "example.org/private"}})
-    assert refused_rack_key(blueprint_of(later, "shop", SETTINGS, observed, []))
+    assert disallowed_rack_key(blueprint_of(later, "shop", SETTINGS, observed, []))
 
 
 def test_an_upgrade_that_grants_permissions_keeps_the_pod_template():
