@@ -152,9 +152,7 @@ def test_it_is_said_what_is_left_to_do() -> None:
     assert seen(3, 3).unfinished() == "planning what broker 2 takes"
     assert seen(3, 3, spec={"rebalance": "Manual"}).unfinished() == ""
     assert seen(3, 3, spec={"cordonedBrokers": [2]}).unfinished() == ""
-    assert (
-        seen(2, 3, leaving={2: Leaving(1, removing=True)}).unfinished() == "waiting for the end of broker 2"
-    )
+    assert seen(2, 3, leaving={2: Leaving(1, removing=True)}).unfinished() == "waiting for broker 2 to stop"
     assert seen(1, 2).unfinished() == "planning how to empty broker 1"
     assert seen(2, 2, spec={"drainedBrokers": [0]}).unfinished() == "planning how to empty broker 0"
     assert (
