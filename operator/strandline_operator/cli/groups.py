@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from strandline_operator.cli.admin import groups as queries
 from strandline_operator.cli.client import (
-    TIMEOUT_S,
     Option,
     Target,
     cluster_options,
@@ -19,20 +19,17 @@ from strandline_operator.cli.client import (
     names_of,
     result_of,
 )
-from strandline_operator.cli.counting import lags, locate
+from strandline_operator.cli.counting import locate
 from strandline_operator.cli.output import WIDE, output_option, print_object, printable
 from strandline_operator.cli.positions import (
     Partition,
     Position,
     PositionType,
-    list_offsets,
 )
 from strandline_operator.cli.words import Commands
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
-
-_NO_OFFSET = -1001
 
 
 @click.group(cls=Commands, default="list")
@@ -53,22 +50,15 @@ def list_groups(names: Sequence[str], output: str, target: Target) -> None:
     known = _all_groups(admin)
     for name in names:
         if name not in known:
-            raise _unknown(name, known)
+            raise queries.no_group(name, known)
     chosen = sorted(names or known)
-    committed = _committed(admin, chosen)
-    positions = {position for offsets in committed.values() for position in offsets.items()}
-    lag_by_position = lags(
-        target,
-        admin,
-        positions,
-        list_offsets(admin, {topic_partition for topic_partition, _ in positions}, "latest"),
-    )
+    lags = queries.topic_lags(target, admin, queries.committed_offsets(admin, chosen))
     found: list[dict[str, Any]] = [
         {
             "group": name,
-            "state": _state(known[name]),
-            "topics": sorted({topic for topic, _ in committed[name]}),
-            "lag": sum(lag_by_position.get(position, 0) for position in committed[name].items()),
+            "state": known[name].state,
+            "topics": list(lags[name]),
+            "lag": sum(lags[name].values()),
         }
         for name in chosen
     ]
@@ -82,12 +72,8 @@ def list_groups(names: Sequence[str], output: str, target: Target) -> None:
     more: dict[str, tuple[str, ...]] = {}
     if output == WIDE:
         columns += ["MEMBERS", "COORDINATOR"]
-        for name, future in admin.describe_consumer_groups(chosen, request_timeout=30).items():
-            description = result_of(future)
-            more[name] = (
-                str(len(description.members)),
-                str(description.coordinator.id if description.coordinator else ""),
-            )
+        for name, group in queries.describe_groups(admin, chosen).items():
+            more[name] = str(len(group.members)), "" if group.coordinator is None else str(group.coordinator)
     rows = [
         (one["group"], one["state"], str(one["lag"]), ",".join(one["topics"]), *more.get(one["group"], ()))
         for one in found
@@ -116,54 +102,29 @@ def describe(names: Sequence[str], output: str, target: Target) -> None:
             _print_table(("TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "CLIENT", "HOST"), rows)
 
 
-def _all_groups(admin: AdminClient) -> dict[str, Any]:
+def _all_groups(admin: AdminClient) -> dict[str, queries.GroupListing]:
     """Return the listing of each group by name, and warn about brokers that did not list theirs."""
-    listed = result_of(admin.list_consumer_groups(request_timeout=TIMEOUT_S))
-    for error in listed.errors:
-        click.echo(f"some groups may be missing: {explain(error)}", err=True)
-    return {one.group_id: one for one in listed.valid}
+    found, errors = queries.list_groups(admin)
+    for error in errors:
+        click.echo(f"some groups may be missing: {error}", err=True)
+    return found
 
 
-def _described(target: Target, admin: AdminClient, group: str) -> dict[str, Any]:
-    description = _find(admin, group)
-    committed = _committed(admin, [group])[group]
-    readers = {
-        (topic_partition.topic, topic_partition.partition): member
-        for member in description.members
-        for topic_partition in member.assignment.topic_partitions
-    }
-    places = sorted(committed.keys() | readers.keys())
-    # Members may read topics that this user may not describe. OffsetFetch and a list of all topics omit those.
-    visible = {topic for topic, _ in committed}
-    if any(topic not in visible for topic, _ in readers):
-        visible.update(admin.list_topics(timeout=30).topics)
-    ends = list_offsets(
-        admin, [topic_partition for topic_partition in places if topic_partition[0] in visible], "latest"
-    )
-    lag_by_position = lags(
-        target,
-        admin,
-        [(topic_partition, committed.get(topic_partition, 0)) for topic_partition in ends],
-        ends,
-    )
+def _described(target: Target, admin: AdminClient, name: str) -> dict[str, Any]:
+    group = queries.find_group(admin, name)
     partitions = [
         {
-            "topic": topic_partition[0],
-            "partition": topic_partition[1],
-            "committed": committed.get(topic_partition),
-            "end": ends.get(topic_partition),
-            "lag": lag_by_position.get((topic_partition, committed.get(topic_partition, 0))),
-            "client": readers[topic_partition].client_id if topic_partition in readers else None,
-            "host": readers[topic_partition].host if topic_partition in readers else None,
+            "topic": one.topic,
+            "partition": one.partition,
+            "committed": one.committed,
+            "end": one.end,
+            "lag": one.lag,
+            "client": one.member.client_id if one.member else None,
+            "host": one.member.host if one.member else None,
         }
-        for topic_partition in places
+        for one in queries.partition_lags(target, admin, group)
     ]
-    return {
-        "group": group,
-        "state": _state(description),
-        "members": len(description.members),
-        "partitions": partitions,
-    }
+    return {"group": name, "state": group.state, "members": len(group.members), "partitions": partitions}
 
 
 @groups.command()
@@ -226,13 +187,13 @@ def _plan(
     target: Target, admin: AdminClient, group: str, topic: str | None, position: Position, *, dry_run: bool
 ) -> tuple[dict[Partition, int], dict[Partition, int]]:
     """Return a group's current offsets and its offsets after the reset. Raises ClickException."""
-    description = _find(admin, group)
+    description = queries.find_group(admin, group)
     if description.members and not dry_run:
         clients = ", ".join(sorted({printable(member.client_id) for member in description.members})[:5])
         raise click.ClickException(
             f"group {group} has {len(description.members)} members ({clients}); stop them first, or preview with --dry-run"
         )
-    before = _committed(admin, [group])[group]
+    before = queries.committed_offsets(admin, [group])[group]
     places = [(topic, one.id) for one in find_topic(admin, topic).partitions] if topic else sorted(before)
     after = locate(target, admin, places, position)
     if not after:
@@ -265,7 +226,7 @@ def delete(names: Sequence[str], target: Target) -> None:
     """Delete groups and their committed offsets. Their consumers must be stopped."""
     admin = target.admin()
     for name in names:
-        if _find(admin, name).members:
+        if queries.find_group(admin, name).members:
             raise click.ClickException(
                 f"group {name} is not empty; stop its consumers first. No group was deleted"
             )
@@ -283,43 +244,6 @@ def delete(names: Sequence[str], target: Target) -> None:
             click.echo(f"group/{printable(name)} deleted")
     if failures:
         raise click.ClickException("\n".join(failures))
-
-
-def _find(admin: AdminClient, group: str) -> Any:
-    """Return the description of a group. Raises ClickException if the group does not exist."""
-    description = result_of(admin.describe_consumer_groups([group], request_timeout=30)[group])
-    if description.members or _state(description) != "dead":
-        return description
-    raise _unknown(group, _all_groups(admin))
-
-
-def _unknown(group: str, known: Iterable[str]) -> click.ClickException:
-    from strandline_operator.validation.schema import did_you_mean
-
-    return click.ClickException(
-        f"there is no group {group}{did_you_mean(group, known)}; list them with: strandline groups"
-    )
-
-
-def _committed(admin: AdminClient, names: Iterable[str]) -> dict[str, dict[Partition, int]]:
-    """Return the committed offsets of each group. librdkafka accepts only one group per request."""
-    from confluent_kafka import ConsumerGroupTopicPartitions
-
-    asked = {
-        name: admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions(name)])[name] for name in names
-    }
-    return {
-        name: {
-            (one.topic, one.partition): one.offset
-            for one in result_of(future).topic_partitions
-            if one.offset != _NO_OFFSET
-        }
-        for name, future in asked.items()
-    }
-
-
-def _state(group: Any) -> str:
-    return str(group.state.name).lower().replace("_", " ")
 
 
 def _print_table(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> None:

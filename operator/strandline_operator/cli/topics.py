@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from strandline_operator.cli.admin.topics import describe_partitions, describe_settings
 from strandline_operator.cli.client import (
     NoResponseError,
     Option,
@@ -20,7 +21,6 @@ from strandline_operator.cli.client import (
     is_error,
     names_argument,
     no_topic,
-    permitted_topics,
     result_of,
 )
 from strandline_operator.cli.output import WIDE, listed, output_option, print_object, printable
@@ -207,35 +207,22 @@ def _describe_remote(target: Target, names: Sequence[str], output: str) -> None:
 
 
 def _described(admin: AdminClient, name: str) -> dict[str, Any]:
-    from confluent_kafka.admin import ConfigResource  # type: ignore[attr-defined]
-
-    from strandline_operator.cli.positions import list_offsets
-
-    found = find_topic(admin, name).partitions
-    topic_partitions = [(name, one.id) for one in found]
-    first, ends = (
-        list_offsets(admin, topic_partitions, "earliest"),
-        list_offsets(admin, topic_partitions, "latest"),
-    )
-    resource = ConfigResource(ConfigResource.Type.TOPIC, name)
-    config = {}
-    if permitted_topics(admin, [name], "DESCRIBE_CONFIGS"):
-        config = result_of(admin.describe_configs([resource], request_timeout=30)[resource])
-    else:
+    partitions, settings = describe_partitions(admin, name), describe_settings(admin, name)
+    if settings is None:
         _warn([f"topic/{name}: its settings are omitted, because they need the permission DescribeConfigs"])
     return {
         "name": name,
-        "config": {key: entry.value for key, entry in sorted(config.items()) if not entry.is_default},
+        "config": {one.name: one.value for one in settings or () if not one.is_default},
         "partitions": [
             {
-                "partition": one.id,
-                "leader": one.leader.id if one.leader else None,
-                "replicas": [node.id for node in one.replicas],
-                "isr": [node.id for node in one.isr],
-                "first": first.get((name, one.id)),
-                "end": ends.get((name, one.id)),
+                "partition": one.partition,
+                "leader": one.leader,
+                "replicas": one.replicas,
+                "isr": one.isr,
+                "first": one.start,
+                "end": one.end,
             }
-            for one in found
+            for one in partitions
         ],
     }
 

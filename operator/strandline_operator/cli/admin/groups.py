@@ -1,0 +1,192 @@
+"""Queries consumer groups: their state, members, committed offsets and lag."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from strandline_operator.cli.client import TIMEOUT_S, Target, explain, is_error, result_of
+from strandline_operator.cli.counting import lags
+from strandline_operator.cli.positions import Partition, list_offsets
+
+if TYPE_CHECKING:
+    from confluent_kafka.admin import AdminClient
+
+_NO_OFFSET: Final = -1001
+Offsets = dict[Partition, int]
+
+
+@dataclass(frozen=True, slots=True)
+class GroupListing:
+    """A group as ListGroups reports it. `type` is `classic`, `consumer` or `unknown`."""
+
+    name: str
+    type: str
+    state: str
+
+
+@dataclass(frozen=True, slots=True)
+class Member:
+    """A member of a group, with the partitions that are assigned to it."""
+
+    member_id: str
+    client_id: str
+    host: str
+    instance_id: str | None
+    partitions: list[Partition]
+
+
+@dataclass(frozen=True, slots=True)
+class Group:
+    """A group with its members."""
+
+    name: str
+    type: str
+    state: str
+    coordinator: int | None
+    assignor: str
+    members: list[Member]
+
+
+@dataclass(frozen=True, slots=True)
+class PartitionLag:
+    """A group's progress in a partition. `end` and `lag` are None if it is offline or hidden from the user."""
+
+    topic: str
+    partition: int
+    committed: int | None
+    end: int | None
+    lag: int | None
+    member: Member | None
+
+
+def list_groups(admin: AdminClient) -> tuple[dict[str, GroupListing], list[str]]:
+    """Return the groups by name, and the errors of brokers that did not list theirs."""
+    listed = result_of(admin.list_consumer_groups(request_timeout=TIMEOUT_S))
+    found = {one.group_id: GroupListing(one.group_id, _type(one), _state(one)) for one in listed.valid}
+    return found, [explain(error) for error in listed.errors]
+
+
+def describe_groups(
+    admin: AdminClient, names: Collection[str], *, skip_denied: bool = False
+) -> dict[str, Group]:
+    """Return groups by name. A group that does not exist has the state `dead`.
+
+    A user with Describe on the cluster can list groups without permission to describe them. `skip_denied` omits those.
+    """
+    from confluent_kafka import KafkaError
+
+    futures = admin.describe_consumer_groups(list(names), request_timeout=TIMEOUT_S) if names else {}
+    return {
+        name: _group(result_of(future))
+        for name, future in futures.items()
+        if not (skip_denied and is_error(future, KafkaError.GROUP_AUTHORIZATION_FAILED))
+    }
+
+
+def find_group(admin: AdminClient, name: str) -> Group:
+    """Return a group. Raises ClickException if it does not exist."""
+    group = describe_groups(admin, [name])[name]
+    if group.members or group.state != "dead":
+        return group
+    raise no_group(name, list_groups(admin)[0])
+
+
+def no_group(name: str, known: Iterable[str]) -> click.ClickException:
+    """Return the error for a group that does not exist."""
+    from strandline_operator.validation.schema import did_you_mean
+
+    return click.ClickException(
+        f"there is no group {name}{did_you_mean(name, known)}; list them with: strandline groups"
+    )
+
+
+def committed_offsets(admin: AdminClient, names: Iterable[str]) -> dict[str, Offsets]:
+    """Return the committed offsets of each group. librdkafka accepts only one group per request."""
+    from confluent_kafka import ConsumerGroupTopicPartitions
+
+    futures = {
+        name: admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions(name)])[name] for name in names
+    }
+    return {
+        name: {
+            (one.topic, one.partition): one.offset
+            for one in result_of(future).topic_partitions
+            if one.offset != _NO_OFFSET
+        }
+        for name, future in futures.items()
+    }
+
+
+def topic_lags(
+    target: Target, admin: AdminClient, committed: Mapping[str, Offsets]
+) -> dict[str, dict[str, int]]:
+    """Return each group's lag by topic, summed over the online partitions in which it has committed an offset."""
+    positions = {position for offsets in committed.values() for position in offsets.items()}
+    ends = _end_offsets(admin, {partition for partition, _ in positions})
+    behind = lags(target, admin, positions, ends)
+    found: dict[str, dict[str, int]] = {name: {} for name in committed}
+    for name, offsets in committed.items():
+        for partition, offset in sorted(offsets.items()):
+            found[name][partition[0]] = found[name].get(partition[0], 0) + behind.get((partition, offset), 0)
+    return found
+
+
+def partition_lags(target: Target, admin: AdminClient, group: Group) -> list[PartitionLag]:
+    """Return a group's progress in each partition that has a committed offset or is assigned to a member."""
+    committed = committed_offsets(admin, [group.name])[group.name]
+    readers = {partition: member for member in group.members for partition in member.partitions}
+    partitions = sorted(committed.keys() | readers.keys())
+    ends = _end_offsets(admin, partitions)
+    behind = lags(target, admin, [(one, committed.get(one, 0)) for one in ends], ends)
+    return [
+        PartitionLag(
+            *one,
+            committed.get(one),
+            ends.get(one),
+            behind.get((one, committed.get(one, 0))),
+            readers.get(one),
+        )
+        for one in partitions
+    ]
+
+
+def _end_offsets(admin: AdminClient, partitions: Collection[Partition]) -> Offsets:
+    """Return the end offsets of the partitions that have a leader and that the user may describe."""
+    # A list of all topics omits hidden topics without a denial. ListOffsets would wait for a missing leader.
+    topics = admin.list_topics(timeout=TIMEOUT_S).topics if partitions else {}
+    online = [
+        (topic, number)
+        for topic, number in partitions
+        if topic in topics
+        and number in topics[topic].partitions
+        and topics[topic].partitions[number].leader >= 0
+    ]
+    return list_offsets(admin, online, "latest")
+
+
+def _group(found: Any) -> Group:
+    members = [
+        Member(
+            one.member_id,
+            one.client_id,
+            one.host,
+            one.group_instance_id,
+            sorted((part.topic, part.partition) for part in one.assignment.topic_partitions),
+        )
+        for one in found.members
+    ]
+    coordinator = found.coordinator.id if found.coordinator else None
+    return Group(found.group_id, _type(found), _state(found), coordinator, found.partition_assignor, members)
+
+
+def _state(group: Any) -> str:
+    return str(group.state.name).lower().replace("_", " ")
+
+
+def _type(group: Any) -> str:
+    # The attribute is missing if the broker does not report types.
+    return str(group.type.name).lower() if getattr(group, "type", None) else "unknown"
