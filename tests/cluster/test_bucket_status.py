@@ -47,7 +47,7 @@ def test_a_bucket_that_goes_away_and_comes_back(tmp_path: Path, monkeypatch: pyt
         bucket = FaultyStore(MemoryStore())
         async with trio(tmp_path, bucket=bucket) as three:
             notices: list[Notice] = []
-            three.made.controller._notify = notices.append
+            three.made.controller._writer._notify = notices.append
             await eventually(lambda: conditions(three), lambda shown: shown.get("Ready", ("",))[0] == "True")
             assert "TieringReachable" not in await conditions(three), "the Cluster has no tiering"
             await with_tiering(three)

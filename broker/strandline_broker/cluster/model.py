@@ -123,17 +123,21 @@ class KindInfo:
     plural: str
     generation: bool
     status: bool
+    declared: bool = False
+    """Users write this kind in manifests. The other kinds are the operator's and the brokers' records."""
+    reconciler: str = ""
+    """The module in the operator's `controller` package whose `reconcile` function handles each object of this kind."""
 
 
 KINDS: Final[dict[str, KindInfo]] = {
-    CLUSTER: KindInfo(API_VERSION, "clusters", generation=True, status=True),
-    TOPIC: KindInfo(API_VERSION, "topics", generation=True, status=True),
+    CLUSTER: KindInfo(API_VERSION, "clusters", generation=True, status=True, declared=True),
+    TOPIC: KindInfo(API_VERSION, "topics", generation=True, status=True, declared=True),
+    USER: KindInfo(API_VERSION, "users", generation=True, status=True, declared=True),
     PARTITION_SET: KindInfo(API_VERSION, "partitionsets", generation=True, status=False),
     LEASE: KindInfo("coordination.k8s.io/v1", "leases", generation=False, status=False),
     CLUSTER_STATE: KindInfo(API_VERSION, "clusterstates", generation=True, status=False),
-    REBALANCE: KindInfo(API_VERSION, "rebalances", generation=True, status=True),
+    REBALANCE: KindInfo(API_VERSION, "rebalances", generation=True, status=True, declared=True),
     ACCESS_RULES: KindInfo(API_VERSION, "accessrules", generation=True, status=False),
-    USER: KindInfo(API_VERSION, "users", generation=True, status=True),
     # Accessed by name only. No component has permission to list or watch Secrets.
     SECRET: KindInfo("v1", "secrets", generation=False, status=False),
 }
@@ -170,6 +174,29 @@ class ObjectMeta:
             finalizers=tuple(metadata.get("finalizers") or ()),
             namespace=metadata.get("namespace", ""),
         )
+
+
+@dataclass(frozen=True, slots=True)
+class Resource:
+    """An object of a kind that has no class of its own. `spec.clusterRef.name` names its Cluster."""
+
+    meta: ObjectMeta
+    cluster: str
+    spec: dict[str, Any]
+    status: dict[str, Any]
+
+    @classmethod
+    def from_object(cls, obj: Object) -> Resource:
+        """Parse an object. Raises one of `MALFORMED`."""
+        spec = dict(obj["spec"])
+        return cls(
+            ObjectMeta.from_object(obj), spec["clusterRef"]["name"], spec, dict(obj.get("status") or {})
+        )
+
+    @property
+    def resource_version(self) -> str:
+        """The object's resourceVersion."""
+        return self.meta.resource_version
 
 
 def new_object(

@@ -47,6 +47,7 @@ from strandline_broker.cluster.model import (
     PartitionSet,
     PartitionState,
     Rebalance,
+    Resource,
     Topic,
     User,
     lowest_format_version,
@@ -69,7 +70,9 @@ def _read_access_rules(obj: Object) -> AccessRules:
     return enforced
 
 
-Typed = Cluster | ClusterState | Topic | PartitionSet | BrokerLease | Rebalance | AccessRules | User
+Typed = (
+    Cluster | ClusterState | Topic | PartitionSet | BrokerLease | Rebalance | AccessRules | User | Resource
+)
 _PARSERS: Final[dict[str, Any]] = {
     CLUSTER: Cluster.from_object,
     CLUSTER_STATE: ClusterState.from_object,
@@ -186,7 +189,7 @@ class ClusterCache:
         # Recent changes by kind and name, in version order, and the newest version that was evicted from them.
         self._changed: OrderedDict[tuple[str, str], Changed] = OrderedDict()
         self._evicted_version = 0
-        self._objects: dict[str, dict[str, Typed]] = {kind: {} for kind in _PARSERS}
+        self._objects: dict[str, dict[str, Typed]] = {kind: {} for kind in KINDS}
         # Kinds for which a complete list was loaded, from the store or from the on-disk copy.
         self._listed: set[str] = set()
         # Encoded objects for the on-disk copy. JSON needs less memory than parsed objects and can be written directly.
@@ -194,7 +197,7 @@ class ClusterCache:
         # The last Cluster that was seen, parsed and encoded. It outlives the object's deletion.
         self._last_cluster: tuple[Cluster, orjson.Fragment] | None = None
         # UIDs of the objects whose current version cannot be parsed, by kind and name.
-        self._malformed: dict[str, dict[str, str]] = {kind: {} for kind in _PARSERS}
+        self._malformed: dict[str, dict[str, str]] = {kind: {} for kind in KINDS}
         self._leases: dict[int, BrokerLease] = {}
         self._slices: dict[UUID, dict[int, PartitionSet]] = {}
         self._ids_by_name: dict[str, dict[UUID, None]] = {}
@@ -296,6 +299,10 @@ class ClusterCache:
             assert isinstance(found, Rebalance)
             yield found
 
+    def objects(self, kind: str) -> Mapping[str, Typed]:
+        """Return the objects of a kind by name."""
+        return MappingProxyType(self._objects[kind])
+
     def knows(self, kind: str) -> bool:
         """Whether a complete list of the kind was loaded, so that a missing object is known not to exist."""
         return kind in self._listed
@@ -344,7 +351,7 @@ class ClusterCache:
     def _put(self, kind: str, obj: Object) -> Change | None:
         name = obj["metadata"]["name"]
         try:
-            new: Typed = _PARSERS[kind](obj)
+            new: Typed = _PARSERS.get(kind, Resource.from_object)(obj)
         except MALFORMED as error:
             # Keep the last valid version, so that one malformed object does not remove a topic or a broker.
             logger.error("%s %s cannot be read and is ignored: %r", kind, name, error)
@@ -381,7 +388,7 @@ class ClusterCache:
         return change
 
     def _index(self, change: Change) -> None:
-        if change.substantial and change.kind not in (TOPIC, REBALANCE, USER):
+        if change.substantial and change.kind in _SAVED_KINDS:
             self._record_change(change)
         if change.kind == LEASE:
             for lease in (change.old, change.new):
@@ -537,7 +544,9 @@ def _cluster_of(value: Typed) -> str:
 def _is_equivalent(old: Typed, new: Typed) -> bool:
     if isinstance(old, BrokerLease) and isinstance(new, BrokerLease):
         return bool(_details(old) == _details(new))
-    if isinstance(old, Cluster | Topic | User) and isinstance(new, Cluster | Topic | User):
+    if isinstance(old, Cluster | Topic | User | Resource) and isinstance(
+        new, Cluster | Topic | User | Resource
+    ):
         meta = dataclasses.replace(old.meta, resource_version=new.meta.resource_version)
         return dataclasses.replace(old, meta=meta, status=new.status) == new
     if isinstance(old, Rebalance) and isinstance(new, Rebalance):

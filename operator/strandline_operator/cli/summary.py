@@ -25,7 +25,7 @@ from strandline_broker.cluster.model import (
 from strandline_operator.cli.layout import INTERNAL_LISTENER
 from strandline_operator.cli.output import printable
 from strandline_operator.controller.conditions import Reason
-from strandline_operator.controller.scaling import CREATED_BY_OPERATOR, remaining_work
+from strandline_operator.controller.rebalances import CREATED_BY_OPERATOR, remaining_work
 from strandline_operator.controller.status import (
     DISK_PRESSURE,
     POSITIVE,

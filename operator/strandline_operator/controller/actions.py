@@ -1,34 +1,33 @@
-"""What a decision asks for: writes to the cluster store, and notices for people.
+"""The results of decisions: writes to the cluster store, and notices for users.
 
-Values without behaviour. Every write names what it was decided from (UID and tested fields), so that applying it late,
-twice, or by two controllers at once is harmless. Notices are given only after the write succeeded: decisions repeat.
+Every write carries the UID and the fields that it was decided from, so it is harmless if it is applied late, twice, or by
+two controllers. Notices are sent only after their write succeeds, because decisions repeat. A write that has an `owner`
+belongs to that key in the work queue, which orders it and backs it off; any other write belongs to the Cluster.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 
 from strandline_broker.cluster.model import Object
+from strandline_operator.controller.work_queue import Key
 
 
 class Priority(IntEnum):
-    """Order in which the actions of one pass are applied; those of one priority run concurrently.
+    """The order in which the actions of a pass are applied. Actions of one priority run concurrently."""
 
-    Elections first: clients wait for them. Purge ids are recorded before anything is deleted.
-    """
-
-    ELECTION = 0
+    ELECTION = 0  # first, because clients wait for elections
     CHANGE = 1
-    RECORD_PURGE = 2
+    RECORD_PURGE = 2  # before anything is deleted
     REMOVE = 3
     STATUS = 4
 
 
 @dataclass(frozen=True, slots=True)
 class Notice:
-    """Something a person should learn: a Kubernetes Event, or a line of `strandline dev`."""
+    """A message for users: a Kubernetes Event, or a line of `strandline dev`."""
 
     kind: str
     name: str
@@ -39,25 +38,25 @@ class Notice:
 
 @dataclass(frozen=True, slots=True)
 class Create:
-    """Create an object; that it exists already means somebody decided the same."""
+    """Create an object. If it already exists, another controller made the same decision."""
 
     kind: str
     object: Object
     priority: Priority = Priority.CHANGE
-    # Decided from the absence of something: look again at the newest state before doing it.
+    # The decision relies on the topic name being free, so the writer confirms that with a consistent list.
     needs_fresh_list: bool = False
     notices: tuple[Notice, ...] = ()
+    owner: Key | None = None
 
     @property
     def name(self) -> str:
-        """Name of the object."""
-        name: str = self.object["metadata"]["name"]
-        return name
+        """The name of the object."""
+        return str(self.object["metadata"]["name"])
 
 
 @dataclass(frozen=True, slots=True)
 class Patch:
-    """Change an object if it is still what was decided about."""
+    """Change an object if its UID and the tested fields are unchanged."""
 
     kind: str
     name: str
@@ -67,13 +66,14 @@ class Patch:
     subresource: Literal["status"] | None = None
     priority: Priority = Priority.CHANGE
     notices: tuple[Notice, ...] = ()
-    # Decided from the absence of these brokers in PartitionSets: look again at the newest state before doing it.
+    # The decision relies on these brokers having no replicas, so the writer confirms that with a consistent list.
     unless_named: frozenset[int] = frozenset()
+    owner: Key | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class Delete:
-    """Delete an object if it is still what was decided about."""
+    """Delete an object if its UID and the tested fields are unchanged."""
 
     kind: str
     name: str
@@ -81,19 +81,14 @@ class Delete:
     tests: tuple[tuple[str, Any], ...] = ()
     priority: Priority = Priority.REMOVE
     notices: tuple[Notice, ...] = ()
+    owner: Key | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class StatusWrite:
-    """A status that differs from the one shown; `flips` says that it must not wait for its turn."""
+class StatusWrite(NamedTuple):
+    """A status that differs from the stored one. If a condition `flips`, the write is not rate-limited."""
 
     patch: Patch
     flips: bool
-
-    @property
-    def key(self) -> tuple[str, str]:
-        """Kind and name."""
-        return self.patch.kind, self.patch.name
 
 
 Action = Create | Patch | Delete

@@ -89,6 +89,13 @@ class Finding:
     holds: bool | None
 
 
+def name_brokers(ids: Iterable[int], limit: int = 5) -> str:
+    """Return `broker 1`, `brokers 0 and 2`, or `brokers 0, 1, 2, 3, 4 and 7 more`."""
+    names = list(map(str, ids))
+    *others, last = [*names[:limit], f"{len(names) - limit} more"] if len(names) > limit else names
+    return f"brokers {', '.join(others)} and {last}" if others else f"broker {last}"
+
+
 def namespace_ends(answer: str) -> bool:
     """Say whether the API server refuses something because its namespace is being deleted."""
     return "because it is being terminated" in answer
@@ -109,6 +116,12 @@ def refusal(what: str, answer: str, *, ready: bool = False) -> Trouble:
         advice = "correct the field that it names, in the spec or in the operator's values"
     message = f"the API server refuses {what}: {answer.rstrip('.')}; {advice}"
     return Trouble(Reason.REQUEST_REFUSED, message, stalled=True, ready=ready)
+
+
+def internal_error(error: Exception) -> Trouble:
+    """Return the problem of an object whose reconciliation raised an unexpected exception."""
+    message = f"this version cannot handle the object: {error!r}; check its spec, and report a bug if the spec is valid"
+    return Trouble(Reason.INTERNAL_ERROR, message, stalled=True)
 
 
 def conditions(

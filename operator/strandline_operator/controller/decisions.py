@@ -1,12 +1,10 @@
-"""What to do about one Cluster now: from a `World` to actions. Level-triggered, safe to repeat.
+"""Turns a `World` into actions. Pure, level-triggered, and safe to repeat.
 
-`decide` looks at everything and remembers nothing: whatever is half done shows in the objects, and the next decision goes
-on from there. Two controllers that decide from the same world decide the same, and the tests in each write let one of them
-win.
+Unfinished work is visible in the objects, so the next decision continues it. Two controllers that observe the same world
+decide the same, and the tests in each write let only one of them succeed.
 
-`Decider` decides the same with less work: again about topics of which something changed, and about those in which something
-was left to do or to wait for. A topic at rest needs nothing until one of its objects changes, or what all topics depend on
-(`_surroundings`); then everything is looked at.
+With the `cache` of the previous decision, `decide` reaches the same result with less work. It examines only the topics
+that changed or are still pending, and examines all topics when an input that they share changes (`_shared_inputs`).
 """
 
 from __future__ import annotations
@@ -23,10 +21,11 @@ from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS
 from strandline_broker.cluster.model import CLUSTER, CLUSTER_STATE, TOPIC, ClusterState, Rebalance, Topic
 from strandline_broker.cluster.topic_config import InvalidTopicConfig
 from strandline_operator.controller.actions import Action, Create, Patch, StatusWrite
-from strandline_operator.controller.conditions import Reason, Trouble, flipped, refusal
+from strandline_operator.controller.conditions import Reason, Trouble, flipped, internal_error, refusal
 from strandline_operator.controller.elections import Elections, decide_urgent, is_led_elsewhere
 from strandline_operator.controller.internal_topics import STATUS_KEY, InternalOutcome, decide_internal
 from strandline_operator.controller.reassignments import Reassigner
+from strandline_operator.controller.rebalances import Goals
 from strandline_operator.controller.scaling import decide_scaling
 from strandline_operator.controller.slices import Placer
 from strandline_operator.controller.status import (
@@ -38,208 +37,195 @@ from strandline_operator.controller.status import (
     status_patch,
     topic_status,
 )
-from strandline_operator.controller.tier_figures import Figures, Troubles
 from strandline_operator.controller.topics import Outcome, decide_purges, decide_topic
+from strandline_operator.controller.work_queue import Key
 from strandline_operator.controller.world import ANNOTATION_PAUSED, TopicSets, World, is_paused
 
 logger = logging.getLogger(__name__)
 
 K = TypeVar("K")
 _TRANSIENT = {Reason.CREATING, Reason.WAITING_FOR_BROKERS}
+# These problems depend only on the topic's own objects and the shared inputs, so they need no polling.
+_STABLE = {
+    Reason.INVALID_CONFIG,
+    Reason.RESOURCE_CONFLICT,
+    Reason.NOT_SUPPORTED,
+    Reason.NOT_UNDELETED,
+    Reason.PAUSED,
+}
+
+
+@dataclass(slots=True)
+class DecisionCache:
+    """What a decision passes to the next one, by topic name. A decision changes only its own copy."""
+
+    world: World | None = None
+    shared_inputs: object = None
+    # Topics to examine again even if nothing changes, and topics whose statuses were deferred.
+    pending: set[str] = field(default_factory=set)
+    deferred: set[str] = field(default_factory=set)
+    # Topics with a partition that is not led by its preferred replica.
+    imbalanced: set[str] = field(default_factory=set)
+    # The replication factors that topics are moving to, by topic id, and those ids by name.
+    factors: dict[UUID, int] = field(default_factory=dict)
+    ids: dict[str, UUID] = field(default_factory=dict)
+    unwritten: dict[str, list[StatusWrite]] = field(default_factory=dict)
+    tally: Tally = field(default_factory=Tally)
 
 
 @dataclass(slots=True)
 class Decision:
-    """The result: `actions` to apply now, `statuses` to write when pacing allows, `later` when nothing else is left to do.
-
-    `quiet` says that nothing is left to do or to wait for; `wake_at_ms` is the wall-clock time at which time alone
-    changes the decision (the end of a grace period, the next move of a plan). `returned` says that leaderships return to
-    preferred replicas, `made_room` that a deleted topic is erased before its time.
-    """
+    """`actions` are applied now, `statuses` when their rate limit allows, and `later` when nothing else is left to do."""
 
     actions: list[Action] = field(default_factory=list)
     statuses: list[StatusWrite] = field(default_factory=list)
     later: list[Action] = field(default_factory=list)
+    # There is nothing to do or to wait for.
     quiet: bool = True
+    # The wall-clock time at which the decision changes by itself: the end of a grace period, or a plan's next move.
     wake_at_ms: int | None = None
+    # Leaderships return to preferred replicas.
     returned: bool = False
+    # A deleted topic is purged before its grace period ends.
     made_room: bool = False
-    # A Rebalance that needs a plan, and the numbers of replicas that topics are to have meanwhile.
+    # A Rebalance that needs a plan, and the replication factors that the plan must assume.
     unplanned: Rebalance | None = None
     factors: Mapping[UUID, int] = field(default_factory=dict)
+    cache: DecisionCache = field(default_factory=DecisionCache, compare=False, repr=False)
 
 
-def decide(world: World) -> Decision:
-    """Return what to do in this world."""
-    return Decider().decide(world)
-
-
-class Decider:
-    """Decides about one Cluster again and again.
-
-    It takes note of what `world.inventory` says has changed, so there is one Decider for each inventory.
-    """
-
-    def __init__(self) -> None:
-        self._surroundings: object = None
-        # Names of topics that have to be looked at again even if nothing changes, and of those that another broker leads
-        # than should.
-        self._restless: set[str] = set()
-        self._elsewhere: set[str] = set()
-        # The numbers of replicas that topics are to have, by id, and the ids by name.
-        self._factors: dict[UUID, int] = {}
-        self._ids: dict[str, UUID] = {}
-        self._tally = Tally()
-        # Statuses that are still to be written, by the topic's name.
-        self._unwritten: dict[str, list[StatusWrite]] = {}
-        # Names of topics whose statuses were not worked out, because statuses waited.
-        self._put_off: set[str] = set()
-        # What was known of topics beside their objects.
-        self._tiers: Figures = {}
-        self._tier_troubles: Troubles = {}
-        self._unopened: Mapping[str, frozenset[int]] = {}
-        self._purged: frozenset[UUID] = frozenset()
-
-    def decide(self, world: World) -> Decision:
-        """Return what to do in this world."""
-        names = self._due(world)
-        # Should anything go wrong on the way, they are looked at again.
-        self._restless = names
-        looked_at = [sets for name in sorted(names) for sets in world.inventory.sets_named(name)]
-        urgent = decide_urgent(world, filter(world.is_replicated, looked_at))
-        if urgent:
-            return Decision(actions=[*urgent], quiet=False)
-        decision = Decision()
-        decision.actions += _decide_state(world)
-        placer = Placer(world)
-        restless = self._decide_topics(world, names, placer, decision)
-        internal = decide_internal(world, placer)
-        decision.later += internal.actions
-        scaling = decide_scaling(world)
-        decision.actions += scaling.actions
-        decision.statuses += scaling.statuses
-        decision.unplanned = scaling.unplanned
-        decision.factors = ChainMap(dict(internal.factors), self._factors)
-        decision.quiet &= scaling.unplanned is None or scaling.unplanned.status.get("phase") == "Refused"
-        restless |= self._decide_partitions(world, names, placer, decision, scaling.goals)
-        purges, decision.made_room = decide_purges(world, looked_at)
-        decision.actions += purges
-        restless |= {sets.topic_name for sets in looked_at if sets.topic_id in world.purged}
-        times = [
-            sets.purge_at_ms for sets in world.inventory.deleted.values() if sets.topic_id not in world.purged
-        ]
-        times += [scaling.wake_at_ms] if scaling.wake_at_ms is not None else []
-        decision.wake_at_ms = min(times, default=None)
-        for name in names:
-            served = _served(world, world.inventory.sets_named(name))
-            self._tally.put(
-                name, tuple(count(sets, world, decision.factors.get(sets.topic_id)) for sets in served)
-            )
-            self._tally.bucket.put(name, [world.tiers.get(sets.topic_id) for sets in served])
-        _decide_cluster_status(
-            world, decision, (*internal.troubles, *scaling.troubles), internal, self._tally
+def decide(world: World, previous: DecisionCache | None = None) -> Decision:
+    """Return what to do, and change neither argument. `world.inventory.changed` must cover all changes since `previous`."""
+    names, cache = _select_topics(world, previous or DecisionCache())
+    examined = [sets for name in sorted(names) for sets in world.inventory.sets_named(name)]
+    if urgent := decide_urgent(world, filter(world.is_replicated, examined)):
+        cache.pending = names
+        return Decision(actions=[*urgent], quiet=False, cache=cache)
+    decision, placer = Decision(_decide_state(world), cache=cache), Placer(world)
+    _decide_topics(world, names, placer, decision)
+    internal = decide_internal(world, placer)
+    decision.later += internal.actions
+    scaling = decide_scaling(world)
+    decision.actions += scaling.actions
+    decision.statuses += scaling.statuses
+    decision.unplanned = scaling.unplanned
+    decision.factors = ChainMap(dict(internal.factors), cache.factors)
+    decision.quiet &= scaling.unplanned is None or scaling.unplanned.status.get("phase") == "Refused"
+    _decide_partitions(world, names, placer, decision, scaling.goals)
+    purges, decision.made_room = decide_purges(world, examined)
+    decision.actions += purges
+    cache.pending |= {sets.topic_name for sets in examined if sets.topic_id in world.purged}
+    times = [
+        sets.purge_at_ms for sets in world.inventory.deleted.values() if sets.topic_id not in world.purged
+    ]
+    times += [scaling.wake_at_ms] if scaling.wake_at_ms is not None else []
+    decision.wake_at_ms = min(times, default=None)
+    for name in names:
+        served = _served(world, world.inventory.sets_named(name))
+        cache.tally.put(
+            name, tuple(count(sets, world, decision.factors.get(sets.topic_id)) for sets in served)
         )
-        decision.quiet &= not decision.actions and world.settled
-        self._restless = restless
-        return decision
+        cache.tally.bucket.put(name, [world.tiers.get(sets.topic_id) for sets in served])
+    _decide_cluster_status(world, decision, (*internal.troubles, *scaling.troubles), internal)
+    decision.quiet &= not decision.actions and world.settled
+    return decision
 
-    def _due(self, world: World) -> set[str]:
-        """Return the names of the topics to look at, and remember what this world is like."""
-        inventory = world.inventory
-        names, inventory.changed = inventory.changed, set()
-        surroundings = _surroundings(world)
-        if surroundings != self._surroundings:
-            self._surroundings = surroundings
-            self._elsewhere, self._tally = set(), Tally()
-            self._factors, self._ids, self._unwritten = {}, {}, {}
-            names = inventory.names
-        else:
-            ids = (
-                *_differences(self._tiers, world.tiers),
-                *_differences(self._tier_troubles, world.tier_troubles),
-                *(self._purged ^ world.purged if self._purged is not world.purged else ()),
-            )
-            names |= {sets.topic_name for one in ids if (sets := inventory.by_id.get(one)) is not None}
-            names |= {*_differences(self._unopened, world.unopened)}
-            names |= self._restless
-        if world.topic_statuses_wait:
-            self._put_off |= names
-        else:
-            names, self._put_off = names | self._put_off, set()
-        self._tiers, self._tier_troubles = world.tiers, world.tier_troubles
-        self._unopened, self._purged = world.unopened, world.purged
-        return names | INTERNAL_TOPICS
 
-    def _decide_topics(self, world: World, names: set[str], placer: Placer, decision: Decision) -> set[str]:
-        """Decide about Topic objects; return the names of those that do not rest."""
-        restless = set()
-        for name in sorted(names):
-            if name in self._ids:
-                del self._factors[self._ids.pop(name)]
-            self._unwritten.pop(name, None)
-            for topic in world.inventory.topics_named.get(name, ()):
-                if not self._decide_topic(world, topic, placer, decision):
-                    restless.add(name)
-        if not world.topic_statuses_wait:
-            for name in sorted(self._unwritten):
-                decision.statuses += self._unwritten[name]
-        return restless
+def _select_topics(world: World, previous: DecisionCache) -> tuple[set[str], DecisionCache]:
+    """Return the names of the topics to examine, and the cache for this decision to update."""
+    cache, before = DecisionCache(world, _shared_inputs(world)), previous.world
+    if before is None or cache.shared_inputs != previous.shared_inputs:
+        names = world.inventory.names
+    else:
+        cache.factors, cache.ids, cache.tally = (
+            previous.factors.copy(),
+            previous.ids.copy(),
+            previous.tally.copy(),
+        )
+        cache.imbalanced, cache.unwritten = previous.imbalanced.copy(), previous.unwritten.copy()
+        ids = {
+            *_differences(before.tiers, world.tiers),
+            *_differences(before.tier_troubles, world.tier_troubles),
+        }
+        ids |= before.purged ^ world.purged if before.state is not world.state else set()
+        names = {sets.topic_name for one in ids if (sets := world.inventory.by_id.get(one)) is not None}
+        names.update(world.inventory.changed, previous.pending, _differences(before.unopened, world.unopened))
+    if world.topic_statuses_wait:
+        cache.deferred = previous.deferred | names
+    else:
+        names |= previous.deferred
+    return names | INTERNAL_TOPICS, cache
 
-    def _decide_topic(self, world: World, topic: Topic, placer: Placer, decision: Decision) -> bool:
-        """Decide about one Topic object; return whether it rests."""
-        outcome = _decide_guarded(world, topic, placer)
-        outcome.troubles += _refusals(world, outcome.actions)
-        decision.actions += outcome.actions
-        decision.quiet &= not any(trouble.reason in _TRANSIENT for trouble in outcome.troubles)
-        if topic.deleting:
-            return False  # about to go; a status would only delay it
-        owned = world.owner(topic.topic_name) is topic
-        sets = world.live_sets(topic.topic_name) if owned else None
-        if sets is not None and outcome.factor is not None and not outcome.actions:
-            self._factors[sets.topic_id] = outcome.factor
-            self._ids[topic.topic_name] = sets.topic_id
-        rests = not outcome.actions and not outcome.troubles
-        if world.topic_statuses_wait:
-            return rests
+
+def _decide_topics(world: World, names: set[str], placer: Placer, decision: Decision) -> None:
+    cache = decision.cache
+    for name in sorted(names):
+        if name in cache.ids:
+            del cache.factors[cache.ids.pop(name)]
+        cache.unwritten.pop(name, None)
+        for topic in world.inventory.topics_named.get(name, ()):
+            if not _reconcile_topic(world, topic, placer, decision):
+                cache.pending.add(name)
+    if not world.topic_statuses_wait:
+        for name in sorted(cache.unwritten):
+            decision.statuses += cache.unwritten[name]
+
+
+def _reconcile_topic(world: World, topic: Topic, placer: Placer, decision: Decision) -> bool:
+    """Add a Topic's actions and status to the decision. Return whether the Topic needs nothing until an input changes."""
+    key, cache = Key(TOPIC, topic.meta.namespace, topic.name), decision.cache
+    outcome = _decide_guarded(world, topic, placer)
+    outcome.troubles += _refusals(world, outcome.actions)
+    decision.actions += (replace(action, owner=key) for action in outcome.actions)
+    decision.quiet &= not any(trouble.reason in _TRANSIENT for trouble in outcome.troubles)
+    if topic.deleting:
+        return False  # A status write would only delay the deletion.
+    sets = world.live_sets(topic.topic_name) if world.owner(topic.topic_name) is topic else None
+    if sets is not None and outcome.factor is not None and not outcome.actions:
+        cache.factors[sets.topic_id] = outcome.factor
+        cache.ids[topic.topic_name] = sets.topic_id
+    # A topic that is to grow competes with other topics for the partition limit.
+    stable = _STABLE if sets is None or topic.partitions <= sets.partition_count else set()
+    is_idle = not outcome.actions and all(trouble.reason in stable for trouble in outcome.troubles)
+    if world.topic_statuses_wait:
+        return is_idle
+    try:
         status = topic_status(world, topic, sets, outcome.troubles, outcome.factor)
-        if status != topic.status:
-            patch = status_patch(TOPIC, topic.name, topic.uid, topic.meta.generation, status)
-            write = StatusWrite(patch, flipped(topic.status, status))
-            self._unwritten.setdefault(topic.topic_name, []).append(write)
-            if write.flips:
-                return False  # it says when that was; any other is the same until its turn comes
-        return rests
-
-    def _decide_partitions(
-        self,
-        world: World,
-        names: set[str],
-        placer: Placer,
-        decision: Decision,
-        goals: Mapping[tuple[str, int], tuple[int, ...]],
-    ) -> set[str]:
-        """Decide about leaders and replicas; return the names of the topics that do not rest."""
-        wanted = names | {topic for topic, _ in goals}
-        if world.returning:
-            wanted |= self._elsewhere
-        named = (sets for name in sorted(wanted) for sets in world.inventory.sets_named(name))
-        looked_at = list(filter(world.is_replicated, named))
-        elections = Elections(world, Reassigner(world, placer, decision.factors, goals, looked_at))
-        self._elsewhere -= wanted
-        restless = set()
-        for sets in looked_at:
-            patches = [*elections.decide(sets)]
-            decision.actions += patches
-            if patches or not elections.rests(sets):
-                restless.add(sets.topic_name)
-            if is_led_elsewhere(sets):
-                self._elsewhere.add(sets.topic_name)
-        decision.returned = elections.returned > 0
-        return restless
+    except Exception as error:
+        logger.exception("cannot compute the status of Topic %s", topic.name)
+        status = {**topic.status, **topic_status(world, topic, None, [internal_error(error)], None)}
+    if status == topic.status:
+        return is_idle
+    patch = replace(status_patch(TOPIC, topic.meta, status), owner=key._replace(task="status"))
+    write = StatusWrite(patch, flipped(topic.status, status))
+    cache.unwritten.setdefault(topic.topic_name, []).append(write)
+    return (
+        is_idle and not write.flips
+    )  # A flipped condition contains the current time, so it cannot be cached.
 
 
-def _surroundings(world: World) -> object:
-    """Return what decisions about every topic depend on. What else is in a world concerns the Cluster or single topics."""
+def _decide_partitions(
+    world: World, names: set[str], placer: Placer, decision: Decision, goals: Goals
+) -> None:
+    """Add the changes of leaders and replicas to the decision."""
+    cache = decision.cache
+    wanted = names | {topic for topic, _ in goals} | (cache.imbalanced if world.returning else set())
+    named = (sets for name in sorted(wanted) for sets in world.inventory.sets_named(name))
+    examined = list(filter(world.is_replicated, named))
+    elections = Elections(world, Reassigner(world, placer, decision.factors, goals, examined))
+    cache.imbalanced -= wanted
+    for sets in examined:
+        patches = [*elections.decide(sets)]
+        decision.actions += patches
+        if patches or not elections.rests(sets):
+            cache.pending.add(sets.topic_name)
+        if is_led_elsewhere(sets):
+            cache.imbalanced.add(sets.topic_name)
+    decision.returned = elections.returned > 0
+
+
+def _shared_inputs(world: World) -> object:
+    """Return the inputs of every topic's decision. The rest of a world concerns the Cluster or single topics."""
     cluster, state = world.cluster, world.state
     return (
         replace(cluster, status={}, meta=replace(cluster.meta, resource_version="")) if cluster else None,
@@ -295,30 +281,22 @@ def _refusals(world: World, actions: Iterable[Action]) -> list[Trouble]:
 def _decide_guarded(world: World, topic: Topic, placer: Placer) -> Outcome:
     """Decide about one Topic; one that cannot be decided about says so and harms no other."""
     if is_paused(topic.meta) and not topic.deleting:
-        outcome = Outcome()
         exists = world.live_sets(topic.topic_name) is not None
         message = (
-            f"changes of this Topic are not carried out; remove the annotation {ANNOTATION_PAUSED} to go on"
+            f"changes to this Topic are not applied; remove the annotation {ANNOTATION_PAUSED} to resume"
         )
-        outcome.troubles.append(Trouble(Reason.PAUSED, message, ready=exists, note=exists))
-        return outcome
+        return Outcome(troubles=[Trouble(Reason.PAUSED, message, ready=exists, note=exists)])
     try:
         return decide_topic(world, topic, placer)
     except Exception as error:
-        logger.exception("no decision about Topic %s", topic.name)
-        outcome = Outcome()
-        message = f"this version cannot handle the object: {error!r}; check its spec, and report it if that is in order"
-        outcome.troubles.append(Trouble(Reason.INTERNAL_ERROR, message, stalled=True))
-        return outcome
+        logger.exception("cannot reconcile Topic %s", topic.name)
+        return Outcome(troubles=[internal_error(error)])
 
 
 def _decide_cluster_status(
-    world: World,
-    decision: Decision,
-    found: Iterable[Trouble],
-    internal: InternalOutcome,
-    tally: Tally,
+    world: World, decision: Decision, found: Iterable[Trouble], internal: InternalOutcome
 ) -> None:
+    tally = decision.cache.tally
     if world.cluster is None:
         return
     refusals = _refusals(world, (*decision.actions, *decision.later))
@@ -334,7 +312,7 @@ def _decide_cluster_status(
         cluster = world.cluster
         findings = bucket_findings(world, tally.bucket.known)
         notices = bucket_notices(cluster.name, cluster.status.get("conditions") or (), findings)
-        patch = status_patch(CLUSTER, cluster.name, cluster.uid, cluster.meta.generation, status, notices)
+        patch = status_patch(CLUSTER, cluster.meta, status, notices)
         decision.statuses.append(StatusWrite(patch, flipped(cluster.status, status)))
 
 

@@ -6,8 +6,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from strandline_broker.cluster.transitions import target_of
-from strandline_operator.controller.conditions import Reason, Trouble
-from strandline_operator.controller.status import brokers
+from strandline_operator.controller.conditions import Reason, Trouble, name_brokers
 from strandline_operator.controller.world import World
 
 _NAMED_TOPICS: Final = 3
@@ -57,7 +56,7 @@ def _shortage_advice(world: World, machine_of: Mapping[int, str], available: set
     excluded = [broker_id for broker_id, machine in machine_of.items() if machine not in available]
     if excluded:
         return (
-            f"The machine of {brokers(excluded)} is excluded by spec.drainedBrokers or spec.cordonedBrokers: remove the "
+            f"The machine of {name_brokers(excluded)} is excluded by spec.drainedBrokers or spec.cordonedBrokers: remove the "
             "entry, then apply a Rebalance with mode Run"
         )
     machines = list(machine_of.values())
@@ -66,6 +65,6 @@ def _shortage_advice(world: World, machine_of: Mapping[int, str], available: set
     if len(sharing) < 2:
         return "Too few brokers remain: raise spec.replicas"
     return (
-        f"Machine {fullest} runs {brokers(sharing)}. If a machine has no broker, move one there (kubectl delete pod "
+        f"Machine {fullest} runs {name_brokers(sharing)}. If a machine has no broker, move one there (kubectl delete pod "
         f"{world.cluster_name}-broker-{sharing[-1]}; its volume must be able to follow); otherwise add machines"
     )

@@ -7,6 +7,7 @@ on the brokers' volumes all the while, so only producers that are refused keep a
 
 from __future__ import annotations
 
+import copy
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -20,7 +21,7 @@ from strandline_broker.cluster.model import (
     NO_LEADER,
     PRODUCERS_REFUSED,
     PRODUCERS_THROTTLED,
-    TOPIC,
+    ObjectMeta,
     PartitionState,
     ReplicaRef,
     Topic,
@@ -28,7 +29,7 @@ from strandline_broker.cluster.model import (
 from strandline_broker.cluster.transitions import Live, effective_min_isr, is_reassigning, required_factor
 from strandline_operator.controller.actions import Notice, Patch, Priority
 from strandline_operator.controller.adoption import current_replicas
-from strandline_operator.controller.conditions import Finding, Reason, Trouble, conditions
+from strandline_operator.controller.conditions import Finding, Reason, Trouble, conditions, name_brokers
 from strandline_operator.controller.reassignments import factor_overrides, progress
 from strandline_operator.controller.slices import replication_factor
 from strandline_operator.controller.tier_figures import (
@@ -118,8 +119,6 @@ class Counts:
 class Tally:
     """The counts of all topics together. To put one in costs the same however many others there are."""
 
-    __slots__ = ("_counts", "_noteworthy", "_plain", "_total", "bucket", "topics")
-
     def __init__(self) -> None:
         self.topics = 0
         self.bucket = BucketTotal()
@@ -128,6 +127,16 @@ class Tally:
         self._plain = 0
         self._noteworthy: dict[str, tuple[Counts, ...]] = {}
         self._total: Counts | None = None
+
+    def copy(self) -> Tally:
+        """Return an independent copy."""
+        other = copy.copy(self)
+        other.bucket, other._counts, other._noteworthy = (
+            self.bucket.copy(),
+            self._counts.copy(),
+            self._noteworthy.copy(),
+        )
+        return other
 
     def put(self, name: str, counts: tuple[Counts, ...]) -> None:
         """Take the counts of the topics that have a name now, in place of the former ones."""
@@ -372,7 +381,7 @@ def _access_troubles(world: World) -> Iterator[Trouble]:
     ignoring = [broker_id for broker_id, lease in leases if lease is not None and not lease.obeys_rules]
     if ignoring:
         message = (
-            f"{brokers(ignoring)}: an older version runs there, which ignores spec.authorization, so everybody may do "
+            f"{name_brokers(ignoring)}: an older version runs there, which ignores spec.authorization, so everybody may do "
             "everything; set spec.image to a newer one"
         )
         yield Trouble(Reason.ACCESS_RULES_IGNORED, message, ready=True, note=True, told=True)
@@ -399,25 +408,12 @@ def _has_tiering(world: World) -> bool:
 
 
 def status_patch(
-    kind: str,
-    name: str,
-    uid: str,
-    generation: int,
-    status: Mapping[str, Any],
-    notices: tuple[Notice, ...] = (),
+    kind: str, meta: ObjectMeta, status: Mapping[str, Any], notices: tuple[Notice, ...] = ()
 ) -> Patch:
-    """Return the write of a status; it fails if spec changed meanwhile, because then it describes the old one."""
-    assert kind in (TOPIC, CLUSTER)
-    return Patch(
-        kind,
-        name,
-        uid,
-        (("/metadata/generation", generation),),
-        ({"op": "add", "path": "/status", "value": dict(status)},),
-        subresource="status",
-        priority=Priority.STATUS,
-        notices=notices,
-    )
+    """Return the write of a status. It fails if the spec has changed, because the status describes the old spec."""
+    tests = (("/metadata/generation", meta.generation),)
+    operation = {"op": "add", "path": "/status", "value": dict(status)}
+    return Patch(kind, meta.name, meta.uid, tests, (operation,), "status", Priority.STATUS, notices)
 
 
 def bucket_findings(world: World, tiered: TopicBytes) -> list[Finding]:
@@ -469,15 +465,15 @@ def _reachable(world: World) -> Finding:
     if not failing:
         guarded = all(report.conditional_writes for report in reports.values())
         message = (
-            f"the bucket answers {brokers(reports)}; it {'honours' if guarded else 'ignores'} conditional writes"
+            f"the bucket answers {name_brokers(reports)}; it {'honours' if guarded else 'ignores'} conditional writes"
             f"{'' if guarded else ' (which safety does not need)'}"
         )
         return Finding(REACHABLE, "BucketAnswers", message, holds=True)
     first = reports[failing[0]]
     since = min((reports[one].away_since for one in failing if reports[one].away_since), default="")
     message = (
-        f"{brokers(failing)} cannot use the bucket{f' since {since}' if since else ''} ({first.message}). Records stay on "
-        "the volumes until it answers: look after the bucket, spec.tiering, its credentials and the network"
+        f"{name_brokers(failing)} cannot use the bucket{f' since {since}' if since else ''} ({first.message}). "
+        "Records stay on the volumes until it answers: look after the bucket, spec.tiering, its credentials and the network"
     )
     reason = first.bucket if _REASON.fullmatch(first.bucket) else "Refused"
     return Finding(REACHABLE, reason, message, holds=False)
@@ -493,8 +489,8 @@ def _protected(world: World, tiered: TopicBytes) -> Finding:
     if stuck:
         count = sum(reports[one].stuck for one in stuck)
         sentences.append(
-            f"{count} partitions led by {brokers(stuck)} are not tiered any more, because log and bucket contradict each "
-            "other: the conditions of their Topics say how, and what to do"
+            f"{count} partitions led by {name_brokers(stuck)} are not tiered any more, because log and bucket "
+            "contradict each other: the conditions of their Topics say how, and what to do"
         )
     lost = [
         sets.topic_name
@@ -512,7 +508,7 @@ def _protected(world: World, tiered: TopicBytes) -> Finding:
     if late:
         since = min(reports[one].unprotected_since for one in late)
         sentences.append(
-            f"{brokers(late)} should have put records of {since} into the bucket by now: if it answers, raise "
+            f"{name_brokers(late)} should have put records of {since} into the bucket by now: if it answers, raise "
             "tiering_uploads_max or tiering_upload_max_bytes_per_second (spec.brokerConfig), and look at the problems in "
             "/v1/partitions"
         )
@@ -534,7 +530,7 @@ def _disk_pressure(world: World) -> Iterator[Finding]:
         for level in (PRODUCERS_REFUSED, PRODUCERS_THROTTLED)
     }
     sentences = [
-        f"producers are {words} by {brokers(levels[level])}"
+        f"producers are {words} by {name_brokers(levels[level])}"
         for level, words in ((PRODUCERS_REFUSED, "refused"), (PRODUCERS_THROTTLED, "slowed down"))
         if levels[level]
     ]
@@ -584,14 +580,3 @@ def _event(kind: str, *, bad: bool) -> str:
         DISK_PRESSURE: ("DiskPressure", "DiskPressureOver"),
     }
     return names[kind][0 if bad else 1]
-
-
-def brokers(ids: Iterable[int]) -> str:
-    """Name brokers: `broker 1`, `brokers 0 and 2`, `brokers 0, 1, 2, 3, 4 and 7 more`."""
-    listed = list(ids)
-    names = [str(broker_id) for broker_id in listed[:_NAMED_BROKERS]]
-    if len(listed) > _NAMED_BROKERS:
-        names.append(f"{len(listed) - _NAMED_BROKERS} more")
-    if len(names) == 1:
-        return f"broker {names[0]}"
-    return f"brokers {', '.join(names[:-1])} and {names[-1]}"

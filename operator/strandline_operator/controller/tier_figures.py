@@ -116,12 +116,16 @@ def topic_columns(
 class BucketTotal:
     """What all topics together have in the bucket. It is added up only when the figures of one have changed."""
 
-    __slots__ = ("_known", "_sum", "_unknown")
-
     def __init__(self) -> None:
         self._known: dict[str, tuple[TopicBytes, ...]] = {}
         self._unknown: set[str] = set()
         self._sum: TopicBytes | None = None
+
+    def copy(self) -> BucketTotal:
+        """Return an independent copy."""
+        other = BucketTotal()
+        other._known, other._unknown, other._sum = self._known.copy(), self._unknown.copy(), self._sum
+        return other
 
     def put(self, name: str, figures: Sequence[TopicBytes | None]) -> None:
         """Take the figures of the topics that have a name now; None for one of which nothing is known."""

@@ -105,7 +105,7 @@ class TierPoller:
             topics = [sets for sets in self._controller.topics() if not sets.deleting]
             self._figures = combine(self._figures, answers, topics)
             self._troubles = troubles_of(self._troubles, answers, topics)
-        self._controller.tier_figures(self._figures, self._troubles, dict(self._room))
+        self._controller.report_sizes(self._figures, self._troubles, dict(self._room))
 
     async def _ask(
         self, session: aiohttp.ClientSession, lease: BrokerLease, limit: asyncio.Semaphore

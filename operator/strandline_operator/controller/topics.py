@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Iterable, Iterator
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from typing import Final
 from uuid import UUID
 
@@ -61,18 +61,13 @@ _LISTED_MAX: Final = 10
 _KAFKA_ID_LENGTH: Final = 22
 
 
+@dataclass(slots=True)
 class Outcome:
-    """What was decided about one Topic: actions, and what keeps it from being ready.
+    """The decision about one Topic. `factor` is the replication factor to move to; None leaves the replicas alone."""
 
-    `factor` is the number of replicas that its partitions are to have; None leaves them as they are.
-    """
-
-    __slots__ = ("actions", "factor", "troubles")
-
-    def __init__(self) -> None:
-        self.actions: list[Action] = []
-        self.troubles: list[Trouble] = []
-        self.factor: int | None = None
+    actions: list[Action] = field(default_factory=list)
+    troubles: list[Trouble] = field(default_factory=list)
+    factor: int | None = None
 
 
 def decide_topic(world: World, topic: Topic, placer: Placer) -> Outcome:

@@ -20,11 +20,10 @@ import random
 from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
 from typing import Any, Final, NamedTuple, TypeVar
 
-from strandline_broker.cluster.backoff import Backoff
 from strandline_broker.cluster.model import CLUSTER, MALFORMED, USER, Cluster, User, is_object_name
 from strandline_broker.cluster.store import ClusterStore, Conflict, NotFound, Operation, StoreError
 from strandline_broker.cluster.view import Change, ClusterCache, ClusterView
-from strandline_operator.controller.conditions import Reason, Trouble, conditions
+from strandline_operator.controller.conditions import Reason, Trouble, conditions, internal_error
 from strandline_operator.controller.user_passwords import Connection, Login, Passwords, sync_password
 from strandline_operator.controller.user_plans import (
     Declared,
@@ -33,6 +32,7 @@ from strandline_operator.controller.user_plans import (
     may_issue_credential,
 )
 from strandline_operator.controller.user_writes import Enforcement, for_each, in_background, is_done_before
+from strandline_operator.controller.work_queue import Key, Result, WorkQueue
 
 logger = logging.getLogger(__name__)
 
@@ -80,6 +80,9 @@ class UserKeeper:
         self._connection = connection
         self._now_ms = now_ms
         self._rng = rng
+        # Usernames and ACLs are decided for all Users together, so the Cluster has one key.
+        self._queue = WorkQueue(lambda: asyncio.get_running_loop().time(), rng, max_retry_s=_MAX_RETRY_S)
+        # Interrupts a running pass, so that a change is enforced at once.
         self._wake = asyncio.Event()
         self.view = ClusterView(store, cluster, kinds=(CLUSTER, USER), rng=rng)
         self.view.on_change(self._on_change)
@@ -88,6 +91,7 @@ class UserKeeper:
     def look_again(self) -> None:
         """Run a pass soon, because the address for clients may have changed."""
         self._wake.set()
+        self._queue.add(Key(USER, "", self._cluster))
 
     def _on_change(self, change: Change) -> None:
         old, new = change.old, change.new
@@ -96,27 +100,25 @@ class UserKeeper:
             and isinstance(new, Cluster)
             and self._connection_of(old) != self._connection_of(new)
         ):
-            self._wake.set()
+            self.look_again()
 
     async def run(self) -> None:
         """Reconcile the Users until cancelled. Never raises because of the store."""
         following = asyncio.create_task(self.view.run())
-        backoff = Backoff(self._rng, cap_s=_MAX_RETRY_S)
+        self.look_again()
         try:
-            while True:
-                await self.view.wait_until(lambda view: view.follows(USER) and view.follows(CLUSTER))
-                needs_retry = await self._pass()
-                if not needs_retry:
-                    backoff.reset()
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(backoff.next_s() if needs_retry else RESYNC_S):
-                        await self._wake.wait()
+            await self._queue.run(self._reconcile)
         finally:
             tasks = [following, *(other.following for other in self._others.values())]
             self._others.clear()
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def _reconcile(self, _: Key) -> Result:
+        await self.view.wait_until(lambda view: view.follows(USER) and view.follows(CLUSTER))
+        self._queue.drain(0)  # This pass covers the changes that arrived during the wait.
+        return Result(await self._pass(), RESYNC_S)
 
     async def _pass(self) -> bool:
         """Reconcile all Users once. Return whether a retry is needed."""
@@ -145,8 +147,6 @@ class UserKeeper:
         reported = await self._while_enforcing(
             for_each(current, lambda key: self._report(current[key], problems.get(key)))
         )
-        if self._latest is not first:
-            self._wake.set()
         return needs_retry or latest.needs_retry or not all(reported.values())
 
     async def _enforce(self) -> Cluster | None:
@@ -224,7 +224,11 @@ class UserKeeper:
         if isinstance(connection, Trouble):
             return Login(current, connection)
         user = dataclasses.replace(plan.user, username=plan.login or plan.user.username)
-        return await sync_password(self._passwords, user, connection, current)
+        try:
+            return await sync_password(self._passwords, user, connection, current)
+        except Exception as error:
+            logger.exception("cannot reconcile the password of User %s", plan.owner)
+            return Login(current, internal_error(error))
 
     async def _report(self, plan: Plan, problem: Trouble | None) -> bool:
         """Write the status of a User. Return False if the write failed."""
@@ -241,7 +245,7 @@ class UserKeeper:
         store = other.store if other is not None else self._store
         try:
             await write_status(store, user, problem, ready_message=ready, now_ms=self._now_ms())
-        except StoreError as error:
+        except (StoreError, *MALFORMED) as error:
             logger.warning("the status of User %s was not written and will be retried: %s", plan.owner, error)
             return False
         return True

@@ -90,21 +90,6 @@ class Inventory:
     different, for whoever looks at these only.
     """
 
-    __slots__ = (
-        "_objects",
-        "_order",
-        "_served",
-        "_sets",
-        "_slices",
-        "by_id",
-        "changed",
-        "deleted",
-        "load",
-        "partitions",
-        "replicas",
-        "topics_named",
-    )
-
     def __init__(self) -> None:
         self.changed: set[str] = set()
         self.topics_named: dict[str, tuple[Topic, ...]] = {}
@@ -117,7 +102,7 @@ class Inventory:
         """What each broker has of all others."""
         self.partitions = self.replicas = 0
         """How many there are of all others."""
-        self._objects: dict[str, Topic] = {}
+        self._objects: dict[tuple[str, str], Topic] = {}
         self._slices: dict[str, PartitionSet] = {}
         self._served: dict[str, tuple[TopicSets, ...]] = {}
         # Ordered by the keys, which are name and id.
@@ -129,7 +114,7 @@ class Inventory:
         """Return the inventory of these."""
         made = cls()
         for topic in topics:
-            made.put_topic(topic.name, topic)
+            made.put_topic(topic.name, topic, topic.meta.namespace)
         for one in sets:
             made._put(None, one)
         return made
@@ -153,13 +138,17 @@ class Inventory:
         """Return the topics in the store that have, or had, this name, oldest first."""
         return self._served.get(name, ())
 
-    def put_topic(self, object_name: str, topic: Topic | None) -> None:
-        """Take a Topic object as it is now; None: it is gone."""
-        former = self._objects.pop(object_name, None)
+    def clear_changes(self) -> None:
+        """Reset `changed`, after a decision has covered those names."""
+        self.changed = set()
+
+    def put_topic(self, object_name: str, topic: Topic | None, namespace: str = "") -> None:
+        """Store the current version of a Topic object, or remove the object if `topic` is None."""
+        former = self._objects.pop((namespace, object_name), None)
         if topic is not None:
-            self._objects[object_name] = topic
+            self._objects[namespace, object_name] = topic
         for name in {one.topic_name for one in (former, topic) if one is not None}:
-            others = [one for one in self.topics_named.get(name, ()) if one.name != object_name]
+            others = [one for one in self.topics_named.get(name, ()) if one is not former]
             if topic is not None and topic.topic_name == name:
                 others.append(topic)
             others.sort(key=lambda one: (one.meta.creation_timestamp, one.uid))

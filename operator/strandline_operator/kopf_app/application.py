@@ -27,8 +27,7 @@ from strandline_broker.cluster.model import CLUSTER, TOPIC, Object
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.lease_monitor import Observation
 from strandline_operator.controller.loop import Controller
-from strandline_operator.controller.tier_poller import TierPoller
-from strandline_operator.controller.users import UserKeeper
+from strandline_operator.controller.manager import Environment, build_controllers
 from strandline_operator.kopf_app.deletion import delete_cluster
 from strandline_operator.kopf_app.events import EventPoster
 from strandline_operator.kopf_app.lock import RENEW_INTERVAL_S, OperatorLock
@@ -225,23 +224,27 @@ class ClusterOperation:
 
     async def _work(self) -> None:
         controller: Controller
+        resources: ResourceLoop
         observed, self._observed = self._observed, None
         record_pass = partial(self._metrics.record_pass, self._namespace, self._name)
 
         def notify(notice: Notice) -> None:
             self._events.post(self._namespace, notice, _uid_of_subject(controller, notice))
 
-        controller = Controller(
+        environment = Environment(
             KubernetesStore(self._api, self._namespace),
-            self._name,
-            monotonic=time.monotonic,
-            now_ms=lambda: time.time_ns() // 1_000_000,
-            notify=notify,
-            # A misspelt name would become a Topic that Git does not know, in everybody's etcd.
+            notify,
+            SecretPasswords(KubernetesClient(self._api)),
+            login_connection,
+            lambda lease: resources.pods.http_endpoint(lease),  # noqa: PLW0108 - `resources` needs the controller first
+            # A misspelled name would create a Topic that is not in Git, in an etcd that all teams share.
             auto_create_topics=False,
+            open_store=partial(KubernetesStore, self._api),
+            dismiss=lambda namespace: self._look_at(namespace, self._namespace, self._name),
             observed=observed,
             on_pass=partial(record_pass, CONTROLLER_LOOP),
         )
+        controller, tasks = build_controllers(self._name, environment)
         self._metrics.track_brokers(self._namespace, self._name, controller)
         resources = ResourceLoop(
             KubernetesClient(self._api),
@@ -254,27 +257,8 @@ class ClusterOperation:
             turns=self._turns,
             on_pass=partial(record_pass, RESOURCE_LOOP),
         )
-        client = KubernetesClient(self._api)
-        users = UserKeeper(
-            KubernetesStore(self._api, self._namespace),
-            self._name,
-            SecretPasswords(client),
-            login_connection,
-            now_ms=lambda: time.time_ns() // 1_000_000,
-            rng=self._rng,
-            open_store=lambda namespace: KubernetesStore(self._api, namespace),
-            dismiss=lambda namespace: self._look_at(namespace, self._namespace, self._name),
-        )
-        poller = TierPoller(controller, resources.pods.http_endpoint, rng=self._rng)
-        await run_together(
-            {
-                "controller": controller.run(),
-                "resources": resources.run(),
-                "pods": resources.pods.run(),
-                "tiers": poller.run(),
-                "users": users.run(),
-            }
-        )
+        tasks |= {"resources": resources.run, "pods": resources.pods.run}
+        await run_together({name: run() for name, run in tasks.items()})
 
 
 def _uid_of_subject(controller: Controller, notice: Notice) -> str:

@@ -7,15 +7,12 @@ Users lose their credentials and ACLs.
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import logging
 import random
 import time
 from collections.abc import Callable
-from typing import Final
 
-from strandline_broker.cluster.backoff import Backoff
 from strandline_broker.cluster.kubernetes_api import ApiRejection
 from strandline_broker.cluster.model import CLUSTER, MALFORMED, TOPIC, USER, Cluster, Topic, User
 from strandline_broker.cluster.store import ClusterStore, StoreError
@@ -25,14 +22,13 @@ from strandline_operator.controller.conditions import Reason, Trouble
 from strandline_operator.controller.decisions import decide
 from strandline_operator.controller.user_writes import Enforcement
 from strandline_operator.controller.users import declared_users, write_status
+from strandline_operator.controller.work_queue import Key, Result, WorkQueue
 from strandline_operator.controller.world import World
+from strandline_operator.controller.writer import write
 from strandline_operator.kopf_app.events import EventPoster
 from strandline_operator.kubernetes.client import KubernetesClient
 
 logger = logging.getLogger(__name__)
-
-# Clusters of which Topics or Users were seen and no daemon runs; more than these wait for the next event.
-MAX_WAITING: Final = 10_000
 
 # Namespace and name.
 ClusterKey = tuple[str, str]
@@ -51,40 +47,26 @@ class Orphans:
         self._client = client
         self._open_store = open_store
         self._events = events
-        self._rng = rng
-        # A namespace, and the Cluster to which Topics and Users there belong.
-        self._waiting: dict[tuple[str, ClusterKey], None] = {}
-        self._wake = asyncio.Event()
+        self._queue = WorkQueue(time.monotonic, rng)
 
     def look_at(self, namespace: str, cluster_namespace: str, cluster_name: str) -> None:
-        """Have a look soon at what in `namespace` belongs to this Cluster, if it is missing or does not want it."""
-        if len(self._waiting) < MAX_WAITING:
-            self._waiting[namespace, (cluster_namespace, cluster_name)] = None
-            self._wake.set()
-        else:
-            logger.warning("Topics of Cluster %s/%s are not looked at now", cluster_namespace, cluster_name)
+        """Enqueue the objects in `namespace` that refer to a Cluster which may be missing or may not allow them."""
+        self._queue.add(Key(CLUSTER, namespace, cluster_name, task=cluster_namespace))
 
     async def run(self) -> None:
-        """Look until cancelled. Never raises because of the API server."""
-        backoff = Backoff(self._rng)
-        while True:
-            await self._wake.wait()
-            self._wake.clear()
-            for namespace, cluster in tuple(self._waiting):
-                del self._waiting[namespace, cluster]
-                try:
-                    if namespace == cluster[0]:
-                        clean = await self._look(*cluster)
-                    else:
-                        clean = await self._look_from(namespace, cluster)
-                except (ApiRejection, StoreError) as error:
-                    logger.warning("Topics without a Cluster: %s", error)
-                    clean = False
-                if clean:
-                    backoff.reset()
-                else:
-                    self.look_at(namespace, *cluster)
-                    await asyncio.sleep(backoff.next_s())
+        """Reconcile until cancelled. Never raises because of the API server."""
+        await self._queue.run(self._reconcile)
+
+    async def _reconcile(self, key: Key) -> Result:
+        try:
+            if key.namespace == key.task:
+                return Result(retry=not await self._look(key.namespace, key.name))
+            return Result(retry=not await self._look_from(key.namespace, (key.task, key.name)))
+        except (ApiRejection, StoreError) as error:
+            logger.warning(
+                "cannot check namespace %s for objects without a Cluster; retrying: %s", key.namespace, error
+            )
+            return Result(retry=True)
 
     async def _look(self, namespace: str, cluster_name: str) -> bool:
         """Return whether there is nothing more to do."""
@@ -137,14 +119,7 @@ class Orphans:
 
     async def _write(self, store: ClusterStore, namespace: str, patch: Patch, uid: str) -> bool:
         try:
-            await store.patch_if(
-                patch.kind,
-                patch.name,
-                uid=patch.uid,
-                tests=patch.tests,
-                operations=patch.operations,
-                subresource=patch.subresource,
-            )
+            await write(store, patch)
         except StoreError as error:
             logger.info(
                 "%s %s/%s changed meanwhile, looking again: %s", patch.kind, namespace, patch.name, error

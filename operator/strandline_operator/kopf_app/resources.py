@@ -144,7 +144,7 @@ class ResourceLoop:
     async def run(self) -> None:
         """Keep the objects until cancelled. Never raises because of the API server."""
         stop_listening = self._controller.view.on_change(self._on_change)
-        self._controller.surroundings_outdated()
+        self._controller.mark_platform_outdated()
         backoff = Backoff(self._rng)
         try:
             while True:
@@ -166,7 +166,7 @@ class ResourceLoop:
         if change.kind == CLUSTER and (change.old is None or _asked(change.old) != _asked(change.new)):
             self._wake.set()
             # Or the status would say that all is done, of a spec at which nobody has looked yet.
-            self._controller.surroundings_outdated()
+            self._controller.mark_platform_outdated()
         if isinstance(change.new, ClusterState) and change.substantial:
             self._wake.set()  # a broker may have to go, or to come back
 
@@ -179,7 +179,7 @@ class ResourceLoop:
             failed = bool(self._refused)
         except (ApiRejection, Denied) as error:
             logger.warning("the objects of Cluster %s cannot be looked at: %s", self._cluster_name, error)
-            self._controller.hindered(refusal("a look at the Cluster's objects", str(error)))
+            self._controller.report_platform_error(refusal("a look at the Cluster's objects", str(error)))
         except Unavailable as error:
             logger.warning("the objects of Cluster %s are not in order yet: %s", self._cluster_name, error)
         except Exception:
@@ -350,7 +350,7 @@ class ResourceLoop:
         ):
             places = range(max(stateful_set["spec"]["replicas"], status.get("replicas") or 0))
             in_pods = {broker_id for pod in pods if (broker_id := broker_id_of(pod)) is not None}
-            self._controller.present(in_pods.union(places))
+            self._controller.report_present(in_pods.union(places))
         return not awaited
 
     async def _observe(self, owner_uid: str) -> dict[Key, Object]:
@@ -478,10 +478,10 @@ class ResourceLoop:
     def _show(self, blueprint: Blueprint, observed: dict[Key, Object], troubles: tuple[Trouble, ...]) -> None:
         services = {name: obj for (kind, name), obj in observed.items() if kind == "Service"}
         listeners = listener_statuses(blueprint, services, self.pods.pods.values())
-        self._controller.surroundings(cluster_bootstrap(blueprint), troubles, listeners, blueprint.image)
+        self._controller.report_platform(cluster_bootstrap(blueprint), troubles, listeners, blueprint.image)
         newest = self._controller.view.cluster
         if newest is not None and _asked(newest) != _asked(blueprint.cluster):
-            self._controller.surroundings_outdated()  # the spec changed during this pass
+            self._controller.mark_platform_outdated()  # the spec changed during this pass
 
 
 def _time_of(event: Object) -> str:

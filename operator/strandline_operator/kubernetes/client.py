@@ -20,7 +20,7 @@ from strandline_broker.cluster.kubernetes_api import (
     LineSplitter,
     error_in_stream,
 )
-from strandline_broker.cluster.model import API_VERSION, Object
+from strandline_broker.cluster.model import KINDS, Object
 from strandline_broker.cluster.store import Unavailable
 from strandline_operator.kubernetes.blueprint import FIELD_MANAGER
 
@@ -45,28 +45,20 @@ class Resource(NamedTuple):
 
 
 RESOURCES: Final[dict[str, Resource]] = {
-    "AccessRules": Resource(API_VERSION, "accessrules"),
-    "Cluster": Resource(API_VERSION, "clusters"),
-    "ClusterState": Resource(API_VERSION, "clusterstates"),
+    **{kind: Resource(info.api_version, info.plural) for kind, info in KINDS.items()},
     "ConfigMap": Resource("v1", "configmaps"),
     "Event": Resource("v1", "events"),
-    "Lease": Resource("coordination.k8s.io/v1", "leases"),
     "NetworkPolicy": Resource("networking.k8s.io/v1", "networkpolicies"),
     "Node": Resource("v1", "nodes", namespaced=False),
-    "PartitionSet": Resource(API_VERSION, "partitionsets"),
     "PersistentVolumeClaim": Resource("v1", "persistentvolumeclaims"),
     "Pod": Resource("v1", "pods"),
     "PodDisruptionBudget": Resource("policy/v1", "poddisruptionbudgets"),
-    "Rebalance": Resource(API_VERSION, "rebalances"),
     "Role": Resource("rbac.authorization.k8s.io/v1", "roles"),
     "RoleBinding": Resource("rbac.authorization.k8s.io/v1", "rolebindings"),
-    "Secret": Resource("v1", "secrets"),
     "Service": Resource("v1", "services"),
     "ServiceAccount": Resource("v1", "serviceaccounts"),
     "StatefulSet": Resource("apps/v1", "statefulsets"),
     "StorageClass": Resource("storage.k8s.io/v1", "storageclasses", namespaced=False),
-    "Topic": Resource(API_VERSION, "topics"),
-    "User": Resource(API_VERSION, "users"),
 }
 
 

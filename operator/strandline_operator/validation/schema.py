@@ -21,7 +21,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from strandline_broker.cluster.model import API_VERSION, CLUSTER, GROUP, REBALANCE, TOPIC, USER
+from strandline_broker.cluster.model import API_VERSION, GROUP, KINDS
 from strandline_operator.validation.quantity import parse_quantity
 
 Schema = Mapping[str, Any]
@@ -46,7 +46,7 @@ _OLD_SELF = re.compile(r"\boldSelf\b")
 _ABSENT: Any = object()
 
 # The kinds that users write. The other kinds are internal.
-USER_KINDS = (CLUSTER, TOPIC, USER, REBALANCE)
+USER_KINDS = tuple(kind for kind, info in KINDS.items() if info.declared)
 
 
 @dataclass(frozen=True, slots=True)

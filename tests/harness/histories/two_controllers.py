@@ -37,7 +37,7 @@ from strandline_broker.cluster.model import (
 from strandline_broker.cluster.patches import patch_partitions
 from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_broker.cluster.store import Conflict, NotFound, Operation, Subresource, Test
-from strandline_operator.controller import loop, scaling
+from strandline_operator.controller import loop, rebalances, scaling
 from strandline_operator.controller.loop import Controller
 
 BROKERS = 4
@@ -208,7 +208,7 @@ class Fleet:
     async def look(self) -> None:
         """Tell both controllers who has a process."""
         for controller in self.controllers:
-            controller.present(set(range(BROKERS)) - self.removed)
+            controller.report_present(set(range(BROKERS)) - self.removed)
 
     def write(self, part: PartitionSet, state: PartitionState) -> PartitionState:
         """Let the leader acknowledge a record: it needs to be alive, and not to have retired."""
@@ -392,8 +392,9 @@ def check_history(versions: Sequence[PartitionSet]) -> None:
 def check_concurrent_writes(
     seed: int, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(scaling, "SPREAD_MS", 0)
-    monkeypatch.setattr(loop, "PLAN_AGAIN_S", 0.005)
+    monkeypatch.setattr(rebalances, "SPREAD_MS", 0)
+    monkeypatch.setattr(loop, "REPLAN_S", 0.005)
+    monkeypatch.setattr(loop, "REPLAN_AFTER_WRITE_S", 0.005)
 
     async def scenario() -> None:
         async with asyncio.timeout(DEADLINE_S), fleet(seed) as running:

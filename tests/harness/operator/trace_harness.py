@@ -14,6 +14,8 @@ from dataclasses import replace
 from typing import Any
 from uuid import UUID
 
+from tests.harness.operator.decider import Decider
+
 from strandline_broker.cluster import transitions
 from strandline_broker.cluster.model import (
     ANNOTATION_USES_TRANSACTIONS,
@@ -39,8 +41,9 @@ from strandline_broker.cluster.patches import annotate_state, patch_partitions
 from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_broker.cluster.store import StoreError
 from strandline_operator.controller.actions import Action, Create, Delete, Patch
-from strandline_operator.controller.decisions import Decider, Decision, decide
-from strandline_operator.controller.scaling import LONGEST_REST_MS, decide_scaling, make_plan
+from strandline_operator.controller.decisions import Decision, decide
+from strandline_operator.controller.rebalances import LONGEST_REST_MS, make_plan
+from strandline_operator.controller.scaling import decide_scaling
 from strandline_operator.controller.status import POSITIVE
 from strandline_operator.controller.tier_figures import TopicBytes
 from strandline_operator.controller.world import FINALIZER, Inventory, World, group_sets, read_grace_period_ms

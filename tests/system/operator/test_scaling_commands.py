@@ -33,7 +33,7 @@ from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_operator.cli import main, summary
 from strandline_operator.cli.layout import DataDir
 from strandline_operator.cli.scaling import Seen, move_row
-from strandline_operator.controller.scaling import CREATED_BY_OPERATOR
+from strandline_operator.controller.rebalances import CREATED_BY_OPERATOR
 
 
 @pytest.fixture

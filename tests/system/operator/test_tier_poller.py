@@ -81,7 +81,7 @@ class Brokers:
     def topics(self) -> tuple[TopicSets, ...]:
         return group_sets([self.part], {})
 
-    def tier_figures(self, figures: Figures, troubles: Troubles, room: dict[int, int]) -> None:
+    def report_sizes(self, figures: Figures, troubles: Troubles, room: dict[int, int]) -> None:
         assert not troubles
         self.room = room
         self.figures.append(figures)

@@ -9,6 +9,8 @@ from dataclasses import replace
 from types import FrameType
 from uuid import UUID
 
+from tests.harness.operator.decider import Decider
+
 from strandline_broker.cluster import placement
 from strandline_broker.cluster.model import (
     CLUSTER,
@@ -21,7 +23,7 @@ from strandline_broker.cluster.model import (
     new_object,
     new_partition_set,
 )
-from strandline_operator.controller.decisions import Decider, Decision, decide
+from strandline_operator.controller.decisions import Decision, decide
 from strandline_operator.controller.tier_figures import TopicBytes
 from strandline_operator.controller.world import FINALIZER, Inventory, World, group_sets
 

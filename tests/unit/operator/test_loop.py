@@ -168,7 +168,7 @@ def test_a_renewal_brings_back_a_broker_that_was_held_for_dead() -> None:
             await b.until(bool)
             await b.quiet()
             b.now += 10.5
-            b.controller._poke()
+            b.controller._enqueue()
             await b.until(lambda sets: sets[0].partitions[0].leader == -1)
             await b.quiet()  # it waits for nothing but news now
             await b.lease(0, "a")  # nothing but the time of its renewal is new
@@ -412,7 +412,7 @@ def test_surroundings_are_part_of_the_clusters_status() -> None:
             await b.lease(0, "a")
             trouble = Trouble(Reason.SCALE_DOWN_REFUSED, "three brokers run", stalled=True)
             listeners = ({"name": "PLAIN", "type": "ClusterIP"},)
-            b.controller.surroundings("demo-bootstrap.shop.svc:9092", (trouble,), listeners)
+            b.controller.report_platform("demo-bootstrap.shop.svc:9092", (trouble,), listeners)
 
             def stalled(_: object) -> bool:
                 cluster = b.controller.view.cluster
@@ -426,7 +426,7 @@ def test_surroundings_are_part_of_the_clusters_status() -> None:
             assert b.controller.view.cluster.status["bootstrap"] == "demo-bootstrap.shop.svc:9092"
             assert b.controller.view.cluster.status["listeners"] == list(listeners)
             # As after a restart of the operator, before it has looked around.
-            b.controller.surroundings("", ())
+            b.controller.report_platform("", ())
             await b.controller.view.wait_until(lambda view: not stalled(view), DEADLINE_S)
             assert b.controller.view.cluster.status["bootstrap"] == "demo-bootstrap.shop.svc:9092"
             assert b.controller.view.cluster.status["listeners"] == list(listeners)
@@ -438,9 +438,9 @@ def test_who_is_present_is_asked_anew_when_other_brokers_leave() -> None:
     async def scenario() -> None:
         async with bench() as b:
             await b.controller.view.wait_until(
-                lambda view: view.state is not None and b.controller._place_after
+                lambda view: view.state is not None and b.controller._running is not None
             )
-            b.controller.present([0])
+            b.controller.report_present([0])
             assert b.controller._observe().present == {0}
             state = b.controller.view.state
             assert state is not None

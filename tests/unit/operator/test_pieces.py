@@ -11,7 +11,6 @@ from strandline_broker.cluster.model import BrokerIdentity, BrokerLease, BrokerP
 from strandline_operator.controller.conditions import Reason, Trouble, conditions, flipped
 from strandline_operator.controller.elections import PAUSE_S, LeaderBalance, expected_brokers
 from strandline_operator.controller.liveness import LivenessTracker
-from strandline_operator.controller.loop import STATUS_INTERVAL_S, StatusPacer
 from strandline_operator.validation.quantity import format_time, parse_duration_ms, parse_time_ms
 
 RUNNING = BrokerLease(0, "a", 5, {}, state=BrokerPhase.RUNNING, cluster="demo", uid="u", resource_version="1")
@@ -229,24 +228,6 @@ def test_leaderships_do_not_wait_for_brokers_that_leave_or_never_ran() -> None:
     balance.observe([zero, one], expected, 5.0)
     assert balance.wait_s(10.0, 10.0) == 0.0
     assert expected_brokers(4, {0, 1, 2, 3}, None) == {0, 1, 2, 3}
-
-
-def test_statuses_are_paced_unless_a_condition_flips() -> None:
-    pacer = StatusPacer()
-    key = ("Topic", "orders")
-    assert pacer.wait_s(key, 0.0, flips=False) == 0.0
-    pacer.written(key, 0.0)
-    assert pacer.wait_s(key, 5.0, flips=False) == STATUS_INTERVAL_S - 5.0
-    assert pacer.wait_s(key, 5.0, flips=True) == 0.0
-    assert pacer.wait_s(key, STATUS_INTERVAL_S, flips=False) == 0.0
-    assert pacer.wait_s(("Topic", "other"), 5.0, flips=False) == 0.0
-
-
-def test_the_pacer_forgets_what_holds_nothing_back() -> None:
-    pacer = StatusPacer()
-    for number in range(5_000):
-        pacer.written(("Topic", str(number)), number * 1.0)
-    assert len(pacer._written_at) == STATUS_INTERVAL_S + 1
 
 
 def make(troubles: list[Trouble], previous: list[dict[str, Any]], now_ms: int) -> dict[str, dict[str, Any]]:

@@ -12,10 +12,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import random
 import signal
 import sys
-import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
@@ -51,9 +49,8 @@ from strandline_operator.cli.passwords import FolderPasswords, login_connection
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.conditions import Reason, Trouble
 from strandline_operator.controller.loop import Controller
+from strandline_operator.controller.manager import Environment, build_controllers
 from strandline_operator.controller.scaling import broker_count, may_remove
-from strandline_operator.controller.tier_poller import TierPoller
-from strandline_operator.controller.users import UserKeeper
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -101,28 +98,17 @@ class DevSession:
         self._quick_ends: dict[int, int] = {}
         self._background = Tasks(self._loop)
         self.store = SqliteStore(options.data_dir.store_file)
-        self.controller = Controller(
-            self.store,
-            options.cluster,
-            monotonic=time.monotonic,
-            now_ms=lambda: time.time_ns() // 1_000_000,
-            notify=self._notify,
-        )
-        self._tiers = TierPoller(
-            self.controller,
-            lambda lease: http_endpoint(lease, INTERNAL_LISTENER),
-            interval_s=TIERS_INTERVAL_S,
-            rng=random.Random(),  # noqa: S311 - no secret
-        )
         protocols = _protocols_of(options.assignments)
-        self._users = UserKeeper(
+        environment = Environment(
             self.store,
-            options.cluster,
+            self._notify,
             FolderPasswords(options.data_dir.users_dir),
             lambda cluster: login_connection(options.listeners, protocols, cluster.replicas),
-            now_ms=lambda: time.time_ns() // 1_000_000,
-            rng=random.Random(),  # noqa: S311 - no secret
+            lambda lease: http_endpoint(lease, INTERNAL_LISTENER),
+            auto_create_topics=True,
+            poll_interval_s=TIERS_INTERVAL_S,
         )
+        self.controller, self._controller_tasks = build_controllers(options.cluster, environment)
         self.supervisor = Supervisor(processes, self._loop, self._broker_ended, self._broker_gone)
         # Replaced while a live table is shown, which has its own way of printing lines above itself.
         self.note: Callable[[str], None] = _to_standard_error
@@ -136,10 +122,9 @@ class DevSession:
         tasks: list[asyncio.Task[None]] = []
         try:
             await self._ensure_cluster()
-            self.controller.expect_anew(self._former)
-            self._background.keep(self.controller.run)
-            self._background.keep(self._tiers.run)
-            self._background.keep(self._users.run)
+            self.controller.expect_restarts(self._former)
+            for run in self._controller_tasks.values():
+                self._background.keep(run)
             self._background.keep(self._follow_number)
             tasks.append(asyncio.create_task(self._get_ready(), name="get-ready"))
             tasks[0].add_done_callback(self._task_ended)
@@ -353,9 +338,9 @@ class DevSession:
                 break
             self._say(f"starting broker {broker_id} on {process.address}")
             self.supervisor.add(process)
-        self.controller.present(self._numbers())
+        self.controller.report_present(self._numbers())
         troubles = (Trouble(Reason.WAITING_FOR_BROKERS, trouble, stalled=True),) if trouble else ()
-        self.controller.surroundings(self.bootstrap, troubles)
+        self.controller.report_platform(self.bootstrap, troubles)
         if trouble and trouble != self._hindered_by:
             self._say(f"warning: {trouble}")
         self._hindered_by = trouble

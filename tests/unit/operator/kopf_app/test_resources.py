@@ -204,7 +204,7 @@ def test_a_pass_that_began_before_the_spec_changed_does_not_call_it_done() -> No
             await b.respec(flush="Replicated")
             await b.until(lambda: b.controller.view.cluster and b.controller.view.cluster.flush_replicated)
             b.loop._show(Blueprint(before, "shop", SETTINGS, 2), {}, ())
-            assert "Applying" in [trouble.reason for trouble in b.controller._surroundings.outside]
+            assert "Applying" in [trouble.reason for trouble in b.controller._platform.outside]
 
     virtual_run.run(scenario())
 

@@ -23,7 +23,7 @@ from strandline_broker.cluster.model import (
     Leaving,
     new_object,
 )
-from strandline_operator.controller.scaling import LONGEST_REST_MS, SPREAD_MS
+from strandline_operator.controller.rebalances import LONGEST_REST_MS, SPREAD_MS
 from strandline_operator.kopf_app import resources
 from strandline_operator.kubernetes.plan import REMOVABLE
 

@@ -1,0 +1,399 @@
+"""Rebalance objects: creating, planning and executing them. Pure.
+
+A Rebalance empties brokers, spreads partitions over new brokers, or does what a user requested, in this order of
+precedence. Only one runs at a time. Its plan (`planner`) is computed once and never revised, so two controllers that know
+different sizes cannot work against each other. A plan that balances skips partitions that were reassigned after it was
+computed. A plan that empties a broker moves them regardless.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any, Final, NamedTuple
+from uuid import UUID
+
+from strandline_broker.cluster import transitions
+from strandline_broker.cluster.model import (
+    CLUSTER_STATE,
+    LABEL_CLUSTER,
+    LABEL_CREATED_BY,
+    REBALANCE,
+    ClusterState,
+    Move,
+    PartitionState,
+    Rebalance,
+    RebalanceMode,
+    leaving_object,
+    new_object,
+)
+from strandline_operator.controller import planner
+from strandline_operator.controller.actions import Action, Create, Delete, Patch, Priority, StatusWrite
+from strandline_operator.controller.conditions import Reason, Trouble, conditions, internal_error
+from strandline_operator.controller.reassignments import blocker, can_begin, is_copied, max_moving
+from strandline_operator.controller.world import TopicSets, World
+from strandline_operator.validation.quantity import format_time, parse_time_ms, size
+
+logger = logging.getLogger(__name__)
+
+# The replicas that partitions should move to now, by topic name and partition number.
+Goals = Mapping[tuple[str, int], tuple[int, ...]]
+CREATED_BY_OPERATOR: Final = "operator"
+KEPT: Final = 10
+"""Rebalances of the operator that are kept when they have ended."""
+COPY_BYTES_PER_S: Final = 50_000_000
+"""What brokers copy from each other in a second when nothing else holds them up; for estimates."""
+_MOVES_FOR_EACH_MORE: Final = 50
+"""A plan moves one partition at a time, and one more for each so many moves."""
+_PATIENCE_MS: Final = 60_000
+"""After each minute it moves one more at a time: a partition that cannot finish must not hold up all others."""
+SPREAD_MS: Final = 30_000
+LONGEST_REST_MS: Final = 3_000
+"""The moves of a plan begin over half a minute, and no two of a short one further apart than this. Producers wait a tenth
+of a second where the leader changes, and brokers work for each move: spread out, few requests notice it."""
+
+
+@dataclass(slots=True)
+class Scaling:
+    """What is to be done. `goals`: where partitions should go now, by topic name and number. `unplanned` needs a plan."""
+
+    actions: list[Action] = field(default_factory=list)
+    statuses: list[StatusWrite] = field(default_factory=list)
+    troubles: list[Trouble] = field(default_factory=list)
+    goals: Goals = field(default_factory=dict)
+    unplanned: Rebalance | None = None
+    wake_at_ms: int | None = None
+    """When the next move may begin, where it only waits for its time."""
+
+
+@dataclass(frozen=True, slots=True)
+class Intent:
+    """What the operator wants by itself: to empty `leaving`, or, if that is empty, to use brokers that are new."""
+
+    leaving: frozenset[int]
+
+
+def change_state(old: ClusterState, new: ClusterState, unless_named: frozenset[int] = frozenset()) -> Patch:
+    """Return the write of the leaving brokers and of `spreadOver`."""
+    operations: list[dict[str, Any]] = []
+    if new.leaving != old.leaving:
+        operations.append({"op": "add", "path": "/spec/leaving", "value": leaving_object(new.leaving)})
+    if new.spread_over != old.spread_over:
+        operations.append({"op": "add", "path": "/spec/spreadOver", "value": sorted(new.spread_over or ())})
+    # The version, not the fields: a list of leaving brokers can become what it was, in another round.
+    tests = (("/metadata/resourceVersion", old.resource_version),)
+    return Patch(CLUSTER_STATE, old.name, old.uid, tests, tuple(operations), unless_named=unless_named)
+
+
+class Rebalances:
+    """Decides about all Rebalances in one pass."""
+
+    def __init__(self, world: World, wish: Intent | None, decision: Scaling) -> None:
+        self._world = world
+        self._wish = wish
+        self._decision = decision
+        self._all = sorted(world.rebalances or (), key=lambda one: (one.meta.creation_timestamp, one.name))
+
+    def decide(self) -> Rebalance | None:
+        """Return the one that is carried out now, if there is one."""
+        current = None
+        open_ones = [one for one in self._all if not one.ended and one.meta.deletion_timestamp is None]
+        for one in sorted(open_ones, key=lambda one: not self._is_wished(one)):
+            try:
+                current = self._reconcile(one, current)
+            except Exception as error:
+                logger.exception("cannot reconcile Rebalance %s", one.name)
+                failure = internal_error(error)
+                self._decision.statuses += _status_writes(
+                    one, {"message": failure.message}, self._world.now_ms, failure
+                )
+        for one in self._all:
+            # `kubectl wait` ignores the conditions of an earlier generation.
+            if one.ended and one.status.get("observedGeneration", one.meta.generation) != one.meta.generation:
+                self._say(one)
+        if self._wish is not None and not any(map(self._is_wished, open_ones)):
+            self._create(self._wish)
+        return current
+
+    def _reconcile(self, one: Rebalance, current: Rebalance | None) -> Rebalance | None:
+        """Advance one Rebalance. `current` and the result are the running Rebalance before and after this one."""
+        if _is_automatic(one) and one.leaving and not self._empties_the_right_ones(one):
+            self._end(one, "Cancelled", "the set of brokers to empty has changed")
+        elif one.mode is RebalanceMode.CANCEL and not (self._is_wished(one) and one.leaving):
+            self._cancel(one)
+        elif one.plan is None:
+            if self._decision.unplanned is None and self._world.settled:
+                self._decision.unplanned = one
+            return one if self._is_wished(one) else current
+        elif one.mode is not RebalanceMode.DRY_RUN:
+            if current is None:
+                self._carry_out(one)
+                return one
+            self._say(one, phase="Planned", message=f"waits until {current.name} is done")
+        return current
+
+    def _is_wished(self, one: Rebalance) -> bool:
+        if self._wish is None or not _is_automatic(one):
+            return False
+        return self._empties_the_right_ones(one) if self._wish.leaving else not one.leaving
+
+    def _empties_the_right_ones(self, one: Rebalance) -> bool:
+        """Whether no other broker is to be emptied, and none of its own is wanted again; some may be gone already."""
+        assert self._world.cluster is not None
+        done = one.leaving - self._world.emptied
+        return self._world.emptied <= one.leaving and all(b >= self._world.cluster.replicas for b in done)
+
+    def _create(self, wish: Intent) -> None:
+        ours = [one for one in self._all if _is_automatic(one)]
+        suffixes = (one.name.rpartition("-")[2] for one in ours)
+        number = 1 + max((int(suffix) for suffix in suffixes if suffix.isdecimal()), default=0)
+        spec: dict[str, Any] = {"clusterRef": {"name": self._world.cluster_name}, "mode": "Run"}
+        if wish.leaving:
+            spec["leavingBrokers"] = sorted(wish.leaving)
+        labels = {LABEL_CLUSTER: self._world.cluster_name, LABEL_CREATED_BY: CREATED_BY_OPERATOR}
+        name = f"{self._world.cluster_name}-{number}"
+        self._decision.actions.append(Create(REBALANCE, new_object(REBALANCE, name, spec, labels=labels)))
+        ended = [one for one in ours if one.ended]
+        self._decision.actions += (Delete(REBALANCE, one.name, one.uid) for one in ended[: 1 - KEPT])
+
+    def _carry_out(self, one: Rebalance) -> None:
+        """Say which moves begin now, and how far all are."""
+        assert one.plan is not None
+        goals: dict[tuple[str, int], tuple[int, ...]] = {}
+        begun, waiting = one.begun, None
+        unfinished: list[int] = []
+        all_begun = True
+        due = self._due(one)
+        states = self._states(one.plan)
+        room = self._pace(one) - sum(is_copied(state, self._world) for state in states if state is not None)
+        for index, (move, state) in enumerate(zip(one.plan, states, strict=True)):
+            if state is None or not self._concerns(one, move, state):
+                begun = index + 1 if all_begun else begun
+                continue
+            if transitions.target_of(state) != move.after and index >= one.begun:
+                # One that cannot begin takes no place: it would hold up all behind it.
+                if len(goals) < room and index < due and can_begin(state, move.after, self._world):
+                    goals[move.topic, move.partition] = move.after
+                waiting = waiting or (move, state)
+                unfinished.append(index)
+                all_begun = False
+            elif transitions.is_reassigning(state):
+                waiting = waiting or (move, state)
+                unfinished.append(index)
+            if all_begun:
+                begun = index + 1
+        self._decision.goals = goals
+        moved = len(one.plan) - len(unfinished)
+        if unfinished:
+            message = f"{moved} of {len(one.plan)} partitions are where they should be"
+            if waiting is not None:
+                _, what = blocker(self._world, f"{waiting[0].topic}-{waiting[0].partition}", waiting[1])
+                message += f"; waiting for {what}" if what else ""
+            message += f"; {remaining_work(one, unfinished)}"
+            self._say(one, phase="Running", message=message, begun=begun, moved=moved)
+        elif self._may_end(one):
+            # Why nothing had to move is worth more than that nothing did.
+            message = f"{moved} partitions are where they should be" if one.plan else one.status["message"]
+            self._end(one, "Done", message, begun=begun, moved=moved)
+
+    def _pace(self, one: Rebalance) -> int:
+        """Return how many partitions move at once: few of a short plan, because producers feel each of them."""
+        assert one.plan is not None
+        minutes = self._elapsed_ms(one) // _PATIENCE_MS
+        return min(max_moving(self._world), 1 + len(one.plan) // _MOVES_FOR_EACH_MORE + minutes)
+
+    def _due(self, one: Rebalance) -> int:
+        """Return how many moves may have begun by now, and see to it that somebody asks again when more may."""
+        assert one.plan is not None
+        rest_ms = _move_interval_ms(len(one.plan))
+        elapsed_ms = self._elapsed_ms(one)
+        due = 1 + elapsed_ms // rest_ms
+        next_ms = rest_ms if due < len(one.plan) else _PATIENCE_MS
+        self._decision.wake_at_ms = self._world.now_ms + next_ms - elapsed_ms % next_ms
+        return due
+
+    def _elapsed_ms(self, one: Rebalance) -> int:
+        return max(0, self._world.now_ms - parse_time_ms(one.status["startTime"]))
+
+    def _concerns(self, one: Rebalance, move: Move, state: PartitionState) -> bool:
+        """Whether a move is still to be made, or on its way: nobody else has moved the partition since the plan."""
+        goal = transitions.target_of(state)
+        if goal == move.after:
+            return True
+        if not one.leaving.isdisjoint(goal):
+            return self._can_take(move)
+        return goal == move.before and not transitions.is_reassigning(state) and self._can_take(move)
+
+    def _can_take(self, move: Move) -> bool:
+        """Whether no broker that a partition was to get has left since, or is about to."""
+        return self._world.closed.isdisjoint(set(move.after).difference(move.before))
+
+    def _states(self, plan: Sequence[Move]) -> list[PartitionState | None]:
+        """Return the partition of each move; None for one that is gone."""
+        topics = {name: self._world.live_sets(name) for name in {move.topic for move in plan}}
+        return [
+            partition_of(sets, move.partition) if (sets := topics[move.topic]) is not None else None
+            for move in plan
+        ]
+
+    def _may_end(self, one: Rebalance) -> bool:
+        """Note which brokers are used now, before the Rebalance ends: later nobody would know."""
+        state = self._world.state
+        assert state is not None
+        used = frozenset(one.status.get("brokers") or ())
+        if not _is_automatic(one) or one.leaving or one.status.get("later") or state.spread_over is None:
+            return True
+        spread_over = (state.spread_over | used) - self._world.emptied
+        if spread_over == state.spread_over:
+            return True
+        if not any(
+            isinstance(action, Patch) and action.kind == CLUSTER_STATE for action in self._decision.actions
+        ):
+            self._decision.actions.append(change_state(state, replace(state, spread_over=spread_over)))
+        return False
+
+    def _cancel(self, one: Rebalance) -> None:
+        """Take back what is being copied, then end."""
+        goals = {}
+        plan = one.plan or ()
+        for move, state in zip(plan, self._states(plan), strict=True):
+            if (
+                state is not None
+                and transitions.target_of(state) == move.after
+                and not set(state.adding).issubset(state.isr_ids)
+                and self._world.closed.isdisjoint(move.before)
+            ):
+                goals[move.topic, move.partition] = move.before
+        self._decision.goals = {**self._decision.goals, **goals}
+        if not goals and self._may_end(one):
+            self._end(one, "Cancelled", "cancelled; what had been copied stays where it is")
+
+    def _say(self, one: Rebalance, **columns: Any) -> None:
+        self._decision.statuses += _status_writes(one, columns, self._world.now_ms)
+
+    def _end(self, one: Rebalance, phase: str, message: str, **columns: Any) -> None:
+        time = format_time(self._world.now_ms)
+        self._decision.statuses += _status_writes(
+            one, {"phase": phase, "message": message, "completionTime": time, **columns}, self._world.now_ms
+        )
+
+
+def _is_automatic(one: Rebalance) -> bool:
+    return one.meta.labels.get(LABEL_CREATED_BY) == CREATED_BY_OPERATOR
+
+
+def _status_writes(
+    one: Rebalance, columns: Mapping[str, Any], now_ms: int, failure: Trouble | None = None
+) -> Iterator[StatusWrite]:
+    """Yield the write of what differs; the plan, which is long, is not sent again."""
+    columns = {"observedGeneration": one.meta.generation, **columns}
+    changed = {key: value for key, value in columns.items() if one.status.get(key) != value}
+    if not changed:
+        return
+    flips = failure is not None or not changed.keys() <= {"message", "moved"}
+    changed["conditions"] = _rebalance_conditions(one, {**one.status, **columns}, now_ms, failure)
+    operations: list[dict[str, Any]] = (
+        [{"op": "add", "path": "/status", "value": {}}] if not one.status else []
+    )
+    operations += ({"op": "add", "path": f"/status/{key}", "value": value} for key, value in changed.items())
+    tests = (("/metadata/resourceVersion", one.resource_version),)
+    patch = Patch(REBALANCE, one.name, one.uid, tests, tuple(operations), "status", Priority.STATUS)
+    yield StatusWrite(patch, flips=flips)
+
+
+def _rebalance_conditions(
+    one: Rebalance, status: Mapping[str, Any], now_ms: int, failure: Trouble | None
+) -> list[dict[str, Any]]:
+    """Return the conditions for a new status. A Rebalance is ready when it has ended, and a dry run when it has a plan."""
+    phase, message = status.get("phase"), status.get("message", "")
+    pending = [failure] if failure is not None else []
+    if phase == "Refused":
+        pending.append(Trouble(Reason.SCALE_DOWN_REFUSED, message, stalled=True, own_condition=False))
+    elif "completionTime" not in status and one.mode is not RebalanceMode.DRY_RUN:
+        pending.append(Trouble(Reason.REBALANCING, message, own_condition=False))
+    return conditions(
+        pending,
+        ready_message=message,
+        generation=one.meta.generation,
+        previous=one.status.get("conditions") or (),
+        now_ms=now_ms,
+    )
+
+
+def _move_interval_ms(moves: int) -> int:
+    """Return the time between the starts of two moves in a plan of this length."""
+    return min(LONGEST_REST_MS, max(1, SPREAD_MS // max(1, moves)))
+
+
+def _estimate_s(planned_moves: int, moves: int, byte_count: int) -> int:
+    """Return how long some moves of a plan take. The pacing of moves determines this unless there is much to copy."""
+    return math.ceil(max(byte_count / COPY_BYTES_PER_S, moves * _move_interval_ms(planned_moves) / 1000))
+
+
+def remaining_work(one: Rebalance, unfinished: Sequence[int]) -> str:
+    """Return the bytes and the time that a Rebalance still needs for the moves with these indexes."""
+    plan = one.status["plan"]
+    # Plans of older operators have no sizes.
+    byte_count = sum(plan[index].get("bytes", 0) for index in unfinished)
+    duration = f"about {_estimate_s(len(plan), len(unfinished), byte_count)} s left"
+    return f"{size(byte_count)} to copy, {duration}" if byte_count else duration
+
+
+def partition_of(sets: TopicSets, number: int) -> PartitionState | None:
+    """Return one partition of a topic, if it is there."""
+    for slice_ in sets.slices:
+        if 0 <= number - slice_.first_partition < len(slice_.partitions):
+            return slice_.partition(number)
+    return None
+
+
+# -- plans ------------------------------------------------------------------------------------------------------------
+
+
+class Planned(NamedTuple):
+    """The status that says the plan, or why there is none; None where it says so already."""
+
+    status: StatusWrite | None
+    refused: bool
+
+
+def make_plan(world: World, one: Rebalance, factors: Mapping[UUID, int]) -> Planned:
+    """Plan a Rebalance. It takes seconds for very many partitions."""
+    emptied = one.leaving | world.emptied
+    brokers = tuple(b for b in world.live if not b.draining and b.broker_id not in emptied)
+    cordoned = world.closed - emptied
+    wish = planner.Wish(brokers, emptied, cordoned, spread=not one.leaving)
+    served = (slice_ for sets in world.sets if not sets.deleting for slice_ in sets.slices)
+    try:
+        made = planner.plan(served, wish, world.sizes, factors)
+    except Exception as error:
+        logger.exception("cannot plan Rebalance %s", one.name)
+        failure = internal_error(error)
+        return Planned(
+            next(_status_writes(one, {"message": failure.message}, world.now_ms, failure), None), refused=True
+        )
+    if made.refusals:
+        columns: dict[str, Any] = {"phase": "Refused", "message": "; ".join(made.refusals)}
+        return Planned(next(_status_writes(one, columns, world.now_ms), None), refused=True)
+    columns = {
+        "phase": "Planned",
+        "message": made.remark,
+        "moves": len(made.moves),
+        "moved": 0,
+        "begun": 0,
+        "toCopy": size(made.to_copy),
+        "inBucket": size(made.in_bucket),
+        "estimatedSeconds": _estimate_s(len(made.moves), len(made.moves), made.to_copy),
+        "spreadBefore": made.spread_before,
+        "spreadAfter": made.spread_after,
+        "brokers": sorted(broker.broker_id for broker in brokers),
+        "later": made.later,
+        "startTime": format_time(world.now_ms),
+        "plan": [
+            {**move.to_object(), "bytes": byte_count}
+            for move, byte_count in zip(made.moves, made.move_bytes, strict=True)
+        ],
+    }
+    return Planned(next(_status_writes(one, columns, world.now_ms), None), refused=False)
