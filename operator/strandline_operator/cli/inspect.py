@@ -18,6 +18,7 @@ from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS
 from strandline_broker.cluster.model import (
     CLUSTER,
     CLUSTER_STATE,
+    KINDS,
     LEASE,
     MALFORMED,
     PARTITION_SET,
@@ -37,6 +38,7 @@ from strandline_operator.cli.client import TIMEOUT_S, Target, cluster_options, n
 from strandline_operator.cli.layout import CLUSTER_NAME, DEFAULT_DATA_DIR, DataDir, open_store
 from strandline_operator.cli.output import WIDE, listed, output_option, print_object, printable, to_yaml
 from strandline_operator.cli.words import Commands
+from strandline_operator.controller.conditions import Reason, plural
 
 Command = Callable[..., Any]
 _MAX_REASSIGNMENTS = 20
@@ -74,6 +76,14 @@ def status(output: str, target: Target) -> None:
             for lease in leases
         ]
         rebalances = [Rebalance.from_object(obj) for obj in (await store.list(REBALANCE))[0]]
+        others = [kind for kind, info in KINDS.items() if info.declared and kind not in (CLUSTER, TOPIC)]
+        # A Rebalance that is merely running has a line of its own.
+        declared = [
+            obj
+            for kind in others
+            for obj in (await store.list(kind))[0]
+            if summary.condition(obj.get("status") or {}, "Ready").get("reason") != Reason.REBALANCING
+        ]
         found = {
             "running": running,
             "cluster": cluster,
@@ -89,7 +99,7 @@ def status(output: str, target: Target) -> None:
                 summary.rebalance_line(one, slices) for one in rebalances if summary.is_at_work(one)
             ],
             "reassignments": summary.reassignments(slices),
-            "problems": summary.problems([cluster, *topic_objects]),
+            "problems": summary.problems([cluster, *topic_objects, *declared]),
         }
         if not print_object(output, found, [f"cluster/{cluster['metadata']['name']}"]):
             _print_status(found, brokers)
@@ -102,7 +112,7 @@ def _show_remote_status(target: Target, output: str) -> None:
     brokers = _remote_brokers(target)
     topics = target.metadata().topics.values()
     parts = [part for topic in topics for part in topic.partitions.values()]
-    found = {
+    found: dict[str, Any] = {
         "brokers": [one.object for one in brokers],
         "topics": sum(topic.topic not in INTERNAL_TOPICS for topic in topics),
         "partitions": len(parts),
@@ -112,7 +122,8 @@ def _show_remote_status(target: Target, output: str) -> None:
     if print_object(output, found, [f"broker/{one.row[0]}" for one in brokers]):
         return
     click.echo(
-        f"{target.server}: {len(brokers)} brokers, {found['topics']} topics, {len(parts)} partitions, "
+        f"{target.server}: {plural(len(brokers), 'broker')}, {plural(found['topics'], 'topic')}, "
+        f"{plural(len(parts), 'partition')}, "
         f"{found['underReplicated']} under-replicated, {found['offline']} offline"
     )
     click.echo(summary.format_table(brokers[0].columns, [one.row for one in brokers]))
@@ -124,8 +135,8 @@ def _print_status(found: dict[str, Any], brokers: list[summary.Row]) -> None:
     if not found["running"]:
         click.echo("the cluster is not running; this is how it was. Start it with: strandline dev")
     click.echo(
-        f"cluster {found['cluster']['metadata']['name']}: ready {ready}, {found['topics']} topics, "
-        f"{shown.get('partitions', 0)} partitions, "
+        f"cluster {found['cluster']['metadata']['name']}: ready {ready}, {plural(found['topics'], 'topic')}, "
+        f"{plural(shown.get('partitions', 0), 'partition')}, "
         f"{shown.get('underReplicated', 0)} under-replicated, {shown.get('underMinIsr', 0)} under min.insync.replicas, "
         f"{shown.get('offline', 0)} offline, {shown.get('reassigning', 0)} being reassigned"
     )
@@ -313,7 +324,10 @@ def describe_objects(found: Sequence[tuple[Object, list[PartitionSet]]], output:
         else obj
         for obj, slices in found
     ]
-    names = (f"{obj['kind'].lower()}/{summary.topic_name(obj)}" for obj, _ in found)
+    names = (
+        f"{obj['kind'].lower()}/{summary.topic_name(obj) if obj['kind'] == TOPIC else obj['metadata']['name']}"
+        for obj, _ in found
+    )
     if print_object(output, listed(items, one=len(items) == 1), names):
         return
     for number, (obj, slices) in enumerate(found):

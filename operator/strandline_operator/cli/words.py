@@ -132,25 +132,27 @@ class LazyCommands(Commands):
         super().__init__(*args, **settings)
         self._table = table
 
-    def names(self) -> Mapping[str, object]:
+    def names(self) -> Mapping[str, str]:
         """See `Commands.names`."""
         return self._table
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Return the names that `--help` shows."""
-        return [name for name, text in self._table.items() if text]
+        return [name for name, text in self.names().items() if text]
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the table."""
         with formatter.section("Commands"):
-            formatter.write_dl([(name, self._table[name]) for name in self.list_commands(ctx)])
+            formatter.write_dl([(name, self.names()[name]) for name in self.list_commands(ctx)])
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
         """Offer names, or options."""
         if incomplete[:1] == "-":
             return super().shell_complete(ctx, incomplete)
         shown = self.list_commands(ctx)
-        return [CompletionItem(name, help=self._table[name]) for name in shown if name.startswith(incomplete)]
+        return [
+            CompletionItem(name, help=self.names()[name]) for name in shown if name.startswith(incomplete)
+        ]
 
 
 class Kinds(LazyCommands):
@@ -177,7 +179,7 @@ class Kinds(LazyCommands):
                 named = [found[2]] if found[2] else []
                 return super().parse_args(ctx, [found[1], *args[:at], *named, *args[at + 1 :]])
         if self._default and not ctx.resilient_parsing and not set(args) & set(ctx.help_option_names):
-            names = self._names(ctx, args)
+            names = self._default_params(ctx, args)["words"]
             if len(names) > 1:
                 raise click.UsageError(self.unknown(names[0]), ctx)
             args = [self._default if names else "clusters", *args]
@@ -188,46 +190,21 @@ class Kinds(LazyCommands):
         name = self.meant(word)
         return name is not None and not (self._default and alone and name[:-1] not in word.lower())
 
-    def _names(self, ctx: click.Context, args: Sequence[str]) -> Sequence[str]:
-        """Return what is neither an option nor the value of one."""
+    def _default_params(self, ctx: click.Context, args: Sequence[str]) -> Mapping[str, Any]:
+        """Return the arguments as the default kind's command would parse them."""
         command = self.load(ctx, self._default)
         assert command is not None
         with command.make_context(command.name, list(args), parent=ctx, resilient_parsing=True) as parsed:
-            names: Sequence[str] = parsed.params["words"]
-            return names
+            return parsed.params
 
     def unknown(self, word: str) -> str:
         """Say which kinds there are."""
         from strandline_operator.validation.schema import did_you_mean
 
-        return (
-            f"there is no kind {word!r}{did_you_mean(word, self._table)}; kinds are {', '.join(self._table)}"
-        )
+        return f"there is no kind {word!r}{did_you_mean(word, self.names())}; kinds are {', '.join(self.names())}"
 
 
-_KINDS = {
-    "topics": "Topics.",
-    "groups": "Consumer groups.",
-    "brokers": "Brokers.",
-    "clusters": "The cluster.",
-}
-_USERS = {"users": "Users that may log in."}
-
-
-@click.group(cls=Kinds, table={**_KINDS, **_USERS})
-def get() -> None:
-    """List objects of a kind: `get topics`, `get topic orders -o yaml`."""
-
-
-@click.group(cls=Kinds, table=_KINDS, default="topics")
-def describe() -> None:
-    """Show everything about an object: `describe orders`, `describe group readers`, `describe cluster`.
-
-    A name alone is that of a topic: the one that Kafka clients use, or that of the Topic object.
-    """
-
-
-@click.group(cls=Kinds, table={"topics": "Topics.", **_USERS})
+@click.group(cls=Kinds, table={"topics": "Topics.", "users": "Users that may log in."})
 def create() -> None:
     """Create topics, as `topics create` does."""
 
@@ -235,11 +212,6 @@ def create() -> None:
 @click.group(cls=Kinds, table={"topics": "Topics."})
 def alter() -> None:
     """Change topics, as `topics alter` does."""
-
-
-@click.group(cls=Kinds, table={"topics": "Topics.", "groups": "Consumer groups.", **_USERS})
-def delete() -> None:
-    """Delete topics or consumer groups, as `topics delete` and `groups delete` do."""
 
 
 @click.group(cls=Kinds, table={"topics": "Topics."})

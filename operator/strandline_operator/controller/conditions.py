@@ -89,6 +89,11 @@ class Finding:
     holds: bool | None
 
 
+def plural(count: int, noun: str) -> str:
+    """Return `1 broker` or `2 brokers`."""
+    return f"{count} {noun}{'' if count == 1 else 's'}"
+
+
 def name_brokers(ids: Iterable[int], limit: int = 5) -> str:
     """Return `broker 1`, `brokers 0 and 2`, or `brokers 0, 1, 2, 3, 4 and 7 more`."""
     names = list(map(str, ids))

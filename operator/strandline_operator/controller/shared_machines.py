@@ -56,8 +56,8 @@ def _shortage_advice(world: World, machine_of: Mapping[int, str], available: set
     excluded = [broker_id for broker_id, machine in machine_of.items() if machine not in available]
     if excluded:
         return (
-            f"The machine of {name_brokers(excluded)} is excluded by spec.drainedBrokers or spec.cordonedBrokers: remove the "
-            "entry, then apply a Rebalance with mode Run"
+            f"The machine of {name_brokers(excluded)} is excluded by spec.drainedBrokers or spec.cordonedBrokers: "
+            "remove the entry, then apply a Rebalance with mode Run"
         )
     machines = list(machine_of.values())
     fullest = max(machines, key=machines.count, default="")

@@ -28,6 +28,7 @@ from strandline_broker.cluster.model import (
 )
 from strandline_broker.cluster.patches import patch_partitions
 from strandline_broker.cluster.sqlite_store import SqliteStore
+from strandline_broker.cluster.store import Invalid
 from strandline_broker.cluster.transitions import FollowerProgress, grow_isr
 from strandline_broker.cluster.view import ClusterView
 from strandline_operator.controller.actions import Notice
@@ -449,5 +450,56 @@ def test_who_is_present_is_asked_anew_when_other_brokers_leave() -> None:
             await b.store.patch_if(CLUSTER_STATE, state.name, uid=state.uid, tests=[], operations=operations)
             await b.controller.view.wait_until(lambda view: view.state is not None and view.state.leaving)
             assert b.controller._observe().present is None
+
+    virtual_run.run(scenario())
+
+
+def test_a_rejected_topic_backs_off_alone() -> None:
+    async def scenario() -> None:
+        async with bench() as b:
+            create, attempts = b.store.create, []
+
+            async def reject(kind, obj):
+                if kind == PARTITION_SET and obj["spec"]["topicName"] == "bad":
+                    attempts.append(obj)
+                    raise Invalid("a webhook denied it")
+                return await create(kind, obj)
+
+            b.store.create = reject
+            await b.topic("bad")
+            await b.lease(0, "a")
+            await b.controller.view.wait_until(lambda view: view.topic_by_name(CONSUMER_OFFSETS), DEADLINE_S)
+            for number in range(20):
+                await b.topic(f"good-{number}")
+                await b.until(lambda sets, number=number: len(sets) == number + 1)
+            assert len(attempts) < 10
+            ready = (await b.store.get(TOPIC, "bad"))["status"]["conditions"][0]
+            assert ready["reason"] == Reason.REQUEST_REFUSED
+
+    virtual_run.run(scenario())
+
+
+def test_an_election_overtakes_the_writes_of_many_topics() -> None:
+    async def scenario() -> None:
+        async with bench() as b:
+            await b.lease(0, "a")
+            await b.topic("orders")
+            await b.until(bool)
+            await b.quiet()
+            patch_if, kinds = b.store.patch_if, []
+
+            async def slowly(kind, name, **arguments):
+                kinds.append(kind)
+                await asyncio.sleep(0.2)
+                return await patch_if(kind, name, **arguments)
+
+            b.store.patch_if = slowly
+            for number in range(120):
+                await b.topic(f"t{number}")
+            await asyncio.sleep(0.5)
+            kinds.clear()
+            b.controller.process_ended(0)
+            await b.until(lambda sets: any(part.partitions[0].leader == -1 for part in sets))
+            assert kinds[0] == PARTITION_SET
 
     virtual_run.run(scenario())
