@@ -24,7 +24,7 @@ from tests.harness.access_control import AccessWorld, Rule, Spec
 from strandline_broker.api.authorization import Access
 from strandline_operator.controller import user_plans
 from strandline_operator.controller.user_writes import Enforcement
-from strandline_operator.controller.users import UserKeeper
+from strandline_operator.controller.users import UserController
 
 STEPS = 30
 NAMES = ("a", "b", "c")
@@ -194,7 +194,7 @@ def drop_invalid_users(monkeypatch):
 
 
 def end_the_pass_at_the_first_error(monkeypatch):
-    run_pass = UserKeeper._pass
+    run_pass = UserController._pass
 
     def fail(self, what, error):
         raise error
@@ -206,7 +206,7 @@ def end_the_pass_at_the_first_error(monkeypatch):
             return True
 
     monkeypatch.setattr(Enforcement, "_failed", fail)
-    monkeypatch.setattr(UserKeeper, "_pass", run_until_error)
+    monkeypatch.setattr(UserController, "_pass", run_until_error)
 
 
 def disable_authorization_without_a_cluster(monkeypatch):

@@ -43,7 +43,7 @@ from strandline_broker.cluster.user_credentials import UserEntry, change_credent
 from strandline_broker.cluster.view import ClusterView
 from strandline_broker.security.acl import AclRule, Operation, PatternType, Permission, ResourceType
 from strandline_broker.security.users import DEFAULT_ITERATIONS, ScramMechanism, derive
-from strandline_operator.controller.users import Connection, UserKeeper
+from strandline_operator.controller.users import Connection, UserController
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.passwords import SecretPasswords, login_connection
 
@@ -317,7 +317,7 @@ class AccessWorld:
         self._due = self.loop.time() + RETRY_DEADLINE_S
 
     def start_operator(self):
-        keeper = UserKeeper(
+        keeper = UserController(
             FaultyStore(self),
             NAME,
             SecretPasswords(KubernetesClient(self.api)),

@@ -93,7 +93,7 @@ class Cluster:
             now_ms=machines.clock.now_ms,
             notify=lambda notice: None,
             rng=random.Random(0),
-            placement_patience_s=0.05,
+            placement_wait_s=0.05,
         )
         self.lost: list[str] = []
         self.bucket: ObjectStore | None = None

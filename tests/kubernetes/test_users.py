@@ -41,7 +41,7 @@ from strandline_broker.cluster.user_credentials import (
     entries_of,
     read_credentials,
 )
-from strandline_operator.controller.users import Connection, UserKeeper
+from strandline_operator.controller.users import Connection, UserController
 from strandline_operator.kubernetes.blueprint import Blueprint, OperatorSettings
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.objects import credentials_secret, role, role_binding, service_account
@@ -136,7 +136,7 @@ def test_the_operator_makes_passwords_and_reads_no_other_secret(kubeconfig: str,
             rules = {"authorization": {"type": "simple", "acls": [acl]}}
             await own.create(USER, new_object(USER, name, {**declared, **rules}))
         async with as_account(admin, namespace, await install_operator(admin, namespace)) as api:
-            keeper = UserKeeper(
+            keeper = UserController(
                 KubernetesStore(api, namespace),
                 "demo",
                 SecretPasswords(KubernetesClient(api)),
@@ -185,7 +185,7 @@ def test_a_user_lives_beside_its_application(kubeconfig: str, namespace: str) ->
             await theirs.create(USER, new_object(USER, name, declared))
         account = await install_operator(admin, namespace, users_of=apps)
         async with as_account(admin, namespace, account) as api:
-            keeper = UserKeeper(
+            keeper = UserController(
                 KubernetesStore(api, namespace),
                 "demo",
                 SecretPasswords(KubernetesClient(api)),
@@ -246,7 +246,7 @@ def test_who_is_declared_logs_in_and_who_is_deleted_does_not(
         store = KubernetesStore(admin, namespace)
         await store.create(CLUSTER, new_object(CLUSTER, "dev", {"replicas": 1}))
         processes = Processes(tmp_path, namespace, kubeconfig)
-        keeper = UserKeeper(
+        keeper = UserController(
             store,
             "dev",
             SecretPasswords(KubernetesClient(admin)),

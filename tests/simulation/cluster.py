@@ -79,7 +79,7 @@ class ControllerHost:
             now_ms=clock.now_ms,
             notify=lambda notice: cluster.journal.count("notices"),
             rng=random.Random(self.rng.random()),
-            placement_patience_s=3.0,
+            placement_wait_s=3.0,
             check_interval_s=1.0,
         )
         await self.controller.run()

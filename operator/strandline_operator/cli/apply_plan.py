@@ -35,7 +35,7 @@ from strandline_operator.controller.adoption import (
     current_replicas,
 )
 from strandline_operator.controller.losses import cluster_losses, config_losses
-from strandline_operator.controller.topics import wanted_back
+from strandline_operator.controller.topics import undelete_target
 from strandline_operator.controller.world import TopicSets, World
 from strandline_operator.validation.manifests import Document, validate
 from strandline_operator.validation.schema import ManifestError, Problem, child_path
@@ -232,7 +232,7 @@ class ApplyPlanner:
 
     def _plan_topic(self, document: Document, old: Object | None, wanted: Object) -> ObjectChange:
         topic = Topic.from_object(wanted)
-        existing = self._world.live_sets(topic.topic_name) or wanted_back(self._world, topic)
+        existing = self._world.live_sets(topic.topic_name) or undelete_target(self._world, topic)
         if old is not None:
             _keep_undeclared(old, wanted, document.given)
         elif existing is not None:

@@ -70,7 +70,7 @@ def status(output: str, target: Target) -> None:
         layout = DataDir(data_dir)
         running = layout.in_use()
         leads = summary.leads(slices)
-        marks = summary.brokers_marks(Cluster.from_object(cluster), await _state(store, cluster))
+        marks = summary.broker_marks(Cluster.from_object(cluster), await _state(store, cluster))
         brokers = [
             _broker_row(layout, lease, leads, supervised=running, mark=marks.get(lease.broker_id, ""))
             for lease in leases
@@ -96,7 +96,7 @@ def status(output: str, target: Target) -> None:
             ),
             "deleted": sorted({s.topic_name for s in slices if s.deleting}),
             "rebalances": [
-                summary.rebalance_line(one, slices) for one in rebalances if summary.is_at_work(one)
+                summary.rebalance_line(one, slices) for one in rebalances if summary.is_active(one)
             ],
             "reassignments": summary.reassignments(slices),
             "problems": summary.problems([cluster, *topic_objects, *declared]),
@@ -239,7 +239,7 @@ def _stored_brokers(folder: Path) -> list[_Broker]:
     async def read(store: SqliteStore) -> None:
         leads = summary.leads(await read_slices(store))
         cluster = await _get(store, CLUSTER, await store.cluster_name(CLUSTER_NAME))
-        marks = summary.brokers_marks(Cluster.from_object(cluster), await _state(store, cluster))
+        marks = summary.broker_marks(Cluster.from_object(cluster), await _state(store, cluster))
         layout = DataDir(folder)
         columns = (*summary.BROKER_COLUMNS, "INCARNATION", "GENERATION", "RENEWED")
         for obj in (await store.list(LEASE))[0]:

@@ -75,7 +75,7 @@ class _AllKinds(Kinds):
         """Treat the only name in `describe users` as a topic's if there may be such a topic."""
         if self._default and not ctx.resilient_parsing and not set(args) & set(ctx.help_option_names):
             params = self._default_params(ctx, args)
-            words = params["words"] or ()
+            words: Sequence[str] = params["words"] or []
             if len(words) == 1 and self.meant(words[0]) not in (None, *self._table):
                 folder = Path(params["data_dir"] or DEFAULT_DATA_DIR)
                 if params["server"] or params["properties"] or asyncio.run(_has_topic(folder, words[0])):

@@ -305,7 +305,7 @@ class Seen:
         """Describe the remaining work, or return an empty string if brokers and partitions match the Cluster's spec."""
         cluster = self.cluster
         wanted = frozenset(range(cluster.replicas))
-        active = [one for one in self.rebalances if summary.is_at_work(one)]
+        active = [one for one in self.rebalances if summary.is_active(one)]
         if active:
             return summary.rebalance_line(active[0], self.slices)
         if missing := wanted - self.runs:
@@ -452,7 +452,7 @@ class _Session:
             if refused is not None and (refused != former or waited_s > REJECTION_RETRY_S):
                 await self._report_rejection(old, new, seen, wait=wait)
                 return
-            planned = any(summary.is_at_work(one) and one.plan for one in seen.rebalances)
+            planned = any(summary.is_active(one) and one.plan for one in seen.rebalances)
             if not wait and (planned or waited_s > PLAN_TIMEOUT_S):
                 self.say(f"{text}; follow the progress with: strandline status")
                 return
@@ -573,7 +573,7 @@ class _Session:
     async def cancel(self) -> None:
         """Cancel the active Rebalance, unless the controller created it to drain brokers."""
         seen = await self.look()
-        active = [one for one in seen.rebalances if summary.is_at_work(one)]
+        active = [one for one in seen.rebalances if summary.is_active(one)]
         chosen = next((one for one in active if not (summary.is_automatic(one) and one.leaving)), None)
         if chosen is None:
             raise click.ClickException(_explain_no_cancel(seen, active))

@@ -133,7 +133,7 @@ def retained_topics(slices: Iterable[PartitionSet], topic_names: Iterable[str]) 
         yield {"metadata": {"name": name}, "status": status}
 
 
-def brokers_marks(cluster: Cluster | None, state: ClusterState | None) -> dict[int, str]:
+def broker_marks(cluster: Cluster | None, state: ClusterState | None) -> dict[int, str]:
     """Return what is special about brokers that are not to take partitions."""
     marks: dict[int, str] = {}
     if cluster is not None:
@@ -147,7 +147,7 @@ def broker_row(lease: BrokerLease, leads: int, *, supervised: bool, process: boo
     """Return one broker.
 
     `supervised`: whether a supervisor runs; otherwise Leases say only what was. `process`: whether the broker's runs.
-    `mark`: see `brokers_marks`.
+    `mark`: see `broker_marks`.
     """
     state = lease.state.value if lease.held and supervised else "stopped"
     if state != "stopped" and not process:
@@ -219,7 +219,7 @@ def is_automatic(one: Rebalance) -> bool:
     return one.meta.labels.get(LABEL_CREATED_BY) == CREATED_BY_OPERATOR
 
 
-def is_at_work(one: Rebalance) -> bool:
+def is_active(one: Rebalance) -> bool:
     """Say whether a Rebalance moves partitions, or is about to."""
     over = one.ended or one.status.get("phase") == "Refused" or one.plan == ()
     return one.mode is not RebalanceMode.DRY_RUN and not over

@@ -67,7 +67,7 @@ class Patch:
     priority: Priority = Priority.CHANGE
     notices: tuple[Notice, ...] = ()
     # The decision relies on these brokers having no replicas, so the writer confirms that with a consistent list.
-    unless_named: frozenset[int] = frozenset()
+    unless_assigned: frozenset[int] = frozenset()
     owner: Key | None = None
 
 

@@ -60,7 +60,7 @@ class Reason(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Trouble:
+class Problem:
     """Something that a person may want to know; most troubles keep an object from being ready.
 
     `stalled`: it stays until a person changes something; otherwise the controller works on it or waits. `ready`: the
@@ -101,36 +101,36 @@ def name_brokers(ids: Iterable[int], limit: int = 5) -> str:
     return f"brokers {', '.join(others)} and {last}" if others else f"broker {last}"
 
 
-def namespace_ends(answer: str) -> bool:
+def is_namespace_terminating(response: str) -> bool:
     """Say whether the API server refuses something because its namespace is being deleted."""
-    return "because it is being terminated" in answer
+    return "because it is being terminated" in response
 
 
-def refusal(what: str, answer: str, *, ready: bool = False) -> Trouble:
+def rejection(what: str, response: str, *, ready: bool = False) -> Problem:
     """Return that the API server refuses to do something, by its answer, and what a person can do about it."""
-    if namespace_ends(answer):
+    if is_namespace_terminating(response):
         message = "the namespace is being deleted, so nothing new can be made in it"
-        return Trouble(Reason.REQUEST_REFUSED, message, ready=ready)
-    if "exceeded quota" in answer:
+        return Problem(Reason.REQUEST_REFUSED, message, ready=ready)
+    if "exceeded quota" in response:
         advice = "raise the ResourceQuota, or ask for less"
-    elif "webhook" in answer or "ValidatingAdmissionPolicy" in answer:
+    elif "webhook" in response or "ValidatingAdmissionPolicy" in response:
         advice = "change what it objects to, or exempt this object from it"
-    elif "forbidden" in answer:
+    elif "forbidden" in response:
         advice = "give the operator the rights of its chart (helm upgrade), or ask who forbids it"
     else:
         advice = "correct the field that it names, in the spec or in the operator's values"
-    message = f"the API server refuses {what}: {answer.rstrip('.')}; {advice}"
-    return Trouble(Reason.REQUEST_REFUSED, message, stalled=True, ready=ready)
+    message = f"the API server refuses {what}: {response.rstrip('.')}; {advice}"
+    return Problem(Reason.REQUEST_REFUSED, message, stalled=True, ready=ready)
 
 
-def internal_error(error: Exception) -> Trouble:
+def internal_error(error: Exception) -> Problem:
     """Return the problem of an object whose reconciliation raised an unexpected exception."""
     message = f"this version cannot handle the object: {error!r}; check its spec, and report a bug if the spec is valid"
-    return Trouble(Reason.INTERNAL_ERROR, message, stalled=True)
+    return Problem(Reason.INTERNAL_ERROR, message, stalled=True)
 
 
 def conditions(
-    troubles: Iterable[Trouble],
+    problems: Iterable[Problem],
     *,
     findings: Iterable[Finding] = (),
     ready_message: str,
@@ -143,8 +143,8 @@ def conditions(
     Where an object is ready although something is wrong, `Ready` says so: lists show no other condition.
     """
     findings = list(findings)
-    concerns: list[Finding | Trouble] = [one for one in findings if one.holds is False]
-    found = sorted(troubles, key=lambda t: not t.stalled)
+    concerns: list[Finding | Problem] = [one for one in findings if one.holds is False]
+    found = sorted(problems, key=lambda t: not t.stalled)
     stalled = next((t for t in found if t.stalled), None)
     working = next((t for t in found if not (t.stalled or t.note)), None)
     first = next((t for t in found if not (t.ready or t.note)), None)

@@ -21,8 +21,8 @@ from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS
 from strandline_broker.cluster.model import CLUSTER, CLUSTER_STATE, TOPIC, ClusterState, Rebalance, Topic
 from strandline_broker.cluster.topic_config import InvalidTopicConfig
 from strandline_operator.controller.actions import Action, Create, Patch, StatusWrite
-from strandline_operator.controller.conditions import Reason, Trouble, flipped, internal_error, refusal
-from strandline_operator.controller.elections import Elections, decide_urgent, is_led_elsewhere
+from strandline_operator.controller.conditions import Problem, Reason, flipped, internal_error, rejection
+from strandline_operator.controller.elections import Elections, decide_urgent, has_non_preferred_leader
 from strandline_operator.controller.internal_topics import STATUS_KEY, InternalOutcome, decide_internal
 from strandline_operator.controller.reassignments import Reassigner
 from strandline_operator.controller.rebalances import Goals
@@ -87,7 +87,7 @@ class Decision:
     # Leaderships return to preferred replicas.
     returned: bool = False
     # A deleted topic is purged before its grace period ends.
-    made_room: bool = False
+    purges_early: bool = False
     # A Rebalance that needs a plan, and the replication factors that the plan must assume.
     unplanned: Rebalance | None = None
     factors: Mapping[UUID, int] = field(default_factory=dict)
@@ -112,7 +112,7 @@ def decide(world: World, previous: DecisionCache | None = None) -> Decision:
     decision.factors = ChainMap(dict(internal.factors), cache.factors)
     decision.quiet &= scaling.unplanned is None or scaling.unplanned.status.get("phase") == "Refused"
     _decide_partitions(world, names, placer, decision, scaling.goals)
-    purges, decision.made_room = decide_purges(world, examined)
+    purges, decision.purges_early = decide_purges(world, examined)
     decision.actions += purges
     cache.pending |= {sets.topic_name for sets in examined if sets.topic_id in world.purged}
     times = [
@@ -126,7 +126,7 @@ def decide(world: World, previous: DecisionCache | None = None) -> Decision:
             name, tuple(count(sets, world, decision.factors.get(sets.topic_id)) for sets in served)
         )
         cache.tally.bucket.put(name, [world.tiers.get(sets.topic_id) for sets in served])
-    _decide_cluster_status(world, decision, (*internal.troubles, *scaling.troubles), internal)
+    _decide_cluster_status(world, decision, (*internal.problems, *scaling.problems), internal)
     decision.quiet &= not decision.actions and world.settled
     return decision
 
@@ -145,12 +145,12 @@ def _select_topics(world: World, previous: DecisionCache) -> tuple[set[str], Dec
         cache.imbalanced, cache.unwritten = previous.imbalanced.copy(), previous.unwritten.copy()
         ids = {
             *_differences(before.tiers, world.tiers),
-            *_differences(before.tier_troubles, world.tier_troubles),
+            *_differences(before.tier_problems, world.tier_problems),
         }
         ids |= before.purged ^ world.purged if before.state is not world.state else set()
         names = {sets.topic_name for one in ids if (sets := world.inventory.by_id.get(one)) is not None}
         names.update(world.inventory.changed, previous.pending, _differences(before.unopened, world.unopened))
-    if world.topic_statuses_wait:
+    if world.defer_topic_statuses:
         cache.deferred = previous.deferred | names
     else:
         names |= previous.deferred
@@ -166,7 +166,7 @@ def _decide_topics(world: World, names: set[str], placer: Placer, decision: Deci
         for topic in world.inventory.topics_named.get(name, ()):
             if not _reconcile_topic(world, topic, placer, decision):
                 cache.pending.add(name)
-    if not world.topic_statuses_wait:
+    if not world.defer_topic_statuses:
         for name in sorted(cache.unwritten):
             decision.statuses += cache.unwritten[name]
 
@@ -175,9 +175,9 @@ def _reconcile_topic(world: World, topic: Topic, placer: Placer, decision: Decis
     """Add a Topic's actions and status to the decision. Return whether the Topic needs nothing until an input changes."""
     key, cache = Key(TOPIC, topic.meta.namespace, topic.name), decision.cache
     outcome = _decide_guarded(world, topic, placer)
-    outcome.troubles += _refusals(world, outcome.actions)
+    outcome.problems += _rejections(world, outcome.actions)
     decision.actions += (replace(action, owner=key) for action in outcome.actions)
-    decision.quiet &= not any(trouble.reason in _TRANSIENT for trouble in outcome.troubles)
+    decision.quiet &= not any(problem.reason in _TRANSIENT for problem in outcome.problems)
     if topic.deleting:
         return False  # A status write would only delay the deletion.
     sets = world.live_sets(topic.topic_name) if world.owner(topic.topic_name) is topic else None
@@ -186,11 +186,11 @@ def _reconcile_topic(world: World, topic: Topic, placer: Placer, decision: Decis
         cache.ids[topic.topic_name] = sets.topic_id
     # A topic that is to grow competes with other topics for the partition limit.
     stable = _STABLE if sets is None or topic.partitions <= sets.partition_count else set()
-    is_idle = not outcome.actions and all(trouble.reason in stable for trouble in outcome.troubles)
-    if world.topic_statuses_wait:
+    is_idle = not outcome.actions and all(problem.reason in stable for problem in outcome.problems)
+    if world.defer_topic_statuses:
         return is_idle
     try:
-        status = topic_status(world, topic, sets, outcome.troubles, outcome.factor)
+        status = topic_status(world, topic, sets, outcome.problems, outcome.factor)
     except Exception as error:
         logger.exception("cannot compute the status of Topic %s", topic.name)
         status = {**topic.status, **topic_status(world, topic, None, [internal_error(error)], None)}
@@ -217,9 +217,9 @@ def _decide_partitions(
     for sets in examined:
         patches = [*elections.decide(sets)]
         decision.actions += patches
-        if patches or not elections.rests(sets):
+        if patches or not elections.is_idle(sets):
             cache.pending.add(sets.topic_name)
-        if is_led_elsewhere(sets):
+        if has_non_preferred_leader(sets):
             cache.imbalanced.add(sets.topic_name)
     decision.returned = elections.returned > 0
 
@@ -269,12 +269,12 @@ def _decide_state(world: World) -> list[Action]:
     return []
 
 
-def _refusals(world: World, actions: Iterable[Action]) -> list[Trouble]:
+def _rejections(world: World, actions: Iterable[Action]) -> list[Problem]:
     """Return the first of these writes that the store refused the last time."""
     for action in actions:
-        answer = world.refused.get((action.kind, action.name))
-        if answer is not None:
-            return [refusal(f"{action.kind} {action.name}", answer)]
+        response = world.refused.get((action.kind, action.name))
+        if response is not None:
+            return [rejection(f"{action.kind} {action.name}", response)]
     return []
 
 
@@ -285,23 +285,23 @@ def _decide_guarded(world: World, topic: Topic, placer: Placer) -> Outcome:
         message = (
             f"changes to this Topic are not applied; remove the annotation {ANNOTATION_PAUSED} to resume"
         )
-        return Outcome(troubles=[Trouble(Reason.PAUSED, message, ready=exists, note=exists)])
+        return Outcome(problems=[Problem(Reason.PAUSED, message, ready=exists, note=exists)])
     try:
         return decide_topic(world, topic, placer)
     except Exception as error:
         logger.exception("cannot reconcile Topic %s", topic.name)
-        return Outcome(troubles=[internal_error(error)])
+        return Outcome(problems=[internal_error(error)])
 
 
 def _decide_cluster_status(
-    world: World, decision: Decision, found: Iterable[Trouble], internal: InternalOutcome
+    world: World, decision: Decision, found: Iterable[Problem], internal: InternalOutcome
 ) -> None:
     tally = decision.cache.tally
     if world.cluster is None:
         return
-    refusals = _refusals(world, (*decision.actions, *decision.later))
-    troubles = [*_cluster_troubles(world), *world.outside, *found, *refusals]
-    status = cluster_status(world, tally, troubles)
+    refusals = _rejections(world, (*decision.actions, *decision.later))
+    problems = [*_cluster_problems(world), *world.outside, *found, *refusals]
+    status = cluster_status(world, tally, problems)
     # What needs no user's attention is not counted; what is wrong with it is.
     for sets in _served(world, (s for name in INTERNAL_TOPICS for s in world.inventory.sets_named(name))):
         status["topics"] -= 1
@@ -316,11 +316,11 @@ def _decide_cluster_status(
         decision.statuses.append(StatusWrite(patch, flipped(cluster.status, status)))
 
 
-def _cluster_troubles(world: World) -> list[Trouble]:
+def _cluster_problems(world: World) -> list[Problem]:
     assert world.cluster is not None
-    troubles = []
+    problems = []
     try:
         cluster_settings.validate(world.cluster.config, tiering=cluster_settings.has_tiering(world))
     except InvalidTopicConfig as error:
-        troubles.append(Trouble(Reason.INVALID_CONFIG, f"spec.config: {error}", stalled=True))
-    return troubles
+        problems.append(Problem(Reason.INVALID_CONFIG, f"spec.config: {error}", stalled=True))
+    return problems

@@ -1,14 +1,14 @@
 """Changes of partitions: elections, reassignments a step further, leaderships back to preferred replicas. Pure.
 
 `Elections` decides all of it at one place, so that a PartitionSet is written once, whatever happens to however many
-partitions. When a broker dies, thousands of partitions need a leader at once. They are elected in portions of `AT_ONCE`
-writes, those first for which clients wait, and nothing else is decided meanwhile: each portion is decided from what is
+partitions. When a broker dies, thousands of partitions need a leader at once. They are elected in portions of
+`ELECTION_BATCH_SIZE` writes, those first for which clients wait, and nothing else is decided meanwhile: each portion is decided from what is
 known then.
 
 `LeaderBalance` says when leaderships may return to their preferred replicas. Kafka looks every five minutes whether a
 broker leads a tenth less than it should, and then moves all at once. Here a return needs
 `leader.imbalance.check.interval.seconds` (10) in which every expected broker ran, none was about to stop, and none
-started anew; then `RETURNING` leaderships a second go home, down to the last one (ADR 6).
+started anew; then `PREFERRED_BATCH_SIZE` leaderships a second go home, down to the last one (ADR 6).
 """
 
 from __future__ import annotations
@@ -30,16 +30,14 @@ from strandline_operator.controller.reassignments import Reassigner
 from strandline_operator.controller.world import TopicSets, World
 
 # Writes of elections in one pass: an API server takes a few hundred in a second.
-AT_ONCE = 256
+ELECTION_BATCH_SIZE = 256
 # Leaderships that return at once, and the time until the next.
-RETURNING = 20
+PREFERRED_BATCH_SIZE = 20
 PAUSE_S = 1.0
 
 
 class Elections:
     """The changes of all partitions in one pass; `returned` counts the leaderships that went home."""
-
-    __slots__ = ("_reassigner", "_world", "returned")
 
     def __init__(self, world: World, reassigner: Reassigner) -> None:
         self._world = world
@@ -50,45 +48,45 @@ class Elections:
         """Yield one write for each slice of a topic in which something must change."""
         live = self._world.live_by_id
         for slice_ in sets.slices:
-            if self._rests(sets, slice_):
+            if self._is_slice_idle(sets, slice_):
                 continue
             changed: dict[int, PartitionState] = {}
             elections: dict[int, transitions.Election] = {}
             for number, state in enumerate(slice_.partitions, slice_.first_partition):
                 new = state
-                if not _in_order(live, state):
+                if not _needs_no_election(live, state):
                     election = _elect(self._world, slice_, state)
                     new = election.state
                     if new is not state:
                         elections[number] = election
                 if new is state and state.leader in live:
-                    new = self._go_on(sets, slice_, number, state)
+                    new = self._advance(sets, slice_, number, state)
                 if new is not state:
                     changed[number] = new
             if changed:
                 yield _patch(slice_, changed, elections)
 
-    def rests(self, sets: TopicSets) -> bool:
+    def is_idle(self, sets: TopicSets) -> bool:
         """Say whether nothing is to be done for a topic until something changes, but for leaderships that may return."""
         live = self._world.live_by_id
         return all(
-            _in_order(live, state) and self._reassigner.rests(sets, state)
+            _needs_no_election(live, state) and self._reassigner.is_idle(sets, state)
             for slice_ in sets.slices
             for state, _ in slice_.groups
         )
 
-    def _rests(self, sets: TopicSets, slice_: PartitionSet) -> bool:
+    def _is_slice_idle(self, sets: TopicSets, slice_: PartitionSet) -> bool:
         """Say whether plainly nothing is to be done for any partition of a slice: so it is nearly always."""
         live = self._world.live_by_id
         may_return = self.returned < self._world.returning
         return all(
-            _in_order(live, state)
-            and self._reassigner.rests(sets, state)
+            _needs_no_election(live, state)
+            and self._reassigner.is_idle(sets, state)
             and not (may_return and state.leader != state.replicas[0])
             for state, _ in slice_.groups
         )
 
-    def _go_on(
+    def _advance(
         self, sets: TopicSets, slice_: PartitionSet, number: int, state: PartitionState
     ) -> PartitionState:
         """Take a partition whose leader is in order a step further."""
@@ -106,7 +104,7 @@ class Elections:
         return new
 
 
-def decide_urgent(world: World, looked_at: Iterable[TopicSets]) -> list[Patch]:
+def decide_urgent(world: World, examined: Iterable[TopicSets]) -> list[Patch]:
     """Return the first portion of the elections, for which clients wait: leaders or in-sync replicas are gone.
 
     Internal topics come first, because groups wait for them, then partitions without a leader; hidden partitions come
@@ -114,13 +112,13 @@ def decide_urgent(world: World, looked_at: Iterable[TopicSets]) -> list[Patch]:
     """
     live = world.live_by_id
     waiting = []
-    for sets in looked_at:
+    for sets in examined:
         for slice_ in sets.slices:
             if (PARTITION_SET, slice_.name) in world.refused:
                 continue
-            hurt = [state for state, _ in slice_.groups if not _in_order(live, state)]
-            if hurt:
-                is_led = all(state.leader in live for state in hurt)
+            affected = [state for state, _ in slice_.groups if not _needs_no_election(live, state)]
+            if affected:
+                is_led = all(state.leader in live for state in affected)
                 urgency = (sets.deleting, sets.topic_name not in INTERNAL_TOPICS, is_led)
                 rank = (*urgency, sets.topic_name, slice_.slice_index)
                 waiting.append((rank, slice_))
@@ -132,19 +130,19 @@ def decide_urgent(world: World, looked_at: Iterable[TopicSets]) -> list[Patch]:
         elections = {}
         for number, state in enumerate(slice_.partitions, slice_.first_partition):
             if state not in alike:
-                found = None if _in_order(live, state) else _elect(world, slice_, state)
+                found = None if _needs_no_election(live, state) else _elect(world, slice_, state)
                 alike[state] = found if found is not None and found.state is not state else None
             if (election := alike[state]) is not None:
                 elections[number] = election
         if elections:
             changed = {number: election.state for number, election in elections.items()}
             patches.append(_patch(slice_, changed, elections))
-            if len(patches) == AT_ONCE:
+            if len(patches) == ELECTION_BATCH_SIZE:
                 break
     return patches
 
 
-def is_led_elsewhere(sets: TopicSets) -> bool:
+def has_non_preferred_leader(sets: TopicSets) -> bool:
     """Say whether some partition of a topic is led by another broker than its first replica, or by none."""
     return any(state.leader != state.replicas[0] for slice_ in sets.slices for state, _ in slice_.groups)
 
@@ -166,7 +164,7 @@ def _patch(
     )
 
 
-def _in_order(live: transitions.Live, state: PartitionState) -> bool:
+def _needs_no_election(live: transitions.Live, state: PartitionState) -> bool:
     """Say whether it is plain that a partition needs no election."""
     leader = live.get(state.leader)
     if leader is None or leader.incarnation != state.leader_incarnation or leader.draining or state.elr:
@@ -243,28 +241,26 @@ def expected_brokers(replicas: int, known: Collection[int], state: ClusterState 
 class LeaderBalance:
     """Remembers since when all is calm; times are seconds of one monotonic clock."""
 
-    __slots__ = ("_brokers", "_calm_since", "_next_at")
-
     def __init__(self) -> None:
         self._brokers: tuple[BrokerIdentity, ...] = ()
         # None while a broker is missing or about to stop.
-        self._calm_since: float | None = None
+        self._stable_since: float | None = None
         self._next_at = 0.0
 
     def observe(self, live: Iterable[BrokerIdentity], expected: Collection[int], now: float) -> None:
         """Take the brokers that may lead now, and those that should run (`expected_brokers`); no others matter."""
         brokers = tuple(broker for broker in live if broker.broker_id in expected)
         if len(brokers) < len(expected) or any(broker.draining for broker in brokers):
-            self._calm_since = None
-        elif self._calm_since is None or brokers != self._brokers:
-            self._calm_since = now
+            self._stable_since = None
+        elif self._stable_since is None or brokers != self._brokers:
+            self._stable_since = now
         self._brokers = brokers
 
-    def wait_s(self, now: float, calm_s: float) -> float | None:
+    def wait_s(self, now: float, stable_s: float) -> float | None:
         """Return the seconds until leaderships may return, 0 for now; None while only a broker can change that."""
-        if self._calm_since is None:
+        if self._stable_since is None:
             return None
-        return max(0.0, self._calm_since + calm_s - now, self._next_at - now)
+        return max(0.0, self._stable_since + stable_s - now, self._next_at - now)
 
     def returned(self, now: float) -> None:
         """Note that some have returned: the next wait for a moment."""

@@ -26,7 +26,7 @@ from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS, TRANSACTI
 from strandline_broker.cluster.model import SLICE_SIZE, PartitionSet, derive_topic_id
 from strandline_broker.cluster.topic_config import InvalidTopicConfig
 from strandline_operator.controller.actions import Action
-from strandline_operator.controller.conditions import Reason, Trouble
+from strandline_operator.controller.conditions import Problem, Reason
 from strandline_operator.controller.slices import Placer, create_slice, patch_slice
 from strandline_operator.controller.world import TopicSets, World
 
@@ -41,7 +41,7 @@ class InternalOutcome:
     """
 
     actions: tuple[Action, ...] = ()
-    troubles: tuple[Trouble, ...] = ()
+    problems: tuple[Problem, ...] = ()
     made: Mapping[str, int] | None = None
     factors: Mapping[UUID, int] = field(default_factory=dict)
 
@@ -72,7 +72,7 @@ def decide_internal(world: World, placer: Placer) -> InternalOutcome:
         factors |= outcome.factors
     return InternalOutcome(
         actions=tuple(action for outcome in outcomes for action in outcome.actions),
-        troubles=tuple(trouble for outcome in outcomes for trouble in outcome.troubles),
+        problems=tuple(problem for outcome in outcomes for problem in outcome.problems),
         made=made,
         factors=factors,
     )
@@ -84,7 +84,7 @@ def _decide_one(world: World, wanted: InternalTopic, recorded: int, placer: Plac
     there = sum(len(slice_.partitions) for slice_ in present.values())
     if 0 in present or recorded:
         if there < recorded:
-            return InternalOutcome(troubles=(_lost(wanted.name, recorded, there),))
+            return InternalOutcome(problems=(_lost(wanted.name, recorded, there),))
         made = {wanted.name: there}
         if sets is None:
             return InternalOutcome(made=made)
@@ -131,9 +131,9 @@ def _create(
     return tuple(actions)
 
 
-def _lost(name: str, recorded: int, there: int) -> Trouble:
+def _lost(name: str, recorded: int, there: int) -> Problem:
     users = "transactions" if name == TRANSACTION_STATE else "consumer groups"
-    return Trouble(
+    return Problem(
         Reason.PARTITIONS_LOST,
         f"{recorded - there} of {recorded} partitions of {name} are no longer in the store; brokers keep their records. "
         f"Restore the PartitionSet objects from a backup: until then {users} cannot be served",

@@ -51,7 +51,7 @@ class LeaseMonitor:
     ) -> None:
         self.liveness = previous.liveness if previous is not None else LivenessTracker()
         # The previous monitor may have been stopped during a list.
-        self.liveness.unanswered()
+        self.liveness.list_failed()
         # When this process first listed the Leases.
         self.started_at = previous.started_at if previous is not None else None
         self._resume_from = previous.ended_at if previous is not None else None
@@ -90,9 +90,9 @@ class LeaseMonitor:
         now = self._monotonic()
         self.liveness.observe(self._view.leases.values(), now)
         if self._resume_from is None:
-            self.liveness.was_blind(now)
+            self.liveness.reset_deadlines(now)
         else:
-            self.liveness.did_not_look(now - self._resume_from, now)
+            self.liveness.discount_gap(now - self._resume_from, now)
             self._resume_from = None
         if self.started_at is None:
             self.started_at = now
@@ -105,7 +105,7 @@ class LeaseMonitor:
         if gap_s > 2 * CLOCK_INTERVAL_S:
             level = logging.WARNING if gap_s > LONG_PAUSE_S else logging.INFO
             logger.log(level, "the controller was held up for %.1f s", gap_s)
-            self.liveness.did_not_look(gap_s, self._monotonic())
+            self.liveness.discount_gap(gap_s, self._monotonic())
 
     def wake(self) -> None:
         """Check again whether a list is due."""
@@ -131,13 +131,13 @@ class LeaseMonitor:
 
     async def _list(self) -> None:
         before = self.liveness.live()
-        self.liveness.asks(self._monotonic())
+        self.liveness.list_started(self._monotonic())
         if not await self._view.refresh(LEASE):
-            self.liveness.unanswered()
+            self.liveness.list_failed()
             return
         now = self._monotonic()
         self.liveness.observe(self._view.leases.values(), now)
-        self.liveness.answered(now)
+        self.liveness.list_succeeded(now)
         if self.liveness.live() != before:
             self._on_change()
 

@@ -42,22 +42,20 @@ class _Seen:
 class LivenessTracker:
     """Remembers when each Lease last changed; all times are seconds of one monotonic clock."""
 
-    __slots__ = ("_asked_at", "_ended", "_heard_at", "_seen")
-
     def __init__(self) -> None:
         self._seen: dict[int, _Seen] = {}
         # When the store last said something about Leases, and since when it owes an answer.
-        self._heard_at = 0.0
-        self._asked_at: float | None = None
+        self._responded_at = 0.0
+        self._list_started_at: float | None = None
         # Incarnations known to have ended, at most one per broker.
         self._ended: dict[int, str] = {}
 
     def observe(self, leases: Iterable[BrokerLease], now: float) -> None:
         """Take the current Leases of the cluster, all of them; call it after every change and before every verdict."""
         current = {lease.broker_id: lease for lease in leases}
-        changed = [lease for lease in current.values() if self._is_news(lease)]
+        changed = [lease for lease in current.values() if self._has_changed(lease)]
         if changed:
-            self._hear(now)
+            self._record_response(now)
         for broker_id in self._seen.keys() - current.keys():
             del self._seen[broker_id]
             self._ended.pop(broker_id, None)
@@ -79,30 +77,30 @@ class LivenessTracker:
         elif incarnation is None or seen.lease.incarnation == incarnation:
             self._ended[broker_id] = seen.lease.incarnation
 
-    def asks(self, now: float) -> None:
-        """Note that a consistent list of the Leases is asked for; `answered` or `unanswered` says how that ended."""
-        self._asked_at = now
+    def list_started(self, now: float) -> None:
+        """Note that a consistent list of the Leases is asked for; `list_succeeded` or `list_failed` says how that ended."""
+        self._list_started_at = now
 
-    def answered(self, now: float) -> None:
+    def list_succeeded(self, now: float) -> None:
         """Judge, after `observe` got the list that was asked for."""
-        asked_at = self._asked_at
-        assert asked_at is not None, "nobody asked"
-        self._hear(now)
-        self._asked_at = None
+        started_at = self._list_started_at
+        assert started_at is not None, "nobody asked"
+        self._record_response(now)
+        self._list_started_at = None
         for seen in self._seen.values():
-            seen.expired |= asked_at >= seen.changed_at + seen.duration_s
+            seen.expired |= started_at >= seen.changed_at + seen.duration_s
 
-    def unanswered(self) -> None:
-        """Note that the store failed to answer; `was_blind` follows when it is back."""
-        self._asked_at = None
+    def list_failed(self) -> None:
+        """Note that the store failed to answer; `reset_deadlines` follows when it is back."""
+        self._list_started_at = None
 
-    def was_blind(self, now: float) -> None:
+    def reset_deadlines(self, now: float) -> None:
         """Start all waiting times again: for a while nobody would have noticed a renewal."""
-        self._heard_at = now
+        self._responded_at = now
         for seen in self._seen.values():
             seen.changed_at = now
 
-    def did_not_look(self, gap_s: float, now: float) -> None:
+    def discount_gap(self, gap_s: float, now: float) -> None:
         """Leave out of all waiting times a while until `now` in which this process itself did not run.
 
         Example: a Lease of 10 s changed at 0, and the process stood still from 2 to 8. The Lease then counts as changed at
@@ -111,7 +109,7 @@ class LivenessTracker:
         No more than one lease duration is granted to a Lease that does not change: a process that is held up again and
         again must find out who is dead, too.
         """
-        self._heard_at = min(now, self._heard_at + gap_s)
+        self._responded_at = min(now, self._responded_at + gap_s)
         for seen in self._seen.values():
             duration_s = seen.duration_s
             left_s = max(0.0, seen.changed_at + duration_s - now)
@@ -123,7 +121,7 @@ class LivenessTracker:
 
     def observed_until(self, now: float) -> float:
         """Return until when the store is known to have worked. It may be stalled while a list is outstanding."""
-        return now if self._asked_at is None else self._heard_at
+        return now if self._list_started_at is None else self._responded_at
 
     def holds(self, broker_id: int) -> bool:
         """Say whether the broker's process counts as alive, in whatever phase."""
@@ -144,27 +142,27 @@ class LivenessTracker:
         None while nobody is alive about whom it could say something.
         """
         due = [
-            min(seen.changed_at + seen.duration_s, self._heard_at + _QUIET_SHARE * seen.duration_s)
+            min(seen.changed_at + seen.duration_s, self._responded_at + _QUIET_SHARE * seen.duration_s)
             for seen in self._seen.values()
             if self._alive(seen)
         ]
         return max(0.0, min(due) - now) if due else None
 
-    def _is_news(self, lease: BrokerLease) -> bool:
+    def _has_changed(self, lease: BrokerLease) -> bool:
         seen = self._seen.get(lease.broker_id)
         return seen is None or (seen.lease.uid, seen.lease.resource_version) != (
             lease.uid,
             lease.resource_version,
         )
 
-    def _hear(self, now: float) -> None:
+    def _record_response(self, now: float) -> None:
         """Note that the store speaks. If it owed an answer for long, no renewal could be stored since it spoke last."""
-        asked_at, heard_at = self._asked_at, self._heard_at
-        if asked_at is not None and self._seen:
+        started_at, responded_at = self._list_started_at, self._responded_at
+        if started_at is not None and self._seen:
             shortest_s = min(seen.duration_s for seen in self._seen.values())
-            if now - max(asked_at, heard_at) > _SLOW_SHARE * shortest_s:
-                self.did_not_look(now - heard_at, now)
-        self._heard_at = now
+            if now - max(started_at, responded_at) > _SLOW_SHARE * shortest_s:
+                self.discount_gap(now - responded_at, now)
+        self._responded_at = now
 
     def _alive(self, seen: _Seen) -> bool:
         lease = seen.lease

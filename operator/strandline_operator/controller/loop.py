@@ -39,12 +39,17 @@ from strandline_broker.cluster.model import (
 from strandline_broker.cluster.store import ClusterStore, NotFound, StoreError
 from strandline_broker.cluster.view import CONTROLLER_KINDS, Change, ClusterView
 from strandline_operator.controller.actions import Action, Notice, Priority
-from strandline_operator.controller.conditions import Reason, Trouble
+from strandline_operator.controller.conditions import Problem, Reason
 from strandline_operator.controller.decisions import Decision, DecisionCache, decide
-from strandline_operator.controller.elections import AT_ONCE, RETURNING, LeaderBalance, expected_brokers
+from strandline_operator.controller.elections import (
+    ELECTION_BATCH_SIZE,
+    PREFERRED_BATCH_SIZE,
+    LeaderBalance,
+    expected_brokers,
+)
 from strandline_operator.controller.lease_monitor import LeaseMonitor, Observation
 from strandline_operator.controller.rebalances import make_plan
-from strandline_operator.controller.tier_figures import Figures, Troubles
+from strandline_operator.controller.topic_sizes import TopicProblems, TopicSizes
 from strandline_operator.controller.work_queue import Key, Result, WorkQueue
 from strandline_operator.controller.world import (
     DEFAULT_GRACE_PERIOD_MS,
@@ -84,14 +89,14 @@ _PASS, _ELECT, _DEADLINE, _PREFERRED_LEADERS, _PLACEMENT, _GATHERING, _EARLY_PUR
     Key(CLUSTER, "", "", task)
     for task in ("pass", "elect", "deadline", "leaders", "placement", "gathering", "purge", "statuses")
 )
-_APPLYING = Trouble(Reason.APPLYING, "applying the spec to the brokers", ready=True, own_condition=False)
+_APPLYING = Problem(Reason.APPLYING, "applying the spec to the brokers", ready=True, own_condition=False)
 
 
 class _Platform(NamedTuple):
     """What Kubernetes or `strandline dev` contributes to the Cluster's status. `World` has fields of the same names."""
 
     bootstrap: str = ""
-    outside: tuple[Trouble, ...] = ()
+    outside: tuple[Problem, ...] = ()
     listeners: tuple[Mapping[str, Any], ...] = ()
     image: str = ""
 
@@ -110,7 +115,7 @@ class Controller:
         observed: Observation | None = None,
         on_pass: Callable[[float, bool], None] = lambda duration_s, failed: None,
         rng: random.Random | None = None,
-        placement_patience_s: float = PLACEMENT_WAIT_S,
+        placement_wait_s: float = PLACEMENT_WAIT_S,
         auto_create_topics: bool = True,
         check_interval_s: float = 300.0,
     ) -> None:
@@ -127,7 +132,7 @@ class Controller:
         self._monotonic = monotonic
         self._now_ms = now_ms
         self._on_pass = on_pass
-        self._placement_wait_s = placement_patience_s
+        self._placement_wait_s = placement_wait_s
         self._auto_create_topics = auto_create_topics
         self._check_interval_s = check_interval_s
         self._checked_at = self._statuses_written_at = monotonic()
@@ -140,8 +145,8 @@ class Controller:
         self._balance = LeaderBalance()
         self._platform = _Platform()
         self._present: frozenset[int] | None = None
-        self._tiers: Figures = {}
-        self._tier_troubles: Troubles = {}
+        self._tiers: TopicSizes = {}
+        self._tier_problems: TopicProblems = {}
         self._room: Mapping[int, int] = {}
         self._inventory = Inventory()
         self._cache = DecisionCache()
@@ -166,18 +171,18 @@ class Controller:
     def report_platform(
         self,
         bootstrap: str,
-        troubles: tuple[Trouble, ...],
+        problems: tuple[Problem, ...],
         listeners: tuple[Mapping[str, Any], ...] = (),
         image: str = "",
     ) -> None:
         """Set the addresses, the image and the problems of the brokers' processes for the Cluster's status."""
-        if (platform := _Platform(bootstrap, troubles, listeners, image)) != self._platform:
+        if (platform := _Platform(bootstrap, problems, listeners, image)) != self._platform:
             self._platform = platform
             self._enqueue()
 
-    def report_platform_error(self, trouble: Trouble) -> None:
+    def report_platform_error(self, problem: Problem) -> None:
         """Report why the platform cannot be read. The last known addresses stay."""
-        self.report_platform(*self._platform._replace(outside=(trouble,)))
+        self.report_platform(*self._platform._replace(outside=(problem,)))
 
     def mark_platform_outdated(self) -> None:
         """Show the Cluster as reconciling until the next `report_platform`, because the spec has changed."""
@@ -194,12 +199,12 @@ class Controller:
             self._enqueue()
 
     def report_sizes(
-        self, sizes: Figures, troubles: Troubles | None = None, room: Mapping[int, int] | None = None
+        self, sizes: TopicSizes, problems: TopicProblems | None = None, room: Mapping[int, int] | None = None
     ) -> None:
         """Set the topics' sizes and problems for statuses, and the brokers' free bytes for plans."""
         self._room = room or {}
-        if (sizes, troubles or {}) != (self._tiers, self._tier_troubles):
-            self._tiers, self._tier_troubles = sizes, troubles or {}
+        if (sizes, problems or {}) != (self._tiers, self._tier_problems):
+            self._tiers, self._tier_problems = sizes, problems or {}
             self._enqueue()
 
     def topics(self) -> tuple[TopicSets, ...]:
@@ -286,7 +291,7 @@ class Controller:
         self._writer.begin_pass([*decision.actions, *decision.later])
         due = (one for one in decision.actions if one.owner is None or not self._queue.is_delayed(one.owner))
         await self._apply(due, Priority.CHANGE, applied)
-        if sum(action.priority is Priority.ELECTION for action in decision.actions) >= AT_ONCE:
+        if sum(action.priority is Priority.ELECTION for action in decision.actions) >= ELECTION_BATCH_SIZE:
             self._queue.add_after(_TOPIC_STATUSES, AFTER_ELECTIONS_S)
         is_busy = applied.clean and bool(applied.written or applied.postponed)
         if applied.clean and not is_busy and (rebalance := decision.unplanned) is not None:
@@ -341,7 +346,7 @@ class Controller:
             decision.returned or not world.returning
         ):
             self._queue.add_after(_PREFERRED_LEADERS, wait_s)
-        if decision.made_room:
+        if decision.purges_early:
             self._queue.add_after(_EARLY_PURGE, EARLY_PURGE_INTERVAL_S)
         if decision.wake_at_ms is not None:
             self._queue.add_after(_DEADLINE, max(MIN_RETRY_S, (decision.wake_at_ms - self._now_ms()) / 1000))
@@ -413,13 +418,13 @@ class Controller:
             rebalances=tuple(self.view.rebalances()) if self.view.follows(REBALANCE) else None,
             gathered=is_complete or not self._queue.is_delayed(_GATHERING),
             awaited=frozenset(leases.keys() - self._ever_live if is_starting else ()),
-            returning=RETURNING if self._preferred_leaders_wait_s() == 0.0 else 0,
+            returning=PREFERRED_BATCH_SIZE if self._preferred_leaders_wait_s() == 0.0 else 0,
             refused=dict(self._writer.rejections),
             tiers=self._tiers,
-            tier_troubles=self._tier_troubles,
+            tier_problems=self._tier_problems,
             room=self._room,
-            topic_statuses_wait=self._queue.is_delayed(_TOPIC_STATUSES),
-            without_room=frozenset(() if self._queue.is_delayed(_EARLY_PURGE) else full),
+            defer_topic_statuses=self._queue.is_delayed(_TOPIC_STATUSES),
+            full_brokers=frozenset(() if self._queue.is_delayed(_EARLY_PURGE) else full),
             storage={lease.broker_id: lease.storage for lease in reports},
             unopened=unopened_partitions(reports),
         )

@@ -17,7 +17,7 @@ from strandline_operator.controller.lease_monitor import Observation
 from strandline_operator.controller.loop import Controller
 from strandline_operator.controller.objects import run_objects
 from strandline_operator.controller.user_passwords import Connection, Passwords
-from strandline_operator.controller.users import UserKeeper
+from strandline_operator.controller.users import UserController
 
 Tasks = dict[str, Callable[[], Coroutine[Any, Any, None]]]
 
@@ -31,6 +31,7 @@ class Environment(NamedTuple):
     connection: Callable[[Cluster], Connection | None]
     http_endpoint: Callable[[BrokerLease], Endpoint | None]
     auto_create_topics: bool
+    monotonic: Callable[[], float] = time.monotonic
     poll_interval_s: float = tier_poller.INTERVAL_S
     open_store: Callable[[str], ClusterStore] | None = None
     dismiss: Callable[[str], None] = lambda _: None
@@ -44,14 +45,14 @@ def build_controllers(cluster: str, env: Environment) -> tuple[Controller, Tasks
     controller = Controller(
         store,
         cluster,
-        monotonic=time.monotonic,
+        monotonic=env.monotonic,
         now_ms=now_ms,
         notify=env.notify,
         auto_create_topics=env.auto_create_topics,
         observed=env.observed,
         on_pass=env.on_pass,
     )
-    users = UserKeeper(
+    users = UserController(
         store,
         cluster,
         env.passwords,

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 from strandline_broker.cluster.model import CLUSTER, Resource
 from strandline_broker.cluster.store import ClusterStore, StoreError
 from strandline_broker.cluster.view import Change, ClusterView
-from strandline_operator.controller.conditions import Trouble, conditions, internal_error
+from strandline_operator.controller.conditions import Problem, conditions, internal_error
 from strandline_operator.controller.status import status_patch
 from strandline_operator.controller.work_queue import Key, Result, WorkQueue
 from strandline_operator.controller.writer import write
@@ -27,7 +27,7 @@ class Outcome(NamedTuple):
     """The status fields and the problems of an object, and when to reconcile it again without a change."""
 
     status: Mapping[str, Any] = {}
-    troubles: Sequence[Trouble] = ()
+    problems: Sequence[Problem] = ()
     requeue_after_s: float | None = None
 
 
@@ -61,7 +61,7 @@ async def run_objects(
             outcome, failed = Outcome(obj.status, [internal_error(error)]), True
         generation, previous = obj.meta.generation, obj.status.get("conditions") or ()
         found = conditions(
-            outcome.troubles, ready_message="", generation=generation, previous=previous, now_ms=now_ms()
+            outcome.problems, ready_message="", generation=generation, previous=previous, now_ms=now_ms()
         )
         status = {**outcome.status, "observedGeneration": generation, "conditions": found}
         if status != obj.status:

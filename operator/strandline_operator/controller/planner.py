@@ -40,7 +40,7 @@ LIMIT_PERCENT: Final = 10
 """Nothing moves for evenness while every broker is so near to the average."""
 # Bytes count for evenness as a share of what a broker has on average, but of no less than this: nobody wants partitions to
 # move for some megabytes.
-_MUCH: Final = 1 << 30
+_MIN_AVERAGE_BYTES: Final = 1 << 30
 # Rounds over all brokers in which partitions move for evenness; two or three are usual.
 _ROUNDS_MAX: Final = 20
 _NAMED: Final = 5
@@ -220,9 +220,9 @@ class _Draft:
             self._count(one, 1)
         # What a byte and what a replica add to a broker's fullness, which is 2 on average.
         count = max(1, len(self._remaining))
-        self._per_byte = count / max(self._stored.total(), count * _MUCH)
+        self._per_byte = count / max(self._stored.total(), count * _MIN_AVERAGE_BYTES)
         self._per_replica = count / max(self._load.replicas.total(), 1)
-        self._homeless: dict[str, _Partition] = {}
+        self._unplaceable: dict[str, _Partition] = {}
         self._excessive: dict[str, int] = {}
         # Where partitions were when a plan was full, and why.
         self._first: dict[_Partition, tuple[tuple[int, ...], str]] = {}
@@ -235,7 +235,7 @@ class _Draft:
         A cordoned broker below the average does not count: it takes nothing.
         """
         furthest = 0.0
-        for loads, least in ((self._stored, _MUCH), (self._load.replicas, 1e-9)):
+        for loads, least in ((self._stored, _MIN_AVERAGE_BYTES), (self._load.replicas, 1e-9)):
             average = sum(loads[b] for b in self._remaining) / max(1, len(self._remaining))
             for broker_id in self._remaining:
                 off = (loads[broker_id] - average) / max(average, least)
@@ -281,14 +281,14 @@ class _Draft:
                     self._put(one, tuple(b for b in one.after if b != source))
                     self._note(one, f"broker {source} is emptied")
                 else:
-                    self._homeless.setdefault(one.topic, one)
+                    self._unplaceable.setdefault(one.topic, one)
 
     def refusals(self) -> Iterator[str]:
         """Yield why brokers cannot be emptied: too few remain for a topic, or they have no room."""
         if not self._emptied:
             return
         count = len(self._remaining)
-        wanted = {topic: len(one.after) for topic, one in self._homeless.items()} | self._excessive
+        wanted = {topic: len(one.after) for topic, one in self._unplaceable.items()} | self._excessive
         named = sorted(wanted)
         for topic in named[:_NAMED]:
             if wanted[topic] > count:

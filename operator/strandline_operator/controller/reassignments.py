@@ -19,7 +19,7 @@ from uuid import UUID
 from strandline_broker.cluster import placement, transitions
 from strandline_broker.cluster.cluster_settings import REASSIGNMENT_MAX_PARTITIONS, setting_or_default
 from strandline_broker.cluster.model import NO_LEADER, PartitionState
-from strandline_operator.controller.conditions import Reason, Trouble
+from strandline_operator.controller.conditions import Problem, Reason
 from strandline_operator.controller.slices import Placer
 from strandline_operator.controller.world import TopicSets, World
 
@@ -28,21 +28,9 @@ class Reassigner:
     """Begins reassignments while there is room, over all decisions of one pass.
 
     `factors` has the number of replicas that topics are to have, by id; topics that are not in it stay as they are.
-    `goals` are the replicas that a plan wants some partitions to have now, by topic name and number. `looked_at` has every
+    `goals` are the replicas that a plan wants some partitions to have now, by topic name and number. `examined` has every
     topic with a partition that moves.
     """
-
-    __slots__ = (
-        "_counted",
-        "_factors",
-        "_goals",
-        "_last",
-        "_looked_at",
-        "_placer",
-        "_planned",
-        "_room",
-        "_world",
-    )
 
     def __init__(
         self,
@@ -50,19 +38,19 @@ class Reassigner:
         placer: Placer,
         factors: Mapping[UUID, int],
         goals: Mapping[tuple[str, int], tuple[int, ...]],
-        looked_at: Collection[TopicSets],
+        examined: Collection[TopicSets],
     ) -> None:
         self._world = world
         self._placer = placer
         self._factors = factors
         self._goals = goals
-        self._looked_at = looked_at
+        self._examined = examined
         self._planned = frozenset(topic for topic, _ in goals)
         self._room = 0
         self._counted = False
         self._last: tuple[TopicSets | None, int | None] = None, None
 
-    def rests(self, sets: TopicSets, state: PartitionState) -> bool:
+    def is_idle(self, sets: TopicSets, state: PartitionState) -> bool:
         """Say whether neither this partition nor another one of its topic that differs in epochs only is to move."""
         if sets.deleting:
             return self._world.emptied.isdisjoint(state.replicas) and not transitions.is_reassigning(state)
@@ -127,7 +115,7 @@ class Reassigner:
             self._counted = True
             self._room = max_moving(self._world) - sum(
                 alike
-                for sets in self._looked_at
+                for sets in self._examined
                 for slice_ in sets.slices
                 for state, alike in slice_.groups
                 if is_copied(state, self._world)
@@ -160,7 +148,7 @@ def is_copied(state: PartitionState, world: World) -> bool:
     return bool(missing) and missing.issubset(world.live_by_id)
 
 
-def progress(world: World, sets: TopicSets, factor: int | None) -> Trouble:
+def progress(world: World, sets: TopicSets, factor: int | None) -> Problem:
     """Say how far the partitions of a topic are that are not where they should be, and what they wait for.
 
     `factor`: the number of replicas that the topic is to have; None where nothing is asked for.
@@ -186,10 +174,10 @@ def progress(world: World, sets: TopicSets, factor: int | None) -> Trouble:
     _, first = min(blockers, key=lambda found: found[0], default=(2, ""))
     if first:
         message += f"; waiting for {first}"
-    return Trouble(Reason.REASSIGNING, message, ready=has_factor)
+    return Problem(Reason.REASSIGNING, message, ready=has_factor)
 
 
-def factor_overrides(sets: TopicSets, factor: int) -> list[Trouble]:
+def factor_overrides(sets: TopicSets, factor: int) -> list[Problem]:
     """Return a note if Kafka clients have given some partitions another number of replicas than `spec.replicas`."""
     count = sum(
         alike for slice_ in sets.slices for state, alike in slice_.groups if state.overrides_factor == factor
@@ -200,7 +188,7 @@ def factor_overrides(sets: TopicSets, factor: int) -> list[Trouble]:
         f"a Kafka client has reassigned {count} of {sets.partition_count} partitions to another number of replicas than "
         f"spec.replicas ({factor}); they keep it until they are reassigned again or spec.replicas changes"
     )
-    return [Trouble(Reason.REPLICAS_OVERRIDDEN, message, ready=True, note=True)]
+    return [Problem(Reason.REPLICAS_OVERRIDDEN, message, ready=True, note=True)]
 
 
 def blocker(world: World, partition: str, state: PartitionState) -> tuple[int, str]:

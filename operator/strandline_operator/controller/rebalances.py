@@ -31,7 +31,7 @@ from strandline_broker.cluster.model import (
 )
 from strandline_operator.controller import planner
 from strandline_operator.controller.actions import Action, Create, Delete, Patch, Priority, StatusWrite
-from strandline_operator.controller.conditions import Reason, Trouble, conditions, internal_error
+from strandline_operator.controller.conditions import Problem, Reason, conditions, internal_error
 from strandline_operator.controller.reassignments import blocker, can_begin, is_copied, max_moving
 from strandline_operator.controller.world import TopicSets, World
 from strandline_operator.validation.quantity import format_time, parse_time_ms, size
@@ -41,16 +41,16 @@ logger = logging.getLogger(__name__)
 # The replicas that partitions should move to now, by topic name and partition number.
 Goals = Mapping[tuple[str, int], tuple[int, ...]]
 CREATED_BY_OPERATOR: Final = "operator"
-KEPT: Final = 10
+HISTORY_LIMIT: Final = 10
 """Rebalances of the operator that are kept when they have ended."""
 COPY_BYTES_PER_S: Final = 50_000_000
 """What brokers copy from each other in a second when nothing else holds them up; for estimates."""
-_MOVES_FOR_EACH_MORE: Final = 50
+_MOVES_PER_SLOT: Final = 50
 """A plan moves one partition at a time, and one more for each so many moves."""
-_PATIENCE_MS: Final = 60_000
+_RAMP_UP_MS: Final = 60_000
 """After each minute it moves one more at a time: a partition that cannot finish must not hold up all others."""
 SPREAD_MS: Final = 30_000
-LONGEST_REST_MS: Final = 3_000
+MAX_MOVE_INTERVAL_MS: Final = 3_000
 """The moves of a plan begin over half a minute, and no two of a short one further apart than this. Producers wait a tenth
 of a second where the leader changes, and brokers work for each move: spread out, few requests notice it."""
 
@@ -61,7 +61,7 @@ class Scaling:
 
     actions: list[Action] = field(default_factory=list)
     statuses: list[StatusWrite] = field(default_factory=list)
-    troubles: list[Trouble] = field(default_factory=list)
+    problems: list[Problem] = field(default_factory=list)
     goals: Goals = field(default_factory=dict)
     unplanned: Rebalance | None = None
     wake_at_ms: int | None = None
@@ -75,7 +75,9 @@ class Intent:
     leaving: frozenset[int]
 
 
-def change_state(old: ClusterState, new: ClusterState, unless_named: frozenset[int] = frozenset()) -> Patch:
+def change_state(
+    old: ClusterState, new: ClusterState, unless_assigned: frozenset[int] = frozenset()
+) -> Patch:
     """Return the write of the leaving brokers and of `spreadOver`."""
     operations: list[dict[str, Any]] = []
     if new.leaving != old.leaving:
@@ -84,7 +86,7 @@ def change_state(old: ClusterState, new: ClusterState, unless_named: frozenset[i
         operations.append({"op": "add", "path": "/spec/spreadOver", "value": sorted(new.spread_over or ())})
     # The version, not the fields: a list of leaving brokers can become what it was, in another round.
     tests = (("/metadata/resourceVersion", old.resource_version),)
-    return Patch(CLUSTER_STATE, old.name, old.uid, tests, tuple(operations), unless_named=unless_named)
+    return Patch(CLUSTER_STATE, old.name, old.uid, tests, tuple(operations), unless_assigned=unless_assigned)
 
 
 class Rebalances:
@@ -92,7 +94,7 @@ class Rebalances:
 
     def __init__(self, world: World, wish: Intent | None, decision: Scaling) -> None:
         self._world = world
-        self._wish = wish
+        self._intent = wish
         self._decision = decision
         self._all = sorted(world.rebalances or (), key=lambda one: (one.meta.creation_timestamp, one.name))
 
@@ -100,7 +102,7 @@ class Rebalances:
         """Return the one that is carried out now, if there is one."""
         current = None
         open_ones = [one for one in self._all if not one.ended and one.meta.deletion_timestamp is None]
-        for one in sorted(open_ones, key=lambda one: not self._is_wished(one)):
+        for one in sorted(open_ones, key=lambda one: not self._is_intended(one)):
             try:
                 current = self._reconcile(one, current)
             except Exception as error:
@@ -112,34 +114,34 @@ class Rebalances:
         for one in self._all:
             # `kubectl wait` ignores the conditions of an earlier generation.
             if one.ended and one.status.get("observedGeneration", one.meta.generation) != one.meta.generation:
-                self._say(one)
-        if self._wish is not None and not any(map(self._is_wished, open_ones)):
-            self._create(self._wish)
+                self._report(one)
+        if self._intent is not None and not any(map(self._is_intended, open_ones)):
+            self._create(self._intent)
         return current
 
     def _reconcile(self, one: Rebalance, current: Rebalance | None) -> Rebalance | None:
         """Advance one Rebalance. `current` and the result are the running Rebalance before and after this one."""
-        if _is_automatic(one) and one.leaving and not self._empties_the_right_ones(one):
+        if _is_automatic(one) and one.leaving and not self._has_current_brokers(one):
             self._end(one, "Cancelled", "the set of brokers to empty has changed")
-        elif one.mode is RebalanceMode.CANCEL and not (self._is_wished(one) and one.leaving):
+        elif one.mode is RebalanceMode.CANCEL and not (self._is_intended(one) and one.leaving):
             self._cancel(one)
         elif one.plan is None:
             if self._decision.unplanned is None and self._world.settled:
                 self._decision.unplanned = one
-            return one if self._is_wished(one) else current
+            return one if self._is_intended(one) else current
         elif one.mode is not RebalanceMode.DRY_RUN:
             if current is None:
                 self._carry_out(one)
                 return one
-            self._say(one, phase="Planned", message=f"waits until {current.name} is done")
+            self._report(one, phase="Planned", message=f"waits until {current.name} is done")
         return current
 
-    def _is_wished(self, one: Rebalance) -> bool:
-        if self._wish is None or not _is_automatic(one):
+    def _is_intended(self, one: Rebalance) -> bool:
+        if self._intent is None or not _is_automatic(one):
             return False
-        return self._empties_the_right_ones(one) if self._wish.leaving else not one.leaving
+        return self._has_current_brokers(one) if self._intent.leaving else not one.leaving
 
-    def _empties_the_right_ones(self, one: Rebalance) -> bool:
+    def _has_current_brokers(self, one: Rebalance) -> bool:
         """Whether no other broker is to be emptied, and none of its own is wanted again; some may be gone already."""
         assert self._world.cluster is not None
         done = one.leaving - self._world.emptied
@@ -156,7 +158,7 @@ class Rebalances:
         name = f"{self._world.cluster_name}-{number}"
         self._decision.actions.append(Create(REBALANCE, new_object(REBALANCE, name, spec, labels=labels)))
         ended = [one for one in ours if one.ended]
-        self._decision.actions += (Delete(REBALANCE, one.name, one.uid) for one in ended[: 1 - KEPT])
+        self._decision.actions += (Delete(REBALANCE, one.name, one.uid) for one in ended[: 1 - HISTORY_LIMIT])
 
     def _carry_out(self, one: Rebalance) -> None:
         """Say which moves begin now, and how far all are."""
@@ -192,7 +194,7 @@ class Rebalances:
                 _, what = blocker(self._world, f"{waiting[0].topic}-{waiting[0].partition}", waiting[1])
                 message += f"; waiting for {what}" if what else ""
             message += f"; {remaining_work(one, unfinished)}"
-            self._say(one, phase="Running", message=message, begun=begun, moved=moved)
+            self._report(one, phase="Running", message=message, begun=begun, moved=moved)
         elif self._may_end(one):
             # Why nothing had to move is worth more than that nothing did.
             message = f"{moved} partitions are where they should be" if one.plan else one.status["message"]
@@ -201,8 +203,8 @@ class Rebalances:
     def _pace(self, one: Rebalance) -> int:
         """Return how many partitions move at once: few of a short plan, because producers feel each of them."""
         assert one.plan is not None
-        minutes = self._elapsed_ms(one) // _PATIENCE_MS
-        return min(max_moving(self._world), 1 + len(one.plan) // _MOVES_FOR_EACH_MORE + minutes)
+        minutes = self._elapsed_ms(one) // _RAMP_UP_MS
+        return min(max_moving(self._world), 1 + len(one.plan) // _MOVES_PER_SLOT + minutes)
 
     def _due(self, one: Rebalance) -> int:
         """Return how many moves may have begun by now, and see to it that somebody asks again when more may."""
@@ -210,7 +212,7 @@ class Rebalances:
         rest_ms = _move_interval_ms(len(one.plan))
         elapsed_ms = self._elapsed_ms(one)
         due = 1 + elapsed_ms // rest_ms
-        next_ms = rest_ms if due < len(one.plan) else _PATIENCE_MS
+        next_ms = rest_ms if due < len(one.plan) else _RAMP_UP_MS
         self._decision.wake_at_ms = self._world.now_ms + next_ms - elapsed_ms % next_ms
         return due
 
@@ -270,7 +272,7 @@ class Rebalances:
         if not goals and self._may_end(one):
             self._end(one, "Cancelled", "cancelled; what had been copied stays where it is")
 
-    def _say(self, one: Rebalance, **columns: Any) -> None:
+    def _report(self, one: Rebalance, **columns: Any) -> None:
         self._decision.statuses += _status_writes(one, columns, self._world.now_ms)
 
     def _end(self, one: Rebalance, phase: str, message: str, **columns: Any) -> None:
@@ -285,7 +287,7 @@ def _is_automatic(one: Rebalance) -> bool:
 
 
 def _status_writes(
-    one: Rebalance, columns: Mapping[str, Any], now_ms: int, failure: Trouble | None = None
+    one: Rebalance, columns: Mapping[str, Any], now_ms: int, failure: Problem | None = None
 ) -> Iterator[StatusWrite]:
     """Yield the write of what differs; the plan, which is long, is not sent again."""
     columns = {"observedGeneration": one.meta.generation, **columns}
@@ -304,15 +306,15 @@ def _status_writes(
 
 
 def _rebalance_conditions(
-    one: Rebalance, status: Mapping[str, Any], now_ms: int, failure: Trouble | None
+    one: Rebalance, status: Mapping[str, Any], now_ms: int, failure: Problem | None
 ) -> list[dict[str, Any]]:
     """Return the conditions for a new status. A Rebalance is ready when it has ended, and a dry run when it has a plan."""
     phase, message = status.get("phase"), status.get("message", "")
     pending = [failure] if failure is not None else []
     if phase == "Refused":
-        pending.append(Trouble(Reason.SCALE_DOWN_REFUSED, message, stalled=True, own_condition=False))
+        pending.append(Problem(Reason.SCALE_DOWN_REFUSED, message, stalled=True, own_condition=False))
     elif "completionTime" not in status and one.mode is not RebalanceMode.DRY_RUN:
-        pending.append(Trouble(Reason.REBALANCING, message, own_condition=False))
+        pending.append(Problem(Reason.REBALANCING, message, own_condition=False))
     return conditions(
         pending,
         ready_message=message,
@@ -324,7 +326,7 @@ def _rebalance_conditions(
 
 def _move_interval_ms(moves: int) -> int:
     """Return the time between the starts of two moves in a plan of this length."""
-    return min(LONGEST_REST_MS, max(1, SPREAD_MS // max(1, moves)))
+    return min(MAX_MOVE_INTERVAL_MS, max(1, SPREAD_MS // max(1, moves)))
 
 
 def _estimate_s(planned_moves: int, moves: int, byte_count: int) -> int:

@@ -35,7 +35,7 @@ from strandline_broker.cluster.model import (
     Rebalance,
 )
 from strandline_operator.controller.actions import Action, Delete, Patch
-from strandline_operator.controller.conditions import Reason, Trouble, name_brokers
+from strandline_operator.controller.conditions import Problem, Reason, name_brokers
 from strandline_operator.controller.reassignments import blocker
 from strandline_operator.controller.rebalances import Intent, Rebalances, Scaling, change_state
 from strandline_operator.controller.shared_machines import shared_machines
@@ -72,22 +72,22 @@ def decide_scaling(world: World) -> Scaling:
     if is_paused(cluster.meta):
         return Scaling()  # what moves already goes on; a broker that is empty waits
     decision = Scaling()
-    named = _Named(world)
-    decision.actions += _decide_leaving(world, state, named)
-    decision.actions += _empty_trash(world)
+    assigned = _Assignments(world)
+    decision.actions += _decide_leaving(world, state, assigned)
+    decision.actions += _drop_deleted_replicas(world)
     if world.rebalances is None:
-        if world.emptied and world.emptied & named.by_goals:
+        if world.emptied and world.emptied & assigned.by_goals:
             message = "the API server has no Rebalances: kubectl apply --server-side -f crds/"
-            decision.troubles.append(Trouble(Reason.REBALANCING, message, stalled=True, ready=True))
+            decision.problems.append(Problem(Reason.REBALANCING, message, stalled=True, ready=True))
         return decision
-    wish = _wish(world, named)
-    current = Rebalances(world, wish, decision).decide()
-    decision.troubles += shared_machines(world, rebalancing=current is not None)
-    decision.troubles += _leaving_troubles(world, named, current)
+    intent = _intent(world, assigned)
+    current = Rebalances(world, intent, decision).decide()
+    decision.problems += shared_machines(world, rebalancing=current is not None)
+    decision.problems += _leaving_problems(world, assigned, current)
     return decision
 
 
-class _Named:
+class _Assignments:
     """Which brokers PartitionSets name. Counted only when somebody wants to know."""
 
     def __init__(self, world: World) -> None:
@@ -106,12 +106,12 @@ class _Named:
         return self._of(deleting=False)
 
     @cached_property
-    def by_trash(self) -> frozenset[int]:
+    def by_deleted(self) -> frozenset[int]:
         """Those that deleted topics name, which may still be brought back."""
         return self._of(deleting=True)
 
     def __contains__(self, broker_id: int) -> bool:
-        return broker_id in self.by_topics or broker_id in self.by_trash
+        return broker_id in self.by_topics or broker_id in self.by_deleted
 
     def _of(self, *, deleting: bool) -> frozenset[int]:
         found: set[int] = set()
@@ -129,7 +129,7 @@ class _Named:
 # -- who leaves -------------------------------------------------------------------------------------------------------
 
 
-def _decide_leaving(world: World, state: ClusterState, named: _Named) -> Iterator[Action]:
+def _decide_leaving(world: World, state: ClusterState, assigned: _Assignments) -> Iterator[Action]:
     """Bring `ClusterState` in line with the number of brokers that the Cluster should have."""
     assert world.cluster is not None
     wanted = world.cluster.replicas
@@ -152,13 +152,13 @@ def _decide_leaving(world: World, state: ClusterState, named: _Named) -> Iterato
         elif broker_id < wanted:
             del leaving[broker_id]
         else:
-            if broker_id not in named and _is_down(world, broker_id):
+            if broker_id not in assigned and _is_down(world, broker_id):
                 yield from _retire(world, broker_id, entry)
-            higher_go &= _may_go(world, broker_id, entry) and broker_id not in named
+            higher_go &= _may_go(world, broker_id, entry) and broker_id not in assigned
             if higher_go:
                 leaving[broker_id] = entry._replace(removing=True)
                 removable.add(broker_id)
-            elif broker_id in named and _has_retired(world, broker_id, entry):
+            elif broker_id in assigned and _has_retired(world, broker_id, entry):
                 leaving[broker_id] = new_round  # somebody who did not know yet has placed something on it
     spread_over = state.spread_over
     if spread_over is not None:
@@ -167,7 +167,7 @@ def _decide_leaving(world: World, state: ClusterState, named: _Named) -> Iterato
         spread_over = frozenset(broker.broker_id for broker in world.usable)
     if (leaving, spread_over) != (state.leaving, state.spread_over):
         new = replace(state, leaving=leaving, spread_over=spread_over)
-        yield change_state(state, new, unless_named=frozenset(removable))
+        yield change_state(state, new, unless_assigned=frozenset(removable))
 
 
 def _may_go(world: World, broker_id: int, entry: Leaving) -> bool:
@@ -200,7 +200,7 @@ def _has_retired(world: World, broker_id: int, entry: Leaving) -> bool:
     return lease is not None and lease.retired == entry.round
 
 
-def _empty_trash(world: World) -> Iterator[Action]:
+def _drop_deleted_replicas(world: World) -> Iterator[Action]:
     """Drop the replicas of deleted topics from leaving brokers while older brokers keep such topics from moving."""
     leaving = world.state.leaving.keys() if world.state is not None else ()
     if not leaving or world.format_version >= HIDDEN_PARTITIONS_VERSION:
@@ -222,10 +222,10 @@ def _empty_trash(world: World) -> Iterator[Action]:
 # -- what is wished ---------------------------------------------------------------------------------------------------
 
 
-def _wish(world: World, named: _Named) -> Intent | None:
+def _intent(world: World, assigned: _Assignments) -> Intent | None:
     assert world.cluster is not None
     assert world.state is not None
-    if world.emptied and world.emptied & named.by_goals:
+    if world.emptied and world.emptied & assigned.by_goals:
         return Intent(world.emptied)
     spread_over = world.state.spread_over
     usable = {broker.broker_id for broker in world.usable}
@@ -242,7 +242,7 @@ def _wish(world: World, named: _Named) -> Intent | None:
 # -- what people see --------------------------------------------------------------------------------------------------
 
 
-def _leaving_troubles(world: World, named: _Named, current: Rebalance | None) -> Iterator[Trouble]:
+def _leaving_problems(world: World, assigned: _Assignments, current: Rebalance | None) -> Iterator[Problem]:
     """Say what happens to the brokers of the Cluster, and what it waits for."""
     assert world.state is not None
     leaving = sorted(world.state.leaving)
@@ -250,16 +250,16 @@ def _leaving_troubles(world: World, named: _Named, current: Rebalance | None) ->
         yield _progress(current)
         return
     waiting = [b for b in leaving if not may_remove(world.state, b)]
-    if world.emptied and world.emptied & named.by_trash:
-        yield _hidden_progress(world, sorted(world.emptied & named.by_trash))
+    if world.emptied and world.emptied & assigned.by_deleted:
+        yield _hidden_progress(world, sorted(world.emptied & assigned.by_deleted))
     elif waiting:
         message = f"nothing is left on {name_brokers(waiting)}; waiting for the brokers to confirm it"
-        yield Trouble(Reason.REBALANCING, message, ready=True)
+        yield Problem(Reason.REBALANCING, message, ready=True)
     elif leaving:
-        yield Trouble(Reason.REBALANCING, f"waiting for the end of {name_brokers(leaving)}", ready=True)
+        yield Problem(Reason.REBALANCING, f"waiting for the end of {name_brokers(leaving)}", ready=True)
 
 
-def _hidden_progress(world: World, brokers: Sequence[int]) -> Trouble:
+def _hidden_progress(world: World, brokers: Sequence[int]) -> Problem:
     """Report the partitions of deleted topics that are still on brokers that are being emptied, and what blocks them."""
     left = [
         (sets, f"{sets.topic_name}-{number}", state)
@@ -275,15 +275,15 @@ def _hidden_progress(world: World, brokers: Sequence[int]) -> Trouble:
             f"the last copies of deleted topics are on {name_brokers(brokers)} until {until}; they move when every "
             "broker has been upgraded, or when they are undeleted (strandline.io/undelete)"
         )
-        return Trouble(Reason.REBALANCING, message, ready=True)
+        return Problem(Reason.REBALANCING, message, ready=True)
     message = f"emptying {name_brokers(brokers)}: partitions of deleted topics left to move: {len(left)}"
     rank, cause = min(blocker(world, name, state) for _, name, state in left)
     if cause:
         message += f"; waiting for {cause}" + (f", at most until the purge at {until}" if rank == 0 else "")
-    return Trouble(Reason.REBALANCING, message, ready=True)
+    return Problem(Reason.REBALANCING, message, ready=True)
 
 
-def _progress(current: Rebalance) -> Trouble:
+def _progress(current: Rebalance) -> Problem:
     status = current.status
     what = (
         f"emptying {name_brokers(sorted(current.leaving))}"
@@ -291,7 +291,7 @@ def _progress(current: Rebalance) -> Trouble:
         else "spreading partitions over all brokers"
     )
     if status.get("phase") == "Refused":
-        return Trouble(
+        return Problem(
             Reason.SCALE_DOWN_REFUSED,
             f"{what} is not possible: {status['message']}",
             stalled=True,
@@ -299,8 +299,8 @@ def _progress(current: Rebalance) -> Trouble:
             told=True,
         )
     if current.plan is None:
-        return Trouble(Reason.REBALANCING, f"{what}: a plan is being made", ready=True)
+        return Problem(Reason.REBALANCING, f"{what}: a plan is being made", ready=True)
     message = f"{what}: {status.get('message', '')}"
     if status.get("phase") == "Planned" and status.get("estimatedSeconds"):
         message += f"; {status['toCopy']} to copy, about {status['estimatedSeconds']} s"
-    return Trouble(Reason.REBALANCING, f"{message} (Rebalance {current.name})", ready=True)
+    return Problem(Reason.REBALANCING, f"{message} (Rebalance {current.name})", ready=True)

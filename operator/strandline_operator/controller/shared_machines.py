@@ -6,13 +6,13 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from strandline_broker.cluster.transitions import target_of
-from strandline_operator.controller.conditions import Reason, Trouble, name_brokers
+from strandline_operator.controller.conditions import Problem, Reason, name_brokers
 from strandline_operator.controller.world import World
 
 _NAMED_TOPICS: Final = 3
 
 
-def shared_machines(world: World, *, rebalancing: bool) -> Iterator[Trouble]:
+def shared_machines(world: World, *, rebalancing: bool) -> Iterator[Problem]:
     """Yield MachinesShared if the failure of one machine would lose two replicas of a partition."""
     # A broker that is down counts on its last machine, so a restart does not change the result.
     known = {broker_id: lease.identity for broker_id, lease in world.leases.items()} | dict(world.live_by_id)
@@ -37,7 +37,7 @@ def shared_machines(world: World, *, rebalancing: bool) -> Iterator[Trouble]:
     message = (
         f"partitions of {', '.join(names[:_NAMED_TOPICS])}{more} have two replicas on one machine. {advice}"
     )
-    yield Trouble(Reason.MACHINES_SHARED, message, ready=True, note=True)
+    yield Problem(Reason.MACHINES_SHARED, message, ready=True, note=True)
 
 
 def _affected_topics(world: World, machine_of: Mapping[int, str]) -> Iterator[tuple[str, int]]:

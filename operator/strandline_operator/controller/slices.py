@@ -24,8 +24,6 @@ from strandline_operator.controller.world import World
 class Placer:
     """Places replicas on the brokers with the fewest, over all decisions of one pass."""
 
-    __slots__ = ("_load", "_room", "_world")
-
     def __init__(self, world: World) -> None:
         self._world = world
         self._load: placement.Load | None = None

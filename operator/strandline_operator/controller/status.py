@@ -29,10 +29,10 @@ from strandline_broker.cluster.model import (
 from strandline_broker.cluster.transitions import Live, effective_min_isr, is_reassigning, required_factor
 from strandline_operator.controller.actions import Notice, Patch, Priority
 from strandline_operator.controller.adoption import current_replicas
-from strandline_operator.controller.conditions import Finding, Reason, Trouble, conditions, name_brokers
+from strandline_operator.controller.conditions import Finding, Problem, Reason, conditions, name_brokers
 from strandline_operator.controller.reassignments import factor_overrides, progress
 from strandline_operator.controller.slices import replication_factor
-from strandline_operator.controller.tier_figures import (
+from strandline_operator.controller.topic_sizes import (
     HANGING,
     LOST,
     BucketTotal,
@@ -187,11 +187,11 @@ def count(sets: TopicSets, world: World, factor: int | None = None) -> Counts:
             for state, alike in slice_.groups
             if is_reassigning(state) or required_factor(state, factor) not in (None, len(state.replicas))
         )
-        if not unopened and all(_is_well(state, live) for state, _ in slice_.groups):
+        if not unopened and all(_is_healthy(state, live) for state, _ in slice_.groups):
             continue  # so it is for nearly all of them, nearly always
         minimum = slice_.min_insync_replicas
         for number, state in enumerate(slice_.partitions, slice_.first_partition):
-            if _is_well(state, live) and number not in unopened:
+            if _is_healthy(state, live) and number not in unopened:
                 continue
             in_sync = len(_in_sync(state, live))
             name = f"{sets.topic_name}-{number}"
@@ -213,7 +213,7 @@ def count(sets: TopicSets, world: World, factor: int | None = None) -> Counts:
     )
 
 
-def _is_well(state: PartitionState, live: Live) -> bool:
+def _is_healthy(state: PartitionState, live: Live) -> bool:
     return state.leader in live and len(_in_sync(state, live)) >= len(state.replicas)
 
 
@@ -221,9 +221,9 @@ def _in_sync(state: PartitionState, live: Live) -> list[ReplicaRef]:
     return [ref for ref in state.isr if ref[0] in live and live[ref[0]].generation == ref[1]]
 
 
-def partition_troubles(counts: Counts) -> list[Trouble]:
+def partition_problems(counts: Counts) -> list[Problem]:
     """Return what the state of its partitions says against a topic or cluster."""
-    troubles = []
+    problems = []
     sentences = []
     if counts.offline.number:
         sentences.append(
@@ -241,35 +241,35 @@ def partition_troubles(counts: Counts) -> list[Trouble]:
             f"again: {counts.unopened}; /readyz of that broker says why"
         )
     if sentences:
-        troubles.append(Trouble(Reason.PARTITIONS_OFFLINE, ". ".join(sentences)))
+        problems.append(Problem(Reason.PARTITIONS_OFFLINE, ". ".join(sentences)))
     if counts.under_min_isr.number > counts.offline.number:
         message = (
             f"{counts.under_min_isr.number} of {counts.partitions} partitions refuse acks=all, because fewer replicas are "
             f"in sync than min.insync.replicas: {counts.under_min_isr}"
         )
-        troubles.append(Trouble(Reason.PARTITIONS_UNDER_MIN_ISR, message))
+        problems.append(Problem(Reason.PARTITIONS_UNDER_MIN_ISR, message))
     if counts.under_replicated.number:
         message = (
             f"{counts.under_replicated.number} of {counts.partitions} partitions have replicas that are not in sync: "
             f"{counts.under_replicated}"
         )
-        troubles.append(Trouble(Reason.PARTITIONS_UNDER_REPLICATED, message, note=True))
-    return troubles
+        problems.append(Problem(Reason.PARTITIONS_UNDER_REPLICATED, message, note=True))
+    return problems
 
 
 def topic_status(
-    world: World, topic: Topic, sets: TopicSets | None, troubles: Sequence[Trouble], factor: int | None
+    world: World, topic: Topic, sets: TopicSets | None, problems: Sequence[Problem], factor: int | None
 ) -> dict[str, Any]:
     """Return the status that the Topic should show; `factor` is the number of replicas that is being brought about."""
     status: dict[str, Any] = {"observedGeneration": topic.meta.generation, "topicName": topic.topic_name}
-    found = list(troubles)
-    if any(trouble.reason is Reason.PARTITIONS_LOST for trouble in found):
+    found = list(problems)
+    if any(problem.reason is Reason.PARTITIONS_LOST for problem in found):
         # What is missing must stay known, or the next decision would take the topic for a new one.
         status |= {key: topic.status[key] for key in ("topicId", "partitions") if key in topic.status}
     elif sets is not None and sets.head.slice_index == 0:
         counts = count(sets, world, factor)
-        found += partition_troubles(counts)
-        found += topic_troubles(world.tier_troubles.get(sets.topic_id, ()))
+        found += partition_problems(counts)
+        found += topic_problems(world.tier_problems.get(sets.topic_id, ()))
         if counts.reassigning:
             found.append(progress(world, sets, factor))
         found += factor_overrides(sets, topic.replicas if topic.declares_replicas else current_replicas(sets))
@@ -284,7 +284,7 @@ def topic_status(
         }
         status |= topic_columns(world.tiers, sets.topic_id, topic.status, tiering=_has_tiering(world))
     elif not found:
-        found.append(Trouble(Reason.CREATING, "partitions are being made", own_condition=False))
+        found.append(Problem(Reason.CREATING, "partitions are being made", own_condition=False))
     status["conditions"] = conditions(
         found,
         ready_message="every partition has a leader",
@@ -295,30 +295,30 @@ def topic_status(
     return status
 
 
-def cluster_status(world: World, tally: Tally, others: Sequence[Trouble]) -> dict[str, Any]:
+def cluster_status(world: World, tally: Tally, others: Sequence[Problem]) -> dict[str, Any]:
     """Return the status that the Cluster should show."""
     assert world.cluster is not None
     cluster, counts = world.cluster, tally.total
     running = len(world.live)
     missing = set(range(cluster.replicas)).difference(world.live_by_id)
     planned = _planned_absences(world, missing, others)
-    troubles = [
+    problems = [
         replace(one, ready=True, told=True)
         if one.reason is Reason.PODS_NOT_RUNNING and one.broker in planned
         else one
         for one in others
     ]
-    troubles += [*partition_troubles(counts), *bucket_troubles(world), *_access_troubles(world)]
-    troubles += _stuck_transactions(world)
+    problems += [*partition_problems(counts), *bucket_problems(world), *_access_problems(world)]
+    problems += _stuck_transactions(world)
     headcount = f"{running} brokers run"
     if missing:
         headcount = f"{cluster.replicas - len(missing)} of {cluster.replicas} brokers run"
         ready = missing <= planned
-        troubles.append(Trouble(Reason.WAITING_FOR_BROKERS, headcount, ready=ready, own_condition=False))
+        problems.append(Problem(Reason.WAITING_FOR_BROKERS, headcount, ready=ready, own_condition=False))
     # A Rebalance says more, and this would flip twice with each of its moves.
-    if counts.reassigning and not any(trouble.reason is Reason.REBALANCING for trouble in others):
+    if counts.reassigning and not any(problem.reason is Reason.REBALANCING for problem in others):
         message = f"{counts.reassigning} of {counts.partitions} partitions are being reassigned"
-        troubles.append(Trouble(Reason.REASSIGNING, message, ready=True))
+        problems.append(Problem(Reason.REASSIGNING, message, ready=True))
     status: dict[str, Any] = {
         "observedGeneration": cluster.meta.generation,
         "replicas": world.known_brokers,
@@ -331,7 +331,7 @@ def cluster_status(world: World, tally: Tally, others: Sequence[Trouble]) -> dic
         "offline": counts.offline.number + counts.unopened.number,
         "reassigning": counts.reassigning,
         "conditions": conditions(
-            troubles,
+            problems,
             findings=bucket_findings(world, tally.bucket.known),
             ready_message=f"{headcount} and every partition has a leader",
             generation=cluster.meta.generation,
@@ -355,7 +355,7 @@ def cluster_status(world: World, tally: Tally, others: Sequence[Trouble]) -> dic
     return status
 
 
-def _planned_absences(world: World, missing: set[int], troubles: Sequence[Trouble]) -> set[int]:
+def _planned_absences(world: World, missing: set[int], problems: Sequence[Problem]) -> set[int]:
     """Return the missing brokers that a rolling update is restarting or a scale-up is adding.
 
     A planned absence keeps a Cluster ready, but never makes it ready: a new Cluster waits for all its brokers.
@@ -365,14 +365,14 @@ def _planned_absences(world: World, missing: set[int], troubles: Sequence[Troubl
     was_ready = any(one.get("type") == "Ready" and one.get("status") == "True" for one in previous)
     if not was_ready or world.state is None or len(missing) == world.cluster.replicas:
         return set()
-    restarting = {one.broker for one in troubles if one.reason is Reason.ROLLING_UPDATE}
+    restarting = {one.broker for one in problems if one.reason is Reason.ROLLING_UPDATE}
     # A broker that is still being removed starts again as a new one.
     failed = world.leases.keys() - world.alive - world.state.leaving.keys()
     joining = missing - failed - (world.state.spread_over or frozenset())
     return missing.intersection(restarting) | joining
 
 
-def _access_troubles(world: World) -> Iterator[Trouble]:
+def _access_problems(world: World) -> Iterator[Problem]:
     """Yield that a Cluster looks closed and is not."""
     assert world.cluster is not None
     if world.cluster.authorization is None:
@@ -384,10 +384,10 @@ def _access_troubles(world: World) -> Iterator[Trouble]:
             f"{name_brokers(ignoring)}: an older version runs there, which ignores spec.authorization, so everybody may do "
             "everything; set spec.image to a newer one"
         )
-        yield Trouble(Reason.ACCESS_RULES_IGNORED, message, ready=True, note=True, told=True)
+        yield Problem(Reason.ACCESS_RULES_IGNORED, message, ready=True, note=True, told=True)
 
 
-def _stuck_transactions(world: World) -> Iterator[Trouble]:
+def _stuck_transactions(world: World) -> Iterator[Problem]:
     """Yield the transactions that running brokers cannot complete."""
     leases = (world.leases.get(broker_id) for broker_id in sorted(world.alive))
     reports = [
@@ -400,7 +400,7 @@ def _stuck_transactions(world: World) -> Iterator[Trouble]:
             f"{'; '.join(reports[:_NAMED_BROKERS])}. A transactional id is unusable until all its partitions accept "
             "writes: bring their brokers back, or restore a missing PartitionSet"
         )
-        yield Trouble(Reason.TRANSACTIONS_STUCK, message, ready=True, note=True, told=True)
+        yield Problem(Reason.TRANSACTIONS_STUCK, message, ready=True, note=True, told=True)
 
 
 def _has_tiering(world: World) -> bool:
@@ -424,19 +424,19 @@ def bucket_findings(world: World, tiered: TopicBytes) -> list[Finding]:
     return found + list(_disk_pressure(world))
 
 
-def bucket_troubles(world: World) -> list[Trouble]:
+def bucket_problems(world: World) -> list[Problem]:
     """Return what keeps the Cluster from being ready."""
     return [
-        Trouble(Reason.PRODUCERS_REFUSED, finding.message, own_condition=False)
+        Problem(Reason.PRODUCERS_REFUSED, finding.message, own_condition=False)
         for finding in _disk_pressure(world)
         if finding.reason == Reason.PRODUCERS_REFUSED
     ]
 
 
-def topic_troubles(troubles: Iterable[TierProblem]) -> list[Trouble]:
+def topic_problems(problems: Iterable[TierProblem]) -> list[Problem]:
     """Return what a Topic should say of records that are out of reach until a person does something."""
     found = []
-    for one in troubles:
+    for one in problems:
         away = f"records {one.start_offset} to {one.end_offset - 1} of partition {one.partition}"
         give_up = f"give them up with DeleteRecords (kafka-delete-records.sh) up to offset {one.end_offset}"
         if one.kind == LOST:
@@ -453,7 +453,7 @@ def topic_troubles(troubles: Iterable[TierProblem]) -> list[Trouble]:
         else:
             reason = Reason.TIERING_STUCK
             message = f"partition {one.partition} is no longer tiered: {one.message}; see docs/operations.md#tieringstuck"
-        found.append(Trouble(reason, message, note=True, told=True))
+        found.append(Problem(reason, message, note=True, told=True))
     return found
 
 
@@ -494,8 +494,8 @@ def _protected(world: World, tiered: TopicBytes) -> Finding:
         )
     lost = [
         sets.topic_name
-        for topic_id, troubles in world.tier_troubles.items()
-        if any(one.kind == LOST for one in troubles)
+        for topic_id, problems in world.tier_problems.items()
+        if any(one.kind == LOST for one in problems)
         and (sets := world.inventory.by_id.get(topic_id)) is not None
     ]
     if lost:

@@ -16,14 +16,14 @@ from typing import TYPE_CHECKING, Final
 from uuid import UUID
 
 from strandline_broker.cluster.model import NO_LEADER, BrokerLease, Endpoint
-from strandline_operator.controller.tier_figures import (
-    MAX_TROUBLES,
-    Figures,
-    Shares,
+from strandline_operator.controller.topic_sizes import (
+    MAX_PROBLEMS,
+    SizeReports,
     TierProblem,
     TopicBytes,
-    Troubles,
-    parse_shares,
+    TopicProblems,
+    TopicSizes,
+    parse_size_reports,
     total,
 )
 from strandline_operator.controller.world import TopicSets
@@ -44,7 +44,7 @@ MAX_ANSWER_BYTES: Final = 16 << 20
 _PATH: Final = "/v1/tiers"
 _PIECE_BYTES: Final = 1 << 16
 # Of a broker that does not say how much it has: nothing is refused for lack of it.
-_MUCH_ROOM: Final = 1 << 62
+_UNLIMITED_BYTES: Final = 1 << 62
 
 
 class TierPoller:
@@ -65,12 +65,12 @@ class TierPoller:
         self._endpoint_of = endpoint_of
         self._interval_s = interval_s
         self._rng = rng
-        self._figures: Figures = {}
-        self._troubles: Troubles = {}
+        self._sizes: TopicSizes = {}
+        self._problems: TopicProblems = {}
         # What brokers' volumes take before producers are slowed down, by id, as they said last.
         self._room: dict[int, int] = {}
         # Brokers whose silence was logged.
-        self._silent: set[int] = set()
+        self._unresponsive: set[int] = set()
 
     async def run(self) -> None:
         """Ask again and again until cancelled. Never raises because of a broker."""
@@ -89,27 +89,28 @@ class TierPoller:
         """Ask every broker that lives, once, and tell the controller what came of it."""
         view = self._controller.view
         if view.cluster is None:
-            self._figures, self._troubles = {}, {}
+            self._sizes, self._problems = {}, {}
         else:
             leases = [lease for lease in view.leases.values() if self._controller.holds(lease.broker_id)]
             limit = asyncio.Semaphore(CONCURRENCY)
             async with asyncio.TaskGroup() as group:
                 asked = {
-                    lease.broker_id: group.create_task(self._ask(session, lease, limit)) for lease in leases
+                    lease.broker_id: group.create_task(self._poll_broker(session, lease, limit))
+                    for lease in leases
                 }
-            answers = {
+            responses = {
                 broker_id: shares
                 for broker_id, task in asked.items()
                 if (shares := task.result()) is not None
             }
             topics = [sets for sets in self._controller.topics() if not sets.deleting]
-            self._figures = combine(self._figures, answers, topics)
-            self._troubles = troubles_of(self._troubles, answers, topics)
-        self._controller.report_sizes(self._figures, self._troubles, dict(self._room))
+            self._sizes = combine(self._sizes, responses, topics)
+            self._problems = combine_problems(self._problems, responses, topics)
+        self._controller.report_sizes(self._sizes, self._problems, dict(self._room))
 
-    async def _ask(
+    async def _poll_broker(
         self, session: aiohttp.ClientSession, lease: BrokerLease, limit: asyncio.Semaphore
-    ) -> Shares | None:
+    ) -> SizeReports | None:
         endpoint = self._endpoint_of(lease)
         if endpoint is None:
             return None  # it starts, or has no such port
@@ -120,37 +121,39 @@ class TierPoller:
         try:
             async with (
                 limit,
-                session.get(f"http://{host}:{endpoint.port}{_PATH}", allow_redirects=False) as answer,
+                session.get(f"http://{host}:{endpoint.port}{_PATH}", allow_redirects=False) as response,
             ):
-                if answer.status != 200:
-                    raise ValueError(f"status {answer.status}")
+                if response.status != 200:
+                    raise ValueError(f"status {response.status}")
                 body = bytearray()
-                async for piece in answer.content.iter_chunked(_PIECE_BYTES):
+                async for piece in response.content.iter_chunked(_PIECE_BYTES):
                     body += piece
                     if len(body) > MAX_ANSWER_BYTES:
                         raise ValueError("the answer is too long")
             document = orjson.loads(body)
-            shares = parse_shares(document)
-            self._room[lease.broker_id] = int(document.get("roomBytes", _MUCH_ROOM))
+            shares = parse_size_reports(document)
+            self._room[lease.broker_id] = int(document.get("roomBytes", _UNLIMITED_BYTES))
         except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:
-            if lease.broker_id not in self._silent:
-                self._silent.add(lease.broker_id)
+            if lease.broker_id not in self._unresponsive:
+                self._unresponsive.add(lease.broker_id)
                 logger.info(
                     "broker %d does not say how many bytes its topics have: %r", lease.broker_id, error
                 )
             return None
-        self._silent.discard(lease.broker_id)
+        self._unresponsive.discard(lease.broker_id)
         return shares
 
 
-def combine(former: Figures, answers: Mapping[int, Shares], topics: Iterable[TopicSets]) -> Figures:
-    """Return the figures after a round in which the brokers in `answers`, by id, said this."""
+def combine(
+    former: TopicSizes, responses: Mapping[int, SizeReports], topics: Iterable[TopicSets]
+) -> TopicSizes:
+    """Return the figures after a round in which the brokers in `responses`, by id, said this."""
     found: dict[UUID, TopicBytes] = {}
     for sets in topics:
         states = [state for slice_ in sets.slices for state in slice_.partitions]
         leaders = {state.leader for state in states}
-        shares = [answer[sets.topic_id] for answer in answers.values() if sets.topic_id in answer]
-        heard = NO_LEADER not in leaders and leaders <= answers.keys()
+        shares = [response[sets.topic_id] for response in responses.values() if sets.topic_id in response]
+        heard = NO_LEADER not in leaders and leaders <= responses.keys()
         if shares and sum(share.partitions for share in shares) == len(states):
             found[sets.topic_id] = total(share.bytes for share in shares)
         elif heard and not shares:
@@ -160,15 +163,17 @@ def combine(former: Figures, answers: Mapping[int, Shares], topics: Iterable[Top
     return found
 
 
-def troubles_of(former: Troubles, answers: Mapping[int, Shares], topics: Iterable[TopicSets]) -> Troubles:
+def combine_problems(
+    former: TopicProblems, responses: Mapping[int, SizeReports], topics: Iterable[TopicSets]
+) -> TopicProblems:
     """Return what is wrong after a round; of a topic with a leader that did not answer, also what was wrong before."""
     found: dict[UUID, tuple[TierProblem, ...]] = {}
     for sets in topics:
-        shares = [answer[sets.topic_id] for answer in answers.values() if sets.topic_id in answer]
-        told = {trouble for share in shares for trouble in share.troubles}
+        shares = [response[sets.topic_id] for response in responses.values() if sets.topic_id in response]
+        told = {problem for share in shares for problem in share.problems}
         leaders = {state.leader for slice_ in sets.slices for state in slice_.partitions}
-        if not leaders <= answers.keys():
+        if not leaders <= responses.keys():
             told |= set(former.get(sets.topic_id, ()))
         if told:
-            found[sets.topic_id] = tuple(sorted(told)[:MAX_TROUBLES])
+            found[sets.topic_id] = tuple(sorted(told)[:MAX_PROBLEMS])
     return found

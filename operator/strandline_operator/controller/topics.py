@@ -38,7 +38,7 @@ from strandline_broker.cluster.model import (
 from strandline_broker.cluster.placement import ANNOTATION_REPLICA_ASSIGNMENT, parse_assignment
 from strandline_operator.controller.actions import Action, Delete, Notice, Patch, Priority
 from strandline_operator.controller.adoption import adoption_patch, current_replicas
-from strandline_operator.controller.conditions import Reason, Trouble
+from strandline_operator.controller.conditions import Problem, Reason
 from strandline_operator.controller.losses import config_losses
 from strandline_operator.controller.slices import Placer, patch_slice, place, replication_factor
 from strandline_operator.controller.world import (
@@ -66,7 +66,7 @@ class Outcome:
     """The decision about one Topic. `factor` is the replication factor to move to; None leaves the replicas alone."""
 
     actions: list[Action] = field(default_factory=list)
-    troubles: list[Trouble] = field(default_factory=list)
+    problems: list[Problem] = field(default_factory=list)
     factor: int | None = None
 
 
@@ -74,16 +74,16 @@ def decide_topic(world: World, topic: Topic, placer: Placer) -> Outcome:
     """Decide about a Topic that exists, whether it is being deleted or not."""
     outcome = Outcome()
     if topic.topic_name in internal_topics.INTERNAL_TOPICS:
-        _refuse_internal(topic, outcome)
+        _reject_internal(topic, outcome)
         return outcome
     owner = world.owner(topic.topic_name)
     if topic.deleting:
         outcome.actions += decide_deletion(world, topic, is_owner=owner is topic)
-        outcome.troubles.append(Trouble(Reason.DELETING, "being deleted", own_condition=False))
+        outcome.problems.append(Problem(Reason.DELETING, "being deleted", own_condition=False))
         return outcome
     if owner is not None and owner is not topic:
-        outcome.troubles.append(
-            Trouble(
+        outcome.problems.append(
+            Problem(
                 Reason.RESOURCE_CONFLICT,
                 f"the topic {topic.topic_name} belongs to the older Topic {owner.name}; delete this Topic, which leaves "
                 f"the records alone, and make changes in {owner.name}",
@@ -93,21 +93,21 @@ def decide_topic(world: World, topic: Topic, placer: Placer) -> Outcome:
         return outcome
     if world.cluster is None:
         message = f"there is no Cluster {topic.cluster} in this namespace; make it, or delete this Topic"
-        outcome.troubles.append(Trouble(Reason.CLUSTER_NOT_FOUND, message, stalled=True))
+        outcome.problems.append(Problem(Reason.CLUSTER_NOT_FOUND, message, stalled=True))
         return outcome
     sets = world.live_sets(topic.topic_name)
     if (preparation := _prepare(world, topic, sets)) is not None:
         outcome.actions.append(preparation)
-        outcome.troubles.append(_creating())
+        outcome.problems.append(_creating())
         return outcome
     if sets is not None and not topic.declares_replicas:
         topic = replace(topic, replicas=current_replicas(sets))
-    config = _effective_config(world, topic, sets, outcome.troubles)
+    config = _effective_config(world, topic, sets, outcome.problems)
     if sets is None:
-        _make_or_bring_back(world, topic, config, outcome, placer)
+        _create_or_undelete(world, topic, config, outcome, placer)
     else:
-        _bring_in_line(world, topic, sets, config, outcome, placer)
-        outcome.troubles += undelete_refusal(world, topic, sets)
+        _update(world, topic, sets, config, outcome, placer)
+        outcome.problems += undelete_problems(world, topic, sets)
         if not topic.declares_replicas:
             outcome.factor = None
     return outcome
@@ -120,7 +120,7 @@ def _prepare(world: World, topic: Topic, served: TopicSets | None) -> Patch | No
     """
     is_new = FINALIZER not in topic.meta.finalizers
     patch = add_finalizer(topic) if is_new else Patch(TOPIC, topic.name, topic.uid, (), ())
-    existing = wanted_back(world, topic) if served is None else served if is_new else None
+    existing = undelete_target(world, topic) if served is None else served if is_new else None
     if existing is not None:
         tiering = cluster_settings.has_tiering(world)
         if operations := adoption_patch(topic, existing, world.topic_defaults, tiering=tiering):
@@ -134,22 +134,22 @@ def _prepare(world: World, topic: Topic, served: TopicSets | None) -> Patch | No
     return patch if is_new else None
 
 
-def _refuse_internal(topic: Topic, outcome: Outcome) -> None:
+def _reject_internal(topic: Topic, outcome: Outcome) -> None:
     """Let an object that only a store without a schema could take come and go, without a finger on the real topic."""
     if topic.deleting:
         outcome.actions += release_only(topic)
-        outcome.troubles.append(Trouble(Reason.DELETING, "being deleted", own_condition=False))
+        outcome.problems.append(Problem(Reason.DELETING, "being deleted", own_condition=False))
         return
     message = (
         f"{topic.topic_name} is internal and made with the Cluster; delete this Topic, which changes nothing"
     )
-    outcome.troubles.append(Trouble(Reason.RESOURCE_CONFLICT, message, stalled=True))
+    outcome.problems.append(Problem(Reason.RESOURCE_CONFLICT, message, stalled=True))
 
 
 # -- existing topics ------------------------------------------------------------------------------------------------
 
 
-def _bring_in_line(
+def _update(
     world: World,
     topic: Topic,
     sets: TopicSets,
@@ -161,11 +161,11 @@ def _bring_in_line(
     wanted = topic.partitions
     lost = _lost_partitions(topic, sets)
     if lost:
-        outcome.troubles.append(lost)
+        outcome.problems.append(lost)
         return
     if wanted < sets.partition_count:
-        outcome.troubles.append(
-            Trouble(
+        outcome.problems.append(
+            Problem(
                 Reason.NOT_SUPPORTED,
                 f"the topic has {sets.partition_count} partitions, which cannot become {wanted} without losing records; "
                 f"set spec.partitions to {sets.partition_count}",
@@ -175,27 +175,27 @@ def _bring_in_line(
     complete = [slice_.slice_index for slice_ in sets.slices] == list(range(len(sets.slices)))
     grow = wanted > sets.partition_count or not complete
     if grow and not world.settled:
-        outcome.troubles.append(_waiting_for_brokers(world))
+        outcome.problems.append(_waiting_for_brokers(world))
         grow = False
     if _needs_brokers(sets, topic.replicas):
         if not world.settled:
-            outcome.troubles.append(_waiting_for_brokers(world))
-        elif _enough_brokers(world, topic.replicas, outcome.troubles) and _has_room_for_replicas(
-            placer, sets, topic.replicas, outcome.troubles
+            outcome.problems.append(_waiting_for_brokers(world))
+        elif _enough_brokers(world, topic.replicas, outcome.problems) and _has_room_for_replicas(
+            placer, sets, topic.replicas, outcome.problems
         ):
             outcome.factor = topic.replicas
     else:
         outcome.factor = topic.replicas
     factor = outcome.factor if outcome.factor is not None else replication_factor(sets.head)
     if grow and complete:  # what was begun is brought to its end
-        grow = _has_room(placer, wanted - sets.partition_count, factor, outcome.troubles)
-    if grow and _enough_brokers(world, factor, outcome.troubles):
+        grow = _has_room(placer, wanted - sets.partition_count, factor, outcome.problems)
+    if grow and _enough_brokers(world, factor, outcome.problems):
         present = {slice_.slice_index: slice_ for slice_ in sets.slices}
         chosen = config if config is not None else dict(sets.head.config)
-        where = _chosen_replicas(topic, outcome.troubles)
+        where = _chosen_replicas(topic, outcome.problems)
         if where is not None:
             outcome.actions += place(world, topic, sets.topic_id, present, chosen, factor, placer, where)
-            outcome.troubles.append(_creating())
+            outcome.problems.append(_creating())
     elif config is not None:
         outcome.actions += _reconfigure(topic, sets, config)
 
@@ -211,7 +211,7 @@ def _needs_brokers(sets: TopicSets, factor: int) -> bool:
     )
 
 
-def _lost_partitions(topic: Topic, sets: TopicSets | None) -> Trouble | None:
+def _lost_partitions(topic: Topic, sets: TopicSets | None) -> Problem | None:
     """Say if partitions that once were complete are no longer in the store.
 
     They must not be made again: new ones would start empty, under ids and epochs that brokers have records for.
@@ -220,7 +220,7 @@ def _lost_partitions(topic: Topic, sets: TopicSets | None) -> Trouble | None:
     present = sets.partition_count if sets is not None else 0
     if present >= recorded:
         return None
-    return Trouble(
+    return Problem(
         Reason.PARTITIONS_LOST,
         f"{recorded - present} of {recorded} partitions are no longer in the store, though nobody deleted the topic; "
         "brokers keep their records. Restore the PartitionSet objects from a backup; or, to give the records up, set "
@@ -244,10 +244,10 @@ def _reconfigure(topic: Topic, sets: TopicSets, config: dict[str, str]) -> Itera
 # -- new topics -----------------------------------------------------------------------------------------------------
 
 
-def _make_or_bring_back(
+def _create_or_undelete(
     world: World, topic: Topic, config: dict[str, str] | None, outcome: Outcome, placer: Placer
 ) -> None:
-    waiting = wanted_back(world, topic)
+    waiting = undelete_target(world, topic)
     if waiting is not None:
         notice = Notice(
             TOPIC, topic.name, "Undeleted", f"topic {topic.topic_name} is back with its id and records"
@@ -257,39 +257,39 @@ def _make_or_bring_back(
                 continue
             notices = (notice,) if slice_ is waiting.head else ()
             outcome.actions.append(patch_slice(slice_, transitions.unmark_deleting(slice_), notices=notices))
-        outcome.troubles.append(_creating())
+        outcome.problems.append(_creating())
         return
-    refusal = undelete_refusal(world, topic, None)
-    if refusal:
+    rejection = undelete_problems(world, topic, None)
+    if rejection:
         # A new topic would take the name from the one that is asked for.
-        outcome.troubles += refusal
+        outcome.problems += rejection
         return
     if config is None:
         return
     if not world.settled:
-        outcome.troubles.append(_waiting_for_brokers(world))
+        outcome.problems.append(_waiting_for_brokers(world))
         return
-    if not _enough_brokers(world, topic.replicas, outcome.troubles):
+    if not _enough_brokers(world, topic.replicas, outcome.problems):
         return
     topic_id = derive_topic_id(topic.uid, topic.topic_name)
     lost = _lost_partitions(topic, None)
     if lost:
-        outcome.troubles.append(lost)
+        outcome.problems.append(lost)
         return
-    where = _chosen_replicas(topic, outcome.troubles)
-    if where is None or not _has_room(placer, topic.partitions, topic.replicas, outcome.troubles):
+    where = _chosen_replicas(topic, outcome.problems)
+    if where is None or not _has_room(placer, topic.partitions, topic.replicas, outcome.problems):
         return
     outcome.actions += place(world, topic, topic_id, {}, config, topic.replicas, placer, where)
-    outcome.troubles.append(_creating())
+    outcome.problems.append(_creating())
 
 
 # -- checks ---------------------------------------------------------------------------------------------------------
 
 
 def _effective_config(
-    world: World, topic: Topic, sets: TopicSets | None, troubles: list[Trouble]
+    world: World, topic: Topic, sets: TopicSets | None, problems: list[Problem]
 ) -> dict[str, str] | None:
-    """Return the defaults under the Topic's own config, or None with the reason added to `troubles`.
+    """Return the defaults under the Topic's own config, or None with the reason added to `problems`.
 
     Defaults are the Cluster's, and above them those that Kafka clients set for all brokers. One that makes no sense is the
     Cluster's trouble: a new topic does without it, and an existing one keeps the value that it has.
@@ -306,14 +306,14 @@ def _effective_config(
             tiering=cluster_settings.has_tiering(world),
         )
     except topic_config.InvalidTopicConfig as error:
-        troubles.append(Trouble(Reason.INVALID_CONFIG, f"spec.config: {error}", stalled=True))
+        problems.append(Problem(Reason.INVALID_CONFIG, f"spec.config: {error}", stalled=True))
         return None
     # A Cluster-wide default above the factor is fine: what applies never exceeds the number of replicas. Nor does it while
     # the replicas become more.
     needed = int(own.get("min.insync.replicas", "1"))
     if needed > topic.replicas:
-        troubles.append(
-            Trouble(
+        problems.append(
+            Problem(
                 Reason.INVALID_CONFIG,
                 f"spec.config: min.insync.replicas is {needed}, and spec.replicas {topic.replicas}; lower it to that",
                 stalled=True,
@@ -323,16 +323,16 @@ def _effective_config(
     return {**defaults, **own}
 
 
-def _chosen_replicas(topic: Topic, troubles: list[Trouble]) -> dict[int, tuple[int, ...]] | None:
-    """Return where the user wants new partitions, or None with the reason added to `troubles`."""
+def _chosen_replicas(topic: Topic, problems: list[Problem]) -> dict[int, tuple[int, ...]] | None:
+    """Return where the user wants new partitions, or None with the reason added to `problems`."""
     try:
         return parse_assignment(topic.meta.annotations.get(ANNOTATION_REPLICA_ASSIGNMENT, "{}"))
     except ValueError as error:
-        troubles.append(Trouble(Reason.INVALID_CONFIG, str(error), stalled=True))
+        problems.append(Problem(Reason.INVALID_CONFIG, str(error), stalled=True))
         return None
 
 
-def _enough_brokers(world: World, factor: int, troubles: list[Trouble]) -> bool:
+def _enough_brokers(world: World, factor: int, problems: list[Problem]) -> bool:
     usable = world.usable
     if len(usable) >= factor:
         return True
@@ -342,38 +342,38 @@ def _enough_brokers(world: World, factor: int, troubles: list[Trouble]) -> bool:
             f"{factor} replicas are asked for, and the Cluster has {configured} brokers; lower spec.replicas or add "
             "brokers"
         )
-        troubles.append(Trouble(Reason.NOT_ENOUGH_BROKERS, message, stalled=True))
+        problems.append(Problem(Reason.NOT_ENOUGH_BROKERS, message, stalled=True))
     else:
         message = f"{factor} brokers are needed for new partitions, and {len(usable)} of {configured} run"
-        troubles.append(Trouble(Reason.NOT_ENOUGH_BROKERS, message))
+        problems.append(Problem(Reason.NOT_ENOUGH_BROKERS, message))
     return False
 
 
-def _has_room(placer: Placer, partitions: int, factor: int, troubles: list[Trouble]) -> bool:
-    refusal = placer.room.take(partitions, factor)
-    if refusal:
-        troubles.append(Trouble(Reason.TOO_MANY_PARTITIONS, refusal, stalled=True))
-    return not refusal
+def _has_room(placer: Placer, partitions: int, factor: int, problems: list[Problem]) -> bool:
+    rejection = placer.room.take(partitions, factor)
+    if rejection:
+        problems.append(Problem(Reason.TOO_MANY_PARTITIONS, rejection, stalled=True))
+    return not rejection
 
 
-def _has_room_for_replicas(placer: Placer, sets: TopicSets, factor: int, troubles: list[Trouble]) -> bool:
+def _has_room_for_replicas(placer: Placer, sets: TopicSets, factor: int, problems: list[Problem]) -> bool:
     """Say whether the partitions that there are may have so many replicas; those that have them are counted already."""
     missing = sum(
         len(slice_.partitions) * max(0, factor - replication_factor(slice_)) for slice_ in sets.slices
     )
-    refusal = placer.room.reserve_replicas(missing)
-    if refusal:
-        troubles.append(Trouble(Reason.TOO_MANY_PARTITIONS, refusal, stalled=True))
-    return not refusal
+    rejection = placer.room.reserve_replicas(missing)
+    if rejection:
+        problems.append(Problem(Reason.TOO_MANY_PARTITIONS, rejection, stalled=True))
+    return not rejection
 
 
-def _creating() -> Trouble:
-    return Trouble(Reason.CREATING, "partitions are being made", own_condition=False)
+def _creating() -> Problem:
+    return Problem(Reason.CREATING, "partitions are being made", own_condition=False)
 
 
-def _waiting_for_brokers(world: World) -> Trouble:
+def _waiting_for_brokers(world: World) -> Problem:
     expected = world.cluster.replicas if world.cluster else 0
-    return Trouble(
+    return Problem(
         Reason.WAITING_FOR_BROKERS,
         f"{len(world.live)} of {expected} brokers run; new partitions are placed when all do, or shortly after",
         own_condition=False,
@@ -460,39 +460,39 @@ def _release(topic: Topic, notice: Notice | None) -> Patch:
     )
 
 
-def wanted_back(world: World, topic: Topic) -> TopicSets | None:
+def undelete_target(world: World, topic: Topic) -> TopicSets | None:
     """Return the deleted topic that a Topic asks for, if it is there."""
-    wish = _wish(topic)
-    if wish is None:
+    request = _undelete_request(topic)
+    if request is None:
         return None
     deleted = world.deleted_sets(topic.topic_name)
-    if wish in _YES:
+    if request in _YES:
         return next(iter(deleted), None)
-    wanted = parse_topic_id(wish)
+    wanted = parse_topic_id(request)
     return next((sets for sets in deleted if sets.topic_id == wanted), None)
 
 
-def undelete_refusal(world: World, topic: Topic, served: TopicSets | None) -> list[Trouble]:
+def undelete_problems(world: World, topic: Topic, served: TopicSets | None) -> list[Problem]:
     """Say why a Topic does not get what it asks for, and what it could have; `served` is the topic that has its name."""
-    wish = _wish(topic)
-    if wish is None:
+    request = _undelete_request(topic)
+    if request is None:
         return []
     deleted = world.deleted_sets(topic.topic_name)
     offer = describe_deleted(deleted)
     if served is None:
-        if wish in _YES:
+        if request in _YES:
             return []  # there is none: a new topic is made, as without the annotation
         message = (
-            f'no deleted topic {topic.topic_name} has the id "{wish}"; {offer}. Without {ANNOTATION_UNDELETE} a new, empty '
-            "topic is made"
+            f'no deleted topic {topic.topic_name} has the id "{request}"; {offer}. Without {ANNOTATION_UNDELETE} a new, '
+            "empty topic is made"
         )
-        return [Trouble(Reason.NOT_UNDELETED, message, stalled=True)]
-    if wish in _YES:
+        return [Problem(Reason.NOT_UNDELETED, message, stalled=True)]
+    if request in _YES:
         # One that was not made for this very object was brought back for it, or adopted.
-        made_anew = served.topic_id == derive_topic_id(topic.uid, topic.topic_name)
-        obeyed = not (made_anew and deleted)
+        is_new = served.topic_id == derive_topic_id(topic.uid, topic.topic_name)
+        obeyed = not (is_new and deleted)
     else:
-        obeyed = parse_topic_id(wish) == served.topic_id
+        obeyed = parse_topic_id(request) == served.topic_id
     if obeyed:
         return []
     message = (
@@ -500,15 +500,15 @@ def undelete_refusal(world: World, topic: Topic, served: TopicSets | None) -> li
         f"of them instead, delete this topic (deletionPolicy Delete), then apply it with that id in {ANNOTATION_UNDELETE}. "
         "The records of this topic are then purged after its grace period, so copy the ones that you need first"
     )
-    return [Trouble(Reason.NOT_UNDELETED, message, ready=True, note=True)]
+    return [Problem(Reason.NOT_UNDELETED, message, ready=True, note=True)]
 
 
-def _wish(topic: Topic) -> str | None:
+def _undelete_request(topic: Topic) -> str | None:
     """Return what the annotation says, None if nothing is asked for."""
     text = topic.meta.annotations.get(ANNOTATION_UNDELETE)
-    wish = text.strip() if text is not None else "no"
-    folded = wish.lower()
-    return None if folded in _NO else folded if folded in _YES else wish
+    request = text.strip() if text is not None else "no"
+    folded = request.lower()
+    return None if folded in _NO else folded if folded in _YES else request
 
 
 def parse_topic_id(text: str) -> UUID | None:
@@ -533,13 +533,13 @@ def describe_deleted(deleted: tuple[TopicSets, ...]) -> str:
     return f"deleted topics of this name: {', '.join(listed)}{more}"
 
 
-def decide_purges(world: World, looked_at: Iterable[TopicSets]) -> tuple[list[Action], bool]:
+def decide_purges(world: World, examined: Iterable[TopicSets]) -> tuple[list[Action], bool]:
     """Record the ids of topics whose grace period is over; remove the slices of those that are recorded.
 
-    `looked_at` has every topic that is recorded. Also returns whether a topic goes before its time, because a disk is full.
+    `examined` has every topic that is recorded. Also returns whether a topic goes before its time, because a disk is full.
     """
     actions: list[Action] = []
-    for sets in looked_at:
+    for sets in examined:
         if sets.topic_id in world.purged:
             for slice_ in sets.slices:
                 message = f"topic {sets.topic_name} ({sets.topic_id}) is erased"
@@ -554,12 +554,12 @@ def decide_purges(world: World, looked_at: Iterable[TopicSets]) -> tuple[list[Ac
         and sets.purge_at_ms <= world.now_ms
         and not _is_being_undeleted(world, sets)
     )
-    early = _longest_deleted(world) if world.without_room and not due and world.state is not None else None
+    early = _longest_deleted(world) if world.full_brokers and not due and world.state is not None else None
     reasons: tuple[Notice, ...] = ()
     if early is not None:
         due = [(early.topic_name, early.topic_id)]
         message = (
-            f"disks of brokers {sorted(world.without_room)} are full: topic {early.topic_name} ({early.topic_id}), deleted "
+            f"disks of brokers {sorted(world.full_brokers)} are full: topic {early.topic_name} ({early.topic_id}), deleted "
             f"{format_time(early.deleted_at_ms)}, is erased now instead of after {format_time(early.purge_at_ms)}"
         )
         reasons = (Notice(CLUSTER, world.cluster_name, "ErasedToMakeRoom", message, warning=True),)
@@ -573,7 +573,7 @@ def _is_being_undeleted(world: World, sets: TopicSets) -> bool:
     topic = world.owner(sets.topic_name)
     if topic is None or topic.deleting or is_paused(topic.meta) or world.cluster is None:
         return False
-    return world.live_sets(sets.topic_name) is None and wanted_back(world, topic) is sets
+    return world.live_sets(sets.topic_name) is None and undelete_target(world, topic) is sets
 
 
 def _longest_deleted(world: World) -> TopicSets | None:
@@ -584,7 +584,7 @@ def _longest_deleted(world: World) -> TopicSets | None:
         if sets.topic_id not in world.purged
         and not _is_being_undeleted(world, sets)
         and any(
-            not world.without_room.isdisjoint(state.replicas)
+            not world.full_brokers.isdisjoint(state.replicas)
             for slice_ in sets.slices
             for state in slice_.partitions
         )

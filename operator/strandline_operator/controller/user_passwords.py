@@ -24,7 +24,7 @@ from strandline_broker.security.users import (
     check_password,
     derive,
 )
-from strandline_operator.controller.conditions import Reason, Trouble
+from strandline_operator.controller.conditions import Problem, Reason
 from strandline_operator.controller.user_plans import credential_source, password_version, store_problem
 
 CA_KEY: Final = "ca.crt"
@@ -126,7 +126,7 @@ class Login(NamedTuple):
     """The credential that a User should have (None: no credential), and the problem to report."""
 
     credential: UserEntry | None
-    problem: Trouble | None = None
+    problem: Problem | None = None
 
 
 async def sync_password(
@@ -146,10 +146,10 @@ async def sync_password(
             return Login(current, store_problem(f"Secret {connection.tls_secret}", connection.ca_error))
         return Login(await _credential(passwords, user, connection, kept, current))
     except TakenError as error:
-        return Login(None, Trouble(Reason.RESOURCE_CONFLICT, str(error), stalled=True))
+        return Login(None, Problem(Reason.RESOURCE_CONFLICT, str(error), stalled=True))
     except ValueError as error:
         message = f"{place}: {error}; change it, or delete it for a new one"
-        return Login(current, Trouble(Reason.INVALID_CONFIG, message, stalled=True))
+        return Login(current, Problem(Reason.INVALID_CONFIG, message, stalled=True))
     except StoreError as error:
         return Login(current, store_problem(place, error))
 

@@ -29,7 +29,7 @@ from strandline_broker.security import acl
 from strandline_broker.security.acl import AclRule, PatternType, Permission
 from strandline_broker.security.quotas import Quota
 from strandline_broker.security.users import check_new_name, is_reserved
-from strandline_operator.controller.conditions import Reason, Trouble, refusal
+from strandline_operator.controller.conditions import Problem, Reason, rejection
 
 MANAGED_BY: Final = f"{USER}/"
 ANNOTATION_USER_UID: Final = f"{GROUP}/user-uid"
@@ -106,7 +106,7 @@ class Plan:
     login: str | None = None
     rules: tuple[AclRule, ...] | None = ()
     quotas: tuple[Quota, ...] = ()
-    problem: Trouble | None = None
+    problem: Problem | None = None
 
 
 class Pending(NamedTuple):
@@ -153,11 +153,11 @@ def _digest(text: str) -> str:
     return hashlib.sha256(text.encode()).hexdigest()[:_DIGEST_LENGTH]
 
 
-def store_problem(what: str, error: StoreError) -> Trouble:
+def store_problem(what: str, error: StoreError) -> Problem:
     """Return the condition for a failed request. The condition is stalled if a retry alone cannot help."""
     if isinstance(error, Invalid) or (isinstance(error, Unavailable) and error.denied):
-        return refusal(what, str(error))
-    return Trouble(Reason.APPLYING, f"a request for {what} failed and will be retried: {error}")
+        return rejection(what, str(error))
+    return Problem(Reason.APPLYING, f"a request for {what} failed and will be retried: {error}")
 
 
 # -- the spec of one User --
@@ -205,7 +205,7 @@ def _plan_from_spec(owner: str, user: User) -> Plan:
             )
         return Plan(owner, user, user.username if user.has_password else None, rules, quotas(user))
     except MALFORMED as error:
-        return Plan(owner, user, problem=Trouble(Reason.INVALID_CONFIG, str(error), stalled=True))
+        return Plan(owner, user, problem=Problem(Reason.INVALID_CONFIG, str(error), stalled=True))
 
 
 def plan_user(owner: str, user: User, stored: Stored) -> Plan:
@@ -220,11 +220,11 @@ def plan_user(owner: str, user: User, stored: Stored) -> Plan:
             f"a Kafka client created the user {user.username}, whose password stays valid: choose another username, or "
             "delete that user's SCRAM credentials with kafka-configs first"
         )
-        return _keep_last_valid(owner, user, stored, Trouble(Reason.RESOURCE_CONFLICT, message, stalled=True))
+        return _keep_last_valid(owner, user, stored, Problem(Reason.RESOURCE_CONFLICT, message, stalled=True))
     return plan
 
 
-def _keep_last_valid(owner: str, user: User, stored: Stored, problem: Trouble | None) -> Plan:
+def _keep_last_valid(owner: str, user: User, stored: Stored, problem: Problem | None) -> Plan:
     key = key_of(owner)
     credential, rules = stored.credential_of(key, user.uid), stored.rules_of(key, user.uid)
     login = credential.name if credential is not None else None
@@ -291,7 +291,7 @@ def _resolve_conflicts(plans: dict[str, Plan], stored: Stored, reserved: set[str
             name: users[key] for key in ranked if plans[key].problem is not None for name in held[key]
         }
         winners: dict[str, User] = {}
-        losers: dict[str, Trouble] = {}
+        losers: dict[str, Problem] = {}
         for key in (key for key in ranked if plans[key].problem is None):
             user, name = users[key], users[key].username
             if name not in held[key] and (name in retained or name in reserved):
@@ -309,7 +309,7 @@ def _stored_usernames(key: str, user: User, stored: Stored) -> tuple[str | None,
     return credential.name if credential is not None else None, rules.username if rules is not None else None
 
 
-def _conflict(user: User, holder: User | None) -> Trouble:
+def _conflict(user: User, holder: User | None) -> Problem:
     if holder is None:
         fact = f"a User that the operator cannot read has the name {user.username}"
     else:
@@ -318,7 +318,7 @@ def _conflict(user: User, holder: User | None) -> Trouble:
         )
         is_older = holder.meta.creation_timestamp <= user.meta.creation_timestamp
         fact = f"User {holder.name}{place} {'is older and' if is_older else 'already'} has the name {user.username}"
-    return Trouble(Reason.RESOURCE_CONFLICT, f"{fact}, too: give one of them another username", stalled=True)
+    return Problem(Reason.RESOURCE_CONFLICT, f"{fact}, too: give one of them another username", stalled=True)
 
 
 # -- the next write --

@@ -26,7 +26,7 @@ from strandline_broker.cluster.user_credentials import (
     read_credentials,
 )
 from strandline_broker.security.acl import AclRule
-from strandline_operator.controller.conditions import Reason, Trouble
+from strandline_operator.controller.conditions import Problem, Reason
 from strandline_operator.controller.user_plans import (
     ANNOTATION_USER_UID,
     ANNOTATION_USERNAME,
@@ -51,7 +51,7 @@ _CONCURRENT_USERS: Final = 8
 # After this time, a new change cancels writes of ACLs that are still in flight.
 _WRITE_GRACE_S: Final = 0.5
 _CREDENTIALS: Final = "the credentials of users"
-_WAITING: Final = Trouble(
+_WAITING: Final = Problem(
     Reason.APPLYING,
     "waiting until the ACLs of other Users are stored and revoked credentials are removed; see the operator's log",
 )
@@ -105,7 +105,7 @@ class Enforcement:
         self._revoked_logins: frozenset[str] | None = None
         self._credentials_denied = False
         self.plans: dict[str, Plan] = {}
-        self.problems: dict[str, Trouble] = {}
+        self.problems: dict[str, Problem] = {}
         self.needs_retry = False
 
     @property
@@ -136,7 +136,7 @@ class Enforcement:
             if waits_for_login or (plan.rules is not None and not self._is_stored(key, plan.rules)):
                 self.problems.setdefault(key, _WAITING)
 
-    def _failed(self, what: str, error: StoreError) -> Trouble:
+    def _failed(self, what: str, error: StoreError) -> Problem:
         logger.warning(
             "Cluster %s: a request for %s failed and will be retried: %s", self._cluster, what, error
         )
@@ -145,7 +145,7 @@ class Enforcement:
 
     # -- credentials --
 
-    async def _read_credentials(self) -> Trouble | None:
+    async def _read_credentials(self) -> Problem | None:
         try:
             self._credentials = entries_of(await read_credentials(self._store, self._cluster))
         except StoreError as error:
@@ -158,7 +158,7 @@ class Enforcement:
             )
         return None
 
-    async def _revoke_credentials(self) -> Trouble | None:
+    async def _revoke_credentials(self) -> Problem | None:
         """Remove revoked credentials. Return a problem if the operator cannot tell which credentials brokers accept."""
         revoked = revoked_credentials(self.plans, self.stored)
         if revoked:
@@ -172,7 +172,7 @@ class Enforcement:
         )
         return None
 
-    async def _remove(self, revoked: Mapping[str, UserEntry]) -> dict[str, Trouble]:
+    async def _remove(self, revoked: Mapping[str, UserEntry]) -> dict[str, Problem]:
         assert self._credentials is not None, "they were read"
         try:
             await change_credentials(
@@ -219,7 +219,7 @@ class Enforcement:
         try:
             await change_credentials(self._store, self._cluster, decide)
         except TooManyUsersError as error:
-            problem = Trouble(Reason.REQUEST_REFUSED, str(error), stalled=True)
+            problem = Problem(Reason.REQUEST_REFUSED, str(error), stalled=True)
         except StoreError as error:
             problem = self._failed(_CREDENTIALS, error)
         else:
@@ -235,7 +235,7 @@ class Enforcement:
 
     # -- ACLs and quotas --
 
-    async def _list_rules(self) -> Trouble | None:
+    async def _list_rules(self) -> Problem | None:
         try:
             objects, _ = await self._store.list(ACCESS_RULES)
         except StoreError as error:
@@ -247,11 +247,11 @@ class Enforcement:
                 self._rules[key_of(enforced.managed_by.removeprefix(MANAGED_BY))] = StoredRules(obj, enforced)
         return None
 
-    async def _write_all_rules(self) -> dict[str, Trouble]:
+    async def _write_all_rules(self) -> dict[str, Problem]:
         failed = await self._write_rules(skip=())
         return failed | await self._write_rules(skip=failed)
 
-    async def _write_rules(self, skip: Iterable[str]) -> dict[str, Trouble]:
+    async def _write_rules(self, skip: Iterable[str]) -> dict[str, Problem]:
         """Write the next rules of each User, deleted Users first and new Users last. Return the problems by key."""
         stored = self._rules
         assert stored is not None, "they were listed"
@@ -293,7 +293,7 @@ class Enforcement:
             and old.annotations.items() >= new["metadata"]["annotations"].items()
         )
 
-    async def _write(self, key: str, rules: tuple[AclRule, ...]) -> Trouble | None:
+    async def _write(self, key: str, rules: tuple[AclRule, ...]) -> Problem | None:
         assert self._rules is not None, "they were listed"
         old, new = self._rules.get(key), self._object(key, rules)
         is_empty = not rules and not self.plans[key].quotas

@@ -1,6 +1,6 @@
 """The users controller: it gives each User a password, a SCRAM credential for the brokers, and its ACLs and quota.
 
-`UserKeeper` is level-triggered. It runs a pass when a User or the Cluster changes, after a failure, and once a minute.
+`UserController` is level-triggered. It runs a pass when a User or the Cluster changes, after a failure, and once a minute.
 `user_plans` makes the decisions, `user_writes` stores them, and `user_passwords` handles the passwords.
 
 Passwords and statuses take one request per User. A change that arrives during those requests is enforced at once, so that a
@@ -23,7 +23,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 from strandline_broker.cluster.model import CLUSTER, MALFORMED, USER, Cluster, User, is_object_name
 from strandline_broker.cluster.store import ClusterStore, Conflict, NotFound, Operation, StoreError
 from strandline_broker.cluster.view import Change, ClusterCache, ClusterView
-from strandline_operator.controller.conditions import Reason, Trouble, conditions, internal_error
+from strandline_operator.controller.conditions import Problem, Reason, conditions, internal_error
 from strandline_operator.controller.user_passwords import Connection, Login, Passwords, sync_password
 from strandline_operator.controller.user_plans import (
     Declared,
@@ -51,7 +51,7 @@ class _Other(NamedTuple):
     following: asyncio.Task[None]
 
 
-class UserKeeper:
+class UserController:
     """The Users of one Cluster; `run` belongs into a task."""
 
     def __init__(
@@ -191,18 +191,18 @@ class UserKeeper:
                 for namespace in added:
                     await self._others[namespace].view.wait_until(lambda view: view.knows(USER))
 
-    def _connection_of(self, cluster: Cluster) -> Connection | Trouble:
+    def _connection_of(self, cluster: Cluster) -> Connection | Problem:
         """Return how clients with a password connect, or why they cannot."""
         try:
             connection = self._connection(cluster)
         except MALFORMED as error:
             message = f"spec.listeners of Cluster {self._cluster} is invalid ({error!r}): correct it"
-            return Trouble(Reason.NO_LISTENER, message, stalled=True)
+            return Problem(Reason.NO_LISTENER, message, stalled=True)
         if connection is None:
             message = f"Cluster {self._cluster} has no listener for passwords: {self._passwords.advice}"
-            return Trouble(Reason.NO_LISTENER, message, stalled=True)
+            return Problem(Reason.NO_LISTENER, message, stalled=True)
         if not connection.bootstrap:
-            return Trouble(Reason.CREATING, "waiting for the address of the listener for passwords")
+            return Problem(Reason.CREATING, "waiting for the address of the listener for passwords")
         return connection
 
     async def _logins(self, enforcement: Enforcement, keys: list[str], cluster: Cluster) -> dict[str, Login]:
@@ -217,11 +217,11 @@ class UserKeeper:
                 connection = connection._replace(ca_error=error)
         return await for_each(keys, lambda key: self._login(enforcement, key, connection))
 
-    async def _login(self, enforcement: Enforcement, key: str, connection: Connection | Trouble) -> Login:
+    async def _login(self, enforcement: Enforcement, key: str, connection: Connection | Problem) -> Login:
         plan = enforcement.plans[key]
         assert plan.user is not None, "only an existing User may have a credential"
         current = enforcement.stored.credential_of(key, plan.user.uid)
-        if isinstance(connection, Trouble):
+        if isinstance(connection, Problem):
             return Login(current, connection)
         user = dataclasses.replace(plan.user, username=plan.login or plan.user.username)
         try:
@@ -230,7 +230,7 @@ class UserKeeper:
             logger.exception("cannot reconcile the password of User %s", plan.owner)
             return Login(current, internal_error(error))
 
-    async def _report(self, plan: Plan, problem: Trouble | None) -> bool:
+    async def _report(self, plan: Plan, problem: Problem | None) -> bool:
         """Write the status of a User. Return False if the write failed."""
         user, problem = plan.user, plan.problem or problem
         assert user is not None, "deleted Users have no status"
@@ -308,14 +308,14 @@ def _password_holders(plans: Iterable[Plan]) -> list[User]:
 
 
 async def write_status(
-    store: ClusterStore, user: User, trouble: Trouble | None, *, ready_message: str = "", now_ms: int
+    store: ClusterStore, user: User, problem: Problem | None, *, ready_message: str = "", now_ms: int
 ) -> None:
     """Write a User's status if it changed. Raises StoreError."""
     status: dict[str, Any] = {
         "observedGeneration": user.meta.generation,
         "username": user.username,
         "conditions": conditions(
-            [trouble] if trouble is not None else [],
+            [problem] if problem is not None else [],
             ready_message=ready_message,
             generation=user.meta.generation,
             previous=user.status.get("conditions") or (),

@@ -33,8 +33,8 @@ from strandline_operator.controller.planner import Sizes
 from strandline_operator.validation.quantity import parse_duration_ms, parse_time_ms
 
 if TYPE_CHECKING:
-    from strandline_operator.controller.conditions import Trouble
-    from strandline_operator.controller.tier_figures import Figures, Troubles
+    from strandline_operator.controller.conditions import Problem
+    from strandline_operator.controller.topic_sizes import TopicProblems, TopicSizes
 
 FINALIZER = "strandline.io/topic"
 ANNOTATION_UNDELETE = "strandline.io/undelete"
@@ -251,7 +251,7 @@ class World:
     image: str = ""
     # Whether clients of a cluster that is new create topics by asking for them.
     auto_create_topics: bool = True
-    outside: tuple[Trouble, ...] = ()
+    outside: tuple[Problem, ...] = ()
     # Brokers that have a process, or will get one again; None while nobody has looked since others began to leave.
     present: frozenset[int] | None = None
     settled: bool = True
@@ -271,15 +271,15 @@ class World:
     # Partitions by topic whose leader lives and cannot open their log.
     unopened: Mapping[str, frozenset[int]] = field(default_factory=dict)
     # Brokers whose disks are full, or about to be: the oldest deleted topic of theirs need not wait any longer.
-    without_room: frozenset[int] = frozenset()
+    full_brokers: frozenset[int] = frozenset()
     # What is in the bucket of topics, as far as it is known.
-    tiers: Figures = field(default_factory=dict)
+    tiers: TopicSizes = field(default_factory=dict)
     # Bytes that brokers' volumes take before producers are slowed down, by id, as far as it is known.
     room: Mapping[int, int] = field(default_factory=dict)
     # Records that only a person brings back, or gives up.
-    tier_troubles: Troubles = field(default_factory=dict)
+    tier_problems: TopicProblems = field(default_factory=dict)
     # Brokers and the store are needed for something else: what Topics should say is worked out later.
-    topic_statuses_wait: bool = False
+    defer_topic_statuses: bool = False
     # The same topics and sets, where somebody keeps them in order from one decision to the next.
     kept: Inventory | None = field(default=None, compare=False, repr=False)
 

@@ -173,14 +173,14 @@ class Writer:
         """Drop the actions that rely on the absence of an object that the store has and the informer still lacks."""
         creations = [one for one in actions if isinstance(one, Create) and one.needs_fresh_list]
         taken = await self._topic_ids({one.object["spec"]["topicName"] for one in creations})
-        removes_brokers = any(isinstance(one, Patch) and one.unless_named for one in actions)
+        removes_brokers = any(isinstance(one, Patch) and one.unless_assigned for one in actions)
         assigned = await self._assigned_brokers() if removes_brokers else set()
 
         def is_confirmed(action: Action) -> bool:
             if isinstance(action, Create) and action.needs_fresh_list:
                 spec = action.object["spec"]
                 return taken.get(spec["topicName"], set()) <= {UUID(spec["topicId"])}
-            return not isinstance(action, Patch) or assigned.isdisjoint(action.unless_named)
+            return not isinstance(action, Patch) or assigned.isdisjoint(action.unless_assigned)
 
         return list(filter(is_confirmed, actions))
 

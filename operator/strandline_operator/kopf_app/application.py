@@ -179,7 +179,7 @@ class Application:
         os.kill(os.getpid(), signal.SIGTERM)  # Kopf stops everything in order
 
     async def _patiently(self, work: Callable[[], Awaitable[None]], name: str) -> None:
-        await run_patiently(work, self._stopping.wait, name=name, backoff=Backoff(self._rng, first_s=0.5))
+        await run_with_restarts(work, self._stopping.wait, name=name, backoff=Backoff(self._rng, first_s=0.5))
 
     def _spawn(self, work: Coroutine[object, object, None]) -> None:
         self._tasks.append(asyncio.get_running_loop().create_task(work))
@@ -204,7 +204,7 @@ class ClusterOperation:
         """`look_at`: see `Orphans`. `observed`: see `Standby`; only the first controller resumes from it."""
         self._metrics = metrics
         self._observed = observed
-        self._look_at = look_at
+        self._enqueue_orphans = look_at
         self._turns = turns
         self._api = api
         self._namespace = namespace
@@ -218,7 +218,7 @@ class ClusterOperation:
         backoff = Backoff(self._rng, first_s=_FIRST_RETRY_S, cap_s=_LAST_RETRY_S)
         name = f"Cluster {self._namespace}/{self._name}"
         try:
-            await run_patiently(self._work, stopped, name=name, backoff=backoff)
+            await run_with_restarts(self._work, stopped, name=name, backoff=backoff)
         finally:
             await self._api.close()
 
@@ -239,8 +239,9 @@ class ClusterOperation:
             lambda lease: resources.pods.http_endpoint(lease),  # noqa: PLW0108 - `resources` needs the controller first
             # A misspelled name would create a Topic that is not in Git, in an etcd that all teams share.
             auto_create_topics=False,
+            monotonic=time.monotonic,
             open_store=partial(KubernetesStore, self._api),
-            dismiss=lambda namespace: self._look_at(namespace, self._namespace, self._name),
+            dismiss=lambda namespace: self._enqueue_orphans(namespace, self._namespace, self._name),
             observed=observed,
             on_pass=partial(record_pass, CONTROLLER_LOOP),
         )
@@ -271,7 +272,7 @@ def _uid_of_subject(controller: Controller, notice: Notice) -> str:
     return ""
 
 
-async def run_patiently(
+async def run_with_restarts(
     work: Callable[[], Awaitable[None]],
     stopped: Callable[[], Awaitable[object]],
     *,

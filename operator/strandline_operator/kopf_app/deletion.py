@@ -73,7 +73,7 @@ async def _erase(client: KubernetesClient, namespace: str, name: str, uid: str) 
                 return
             for kind in _REMOVED:
                 await _remove(client, kind, namespace, name)
-            await _give_away_credentials(client, namespace, name, uid)
+            await _disown_credentials(client, namespace, name, uid)
             # A broker that still runs would make its Lease again.
             pods, _ = await client.list("Pod", namespace, {LABEL_CLUSTER: name})
             if not pods:
@@ -84,7 +84,7 @@ async def _erase(client: KubernetesClient, namespace: str, name: str, uid: str) 
         await asyncio.sleep(_LOOK_INTERVAL_S)
 
 
-async def _give_away_credentials(client: KubernetesClient, namespace: str, name: str, uid: str) -> None:
+async def _disown_credentials(client: KubernetesClient, namespace: str, name: str, uid: str) -> None:
     """Let Kubernetes remove the credentials of users with the Cluster: the operator may not delete Secrets."""
     owner = {"apiVersion": API_VERSION, "kind": CLUSTER, "name": name, "uid": uid}
     patch = {"metadata": {"ownerReferences": [owner]}}

@@ -126,8 +126,8 @@ class OperatorLock:
         patch = {"metadata": {"resourceVersion": version}, "spec": self._spec(holder)}
         try:
             await self._client.merge("Lease", self._namespace, LEASE_NAME, patch)
-        except ApiRejection as refusal:
-            if refusal.code in (404, 409):
+        except ApiRejection as rejection:
+            if rejection.code in (404, 409):
                 return False
             raise
         return True

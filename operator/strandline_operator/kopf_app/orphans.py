@@ -18,7 +18,7 @@ from strandline_broker.cluster.model import CLUSTER, MALFORMED, TOPIC, USER, Clu
 from strandline_broker.cluster.store import ClusterStore, StoreError
 from strandline_broker.cluster.view import ClusterCache
 from strandline_operator.controller.actions import Patch
-from strandline_operator.controller.conditions import Reason, Trouble
+from strandline_operator.controller.conditions import Problem, Reason
 from strandline_operator.controller.decisions import decide
 from strandline_operator.controller.user_writes import Enforcement
 from strandline_operator.controller.users import declared_users, write_status
@@ -60,15 +60,15 @@ class Orphans:
     async def _reconcile(self, key: Key) -> Result:
         try:
             if key.namespace == key.task:
-                return Result(retry=not await self._look(key.namespace, key.name))
-            return Result(retry=not await self._look_from(key.namespace, (key.task, key.name)))
+                return Result(retry=not await self._reconcile_local(key.namespace, key.name))
+            return Result(retry=not await self._reconcile_foreign(key.namespace, (key.task, key.name)))
         except (ApiRejection, StoreError) as error:
             logger.warning(
                 "cannot check namespace %s for objects without a Cluster; retrying: %s", key.namespace, error
             )
             return Result(retry=True)
 
-    async def _look(self, namespace: str, cluster_name: str) -> bool:
+    async def _reconcile_local(self, namespace: str, cluster_name: str) -> bool:
         """Return whether there is nothing more to do."""
         if await self._client.get(CLUSTER, namespace, cluster_name) is not None:
             return True  # its own controller looks after them
@@ -85,17 +85,17 @@ class Orphans:
                 topics.append(topic)
         decision = decide(World(cluster_name, now_ms=time.time_ns() // 1_000_000, topics=tuple(topics)))
         message = f"there is no Cluster {cluster_name} in this namespace; make it, or another User for the right one"
-        trouble = Trouble(Reason.CLUSTER_NOT_FOUND, message, stalled=True)
+        problem = Problem(Reason.CLUSTER_NOT_FOUND, message, stalled=True)
         clean = await self._revoke_deleted_users(namespace, (namespace, cluster_name))
-        await _tell_users(store, namespace, (namespace, cluster_name), trouble)
+        await _report_to_users(store, namespace, (namespace, cluster_name), problem)
         uids = {topic.name: topic.uid for topic in topics}
         for action in (*decision.actions, *(status.patch for status in decision.statuses)):
             assert isinstance(action, Patch), "without a Cluster nothing is made or deleted"
             clean &= await self._write(store, namespace, action, uids.get(action.name, ""))
         return clean
 
-    async def _look_from(self, namespace: str, key: ClusterKey) -> bool:
-        """Tell Users that belong to a Cluster in another namespace, if it does not take them. See `_look`."""
+    async def _reconcile_foreign(self, namespace: str, key: ClusterKey) -> bool:
+        """Tell Users that belong to a Cluster in another namespace, if it does not take them. See `_reconcile_local`."""
         found = await self._client.get(CLUSTER, *key)
         clean = found is not None or await self._revoke_deleted_users(namespace, key)
         if found is None or namespace not in Cluster.from_object(found).allowed_namespaces:
@@ -104,8 +104,8 @@ class Orphans:
                 f"namespace {key[0]} has no Cluster {key[1]} that takes Users of this one: there, add {namespace} to "
                 "spec.allowedNamespaces"
             )
-            trouble = Trouble(Reason.NAMESPACE_NOT_ALLOWED, message, stalled=True)
-            await _tell_users(self._open_store(namespace), namespace, key, trouble)
+            problem = Problem(Reason.NAMESPACE_NOT_ALLOWED, message, stalled=True)
+            await _report_to_users(self._open_store(namespace), namespace, key, problem)
         return clean
 
     async def _revoke_deleted_users(self, namespace: str, cluster: ClusterKey) -> bool:
@@ -130,11 +130,13 @@ class Orphans:
         return True
 
 
-async def _tell_users(store: ClusterStore, namespace: str, cluster: ClusterKey, trouble: Trouble) -> None:
+async def _report_to_users(
+    store: ClusterStore, namespace: str, cluster: ClusterKey, problem: Problem
+) -> None:
     """Write what is wrong into the Users of `namespace` that belong to a Cluster."""
     for obj in (await store.list(USER))[0]:
         with contextlib.suppress(*MALFORMED):
             user = User.from_object(obj)
             belongs = (user.cluster_namespace or namespace, user.cluster) == cluster
             if belongs and user.meta.deletion_timestamp is None:
-                await write_status(store, user, trouble, now_ms=time.time_ns() // 1_000_000)
+                await write_status(store, user, problem, now_ms=time.time_ns() // 1_000_000)

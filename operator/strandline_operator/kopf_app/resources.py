@@ -27,7 +27,7 @@ from strandline_broker.cluster.model import (
 from strandline_broker.cluster.store import Unavailable
 from strandline_broker.cluster.view import Change
 from strandline_operator.controller.actions import Notice
-from strandline_operator.controller.conditions import Reason, Trouble, namespace_ends, refusal
+from strandline_operator.controller.conditions import Problem, Reason, is_namespace_terminating, rejection
 from strandline_operator.controller.loop import Controller
 from strandline_operator.controller.scaling import may_remove
 from strandline_operator.controller.world import ANNOTATION_PAUSED, is_paused
@@ -84,12 +84,12 @@ _AWAITING_S: Final = 5.0
 # What was refused is not tried again sooner, whatever changes meanwhile.
 _REFUSED_FLOOR_S: Final = 1.0
 # Events are read of so many brokers that do not start.
-_EXPLAINED: Final = 3
+_MAX_EXPLAINED_PODS: Final = 3
 # No object has this version yet: applied with it, an object is made where there is none, and none is changed.
 NO_VERSION: Final = "1"
 # Without these a new pod does not start, lacks permissions, or uses an object of another owner.
 _NEEDED_BY_PODS: Final = ("ServiceAccount", "Role", "RoleBinding", "ConfigMap")
-_PAUSED: Final = Trouble(
+_PAUSED: Final = Problem(
     Reason.PAUSED,
     "the objects of this Cluster are left as they are, and its brokers are not restarted; elections go on. Remove the "
     f"annotation {ANNOTATION_PAUSED} to go on",
@@ -127,9 +127,9 @@ class ResourceLoop:
         self._token_tried = False
         self._credentials_tried = False
         # The namespace is being deleted, which nothing takes back: all that is left is to wait for the Cluster's end.
-        self._namespace_ends = False
+        self._namespace_terminating = False
         # What the API server refused in this pass.
-        self._refused: list[Trouble] = []
+        self._rejected: list[Problem] = []
         turns = turns if turns is not None else Turns(settings.clusters_at_once)
         self._rolling = RollingUpdate(client, controller, namespace, cluster_name, notify, turns)
         self.pods = PodWatcher(
@@ -163,7 +163,9 @@ class ResourceLoop:
 
     def _on_change(self, change: Change) -> None:
         # A status says nothing new.
-        if change.kind == CLUSTER and (change.old is None or _asked(change.old) != _asked(change.new)):
+        if change.kind == CLUSTER and (
+            change.old is None or _spec_version(change.old) != _spec_version(change.new)
+        ):
             self._wake.set()
             # Or the status would say that all is done, of a spec at which nobody has looked yet.
             self._controller.mark_platform_outdated()
@@ -176,10 +178,10 @@ class ResourceLoop:
         started_at, delay_s, failed = clock(), 0.0, True
         try:
             delay_s = await self._pass()
-            failed = bool(self._refused)
+            failed = bool(self._rejected)
         except (ApiRejection, Denied) as error:
             logger.warning("the objects of Cluster %s cannot be looked at: %s", self._cluster_name, error)
-            self._controller.report_platform_error(refusal("a look at the Cluster's objects", str(error)))
+            self._controller.report_platform_error(rejection("a look at the Cluster's objects", str(error)))
         except Unavailable as error:
             logger.warning("the objects of Cluster %s are not in order yet: %s", self._cluster_name, error)
         except Exception:
@@ -190,31 +192,31 @@ class ResourceLoop:
             return delay_s
         # Also a floor: changes that arrive all the time must not turn a failure into a busy loop.
         delay_s = backoff.next_s()
-        floor_s = _REFUSED_FLOOR_S if self._refused else min(delay_s, _REFUSED_FLOOR_S)
+        floor_s = _REFUSED_FLOOR_S if self._rejected else min(delay_s, _REFUSED_FLOOR_S)
         await asyncio.sleep(floor_s)
         return max(0.0, delay_s - floor_s)
 
     async def _pass(self) -> float:
         """Return after how many seconds to look again, if no watch tells of anything before."""
-        self._refused = []
+        self._rejected = []
         cluster = self._controller.view.cluster
-        if cluster is None or cluster.meta.deletion_timestamp is not None or self._namespace_ends:
+        if cluster is None or cluster.meta.deletion_timestamp is not None or self._namespace_terminating:
             return RESYNC_S
         observed = await self._observe(cluster.uid)
-        state = await self._who_leaves()
+        state = await self._read_state()
         blueprint = blueprint_of(
             cluster, self._namespace, self._settings, observed, self.pods.pods.values(), state
         )
         if is_paused(cluster.meta):
             placed = await self._attempt("the place of a pod", self._place(blueprint, observed), default=True)
-            self._show(blueprint, observed, (_PAUSED, *self._refused))
+            self._show(blueprint, observed, (_PAUSED, *self._rejected))
             return RESYNC_S if placed else _IMPATIENT_S
         await self._attempt(f"Secret {blueprint.token_secret}", self._ensure_token(blueprint), default=None)
         if blueprint.has_users and not self._credentials_tried:
             what = "the Secret for the credentials of users"
             await self._attempt(what, self._ensure_credentials(blueprint), default=None)
         desired = children(blueprint)
-        await self._find_strangers(desired, observed)
+        await self._find_unlabelled(desired, observed)
         steps = plan(desired, observed, cluster.uid)
         blocked = [step for step in steps if isinstance(step, Blocked)]
         template = merged_template(blueprint)
@@ -222,29 +224,29 @@ class ResourceLoop:
             # The pods keep their former spec, so the Services and permissions that they use must not change either.
             steps = [one for one in steps if isinstance(one, Apply) and key_of(one.object) not in observed]
         missing = await self._missing_secrets(blueprint, steps)
-        unapplied = await self._carry_out_all(steps, observed, hold=bool(missing or template.rejected))
+        unapplied = await self._execute_all(steps, observed, hold=bool(missing or template.rejected))
         unapplied = "spec.pod" if template.rejected else unapplied
         placed = await self._attempt("the place of a pod", self._place(blueprint, observed), default=True)
         stateful_set = observed.get(("StatefulSet", blueprint.set_name))
         ended = await self._attempt(
-            "the end of brokers", self._tell_present(stateful_set, state), default=False
+            "the end of brokers", self._report_present(stateful_set, state), default=False
         )
         growing = await self._attempt(
             "larger volumes", grow_volumes(self._client, blueprint, self._notify), default=()
         )
         restart = self._rolling.step(stateful_set, self.pods.pods.values(), unapplied=unapplied)
         rolling = await self._attempt("the restart of a broker", restart, default=Progress(done=True))
-        troubles = [
+        problems = [
             *removals(blueprint, state, self.pods.pods.values(), now_ms=int(time.time() * 1000)),
-            *outside_troubles(blueprint, blocked),
-            *template_troubles(template, serving=stateful_set is not None),
+            *outside_problems(blueprint, blocked),
+            *template_problems(template, serving=stateful_set is not None),
         ]
-        troubles += [*growing, *rolling.troubles]
+        problems += [*growing, *rolling.problems]
         if missing:
-            troubles.append(missing_secrets(blueprint, missing, serving=stateful_set is not None))
+            problems.append(missing_secrets(blueprint, missing, serving=stateful_set is not None))
         warnings = await self._warnings(blueprint) if stateful_set is not None else {}
-        troubles += pod_troubles(self.pods.pods.values(), warnings, state)
-        self._show(blueprint, observed, (*troubles, *self._refused))
+        problems += pod_problems(self.pods.pods.values(), warnings, state)
+        self._show(blueprint, observed, (*problems, *self._rejected))
         if not (placed and rolling.done and ended) or any(one.leaving for one in blocked):
             return _IMPATIENT_S
         awaited = (
@@ -261,11 +263,11 @@ class ResourceLoop:
         except (ApiRejection, Denied) as error:
             logger.warning("Cluster %s/%s: %s: %s", self._namespace, self._cluster_name, what, error)
             text = error.message if isinstance(error, Denied) else str(error)
-            self._namespace_ends |= namespace_ends(text)
-            self._refused.append(refusal(what, text, ready=bool(self.pods.pods)))
+            self._namespace_terminating |= is_namespace_terminating(text)
+            self._rejected.append(rejection(what, text, ready=bool(self.pods.pods)))
             return default
 
-    async def _carry_out_all(self, steps: Sequence[Step], observed: dict[Key, Object], *, hold: bool) -> str:
+    async def _execute_all(self, steps: Sequence[Step], observed: dict[Key, Object], *, hold: bool) -> str:
         """Carry out a plan. Return the first object that pods need and that could not be applied, or an empty string.
 
         The ConfigMap and the StatefulSet stay unchanged if there is such an object, and with `hold`.
@@ -275,9 +277,9 @@ class ResourceLoop:
             kind, name = key_of(step.object) if isinstance(step, Apply) else (step.kind, step.name)
             if (hold or unapplied) and kind in ("ConfigMap", "StatefulSet"):
                 continue
-            refused = len(self._refused)
+            refused = len(self._rejected)
             await self._attempt(f"{kind} {name}", self._carry_out(step, observed), default=None)
-            if kind in _NEEDED_BY_PODS and (isinstance(step, Blocked) or len(self._refused) > refused):
+            if kind in _NEEDED_BY_PODS and (isinstance(step, Blocked) or len(self._rejected) > refused):
                 unapplied = unapplied or f"{kind} {name}"
         return unapplied
 
@@ -294,7 +296,9 @@ class ResourceLoop:
         looked = 0
         for name in map(blueprint.pod_name, range(blueprint.replicas)):
             pod = self.pods.pods.get(name)
-            if looked == _EXPLAINED or (pod is not None and (not never_ran(pod) or waiting_reason(pod))):
+            if looked == _MAX_EXPLAINED_PODS or (
+                pod is not None and (not never_ran(pod) or waiting_reason(pod))
+            ):
                 continue
             looked += 1
             about = ("Pod", name) if pod is not None else ("StatefulSet", blueprint.set_name)
@@ -318,7 +322,7 @@ class ResourceLoop:
             ((time, text) for time, text in told if time >= since and naming in text), default=("", "")
         )[1]
 
-    async def _who_leaves(self) -> ClusterState | None:
+    async def _read_state(self) -> ClusterState | None:
         """Return the ClusterState, as it is now wherever brokers may have to go.
 
         The StatefulSet was read before. Whoever lets a broker come back changes it afterwards, so the write of this pass
@@ -329,7 +333,7 @@ class ResourceLoop:
             raise Unavailable("who leaves the Cluster cannot be read")
         return view.state
 
-    async def _tell_present(self, stateful_set: Object | None, state: ClusterState | None) -> bool:
+    async def _report_present(self, stateful_set: Object | None, state: ClusterState | None) -> bool:
         """Tell the controller which brokers have a place or a pod; return whether nobody's end is awaited.
 
         While a broker is to be removed, all is asked anew: what is newer than `state` shows whether it has ended since.
@@ -374,7 +378,7 @@ class ResourceLoop:
                 found["StatefulSet", name] = {**unlabelled, "kind": "StatefulSet"}
         return found
 
-    async def _find_strangers(self, desired: list[Object], observed: dict[Key, Object]) -> None:
+    async def _find_unlabelled(self, desired: list[Object], observed: dict[Key, Object]) -> None:
         """Look up what the label did not show: objects of others that stand where ours should be."""
         for obj in desired:
             if key_of(obj) not in observed:
@@ -428,8 +432,8 @@ class ResourceLoop:
             stored = await self._client.apply(
                 {**obj, "metadata": {**obj["metadata"], "resourceVersion": version}}
             )
-        except ApiRejection as refusal:
-            if refusal.code != 409:
+        except ApiRejection as rejection:
+            if rejection.code != 409:
                 raise
             logger.info("StatefulSet %s/%s changed meanwhile, looking again", self._namespace, key[1])
             self._wake.set()
@@ -469,18 +473,18 @@ class ResourceLoop:
         patch = {"metadata": {"uid": metadata["uid"], "annotations": {ANNOTATION_PLACEMENT: wanted}}}
         try:
             await self._client.merge("Pod", self._namespace, metadata["name"], patch)
-        except ApiRejection as refusal:
-            if refusal.code not in (404, 409):  # it is another pod by now
+        except ApiRejection as rejection:
+            if rejection.code not in (404, 409):  # it is another pod by now
                 raise
         else:
             logger.info("the place of pod %s/%s: %s", self._namespace, metadata["name"], wanted)
 
-    def _show(self, blueprint: Blueprint, observed: dict[Key, Object], troubles: tuple[Trouble, ...]) -> None:
+    def _show(self, blueprint: Blueprint, observed: dict[Key, Object], problems: tuple[Problem, ...]) -> None:
         services = {name: obj for (kind, name), obj in observed.items() if kind == "Service"}
         listeners = listener_statuses(blueprint, services, self.pods.pods.values())
-        self._controller.report_platform(cluster_bootstrap(blueprint), troubles, listeners, blueprint.image)
+        self._controller.report_platform(cluster_bootstrap(blueprint), problems, listeners, blueprint.image)
         newest = self._controller.view.cluster
-        if newest is not None and _asked(newest) != _asked(blueprint.cluster):
+        if newest is not None and _spec_version(newest) != _spec_version(blueprint.cluster):
             self._controller.mark_platform_outdated()  # the spec changed during this pass
 
 
@@ -491,11 +495,11 @@ def _time_of(event: Object) -> str:
     )
 
 
-def _asked(obj: object) -> tuple[int, bool] | None:
+def _spec_version(obj: object) -> tuple[int, bool] | None:
     return (obj.meta.generation, is_paused(obj.meta)) if isinstance(obj, Cluster) else None
 
 
-def outside_troubles(blueprint: Blueprint, blocked: Sequence[Blocked]) -> Iterator[Trouble]:
+def outside_problems(blueprint: Blueprint, blocked: Sequence[Blocked]) -> Iterator[Problem]:
     """Yield what of a Cluster's spec cannot be carried out, and what stands where its objects should be."""
     rack_key = disallowed_rack_key(blueprint)
     if rack_key:
@@ -504,21 +508,21 @@ def outside_troubles(blueprint: Blueprint, blocked: Sequence[Blocked]) -> Iterat
             f"({', '.join(blueprint.settings.rack_keys)}), so brokers have no rack; add it to the operator's value "
             "brokers.rackKeys, or name another"
         )
-        yield Trouble(Reason.TOPOLOGY_KEY_REFUSED, message, stalled=True, ready=True)
+        yield Problem(Reason.TOPOLOGY_KEY_REFUSED, message, stalled=True, ready=True)
     problems = chosen_settings(blueprint.cluster.spec).problems
     if problems:
         message = f"spec.brokerConfig: {'; '.join(problems)} (brokers run without)"
-        yield Trouble(Reason.INVALID_CONFIG, message, stalled=True, ready=True)
+        yield Problem(Reason.INVALID_CONFIG, message, stalled=True, ready=True)
     for one in blocked:
         if one.leaving:
             message = f"{one.kind} {one.name} of the former Cluster of this name is still being removed"
-            yield Trouble(Reason.CREATING, message, own_condition=False)
+            yield Problem(Reason.CREATING, message, own_condition=False)
         else:
             message = f"{one.kind} {one.name} exists and is not this Cluster's; remove or rename it"
-            yield Trouble(Reason.RESOURCE_CONFLICT, message, stalled=True)
+            yield Problem(Reason.RESOURCE_CONFLICT, message, stalled=True)
 
 
-def template_troubles(template: MergedTemplate, *, serving: bool) -> Iterator[Trouble]:
+def template_problems(template: MergedTemplate, *, serving: bool) -> Iterator[Problem]:
     """Yield the fields of `spec.pod` that are rejected or ignored."""
 
     def listed(fields: Sequence[str]) -> str:
@@ -528,10 +532,10 @@ def template_troubles(template: MergedTemplate, *, serving: bool) -> Iterator[Tr
     if template.rejected:
         effect = "The brokers keep their current spec" if serving else "No broker starts"
         message = f"spec.pod is rejected: {listed(template.rejected)}. {effect} until this is corrected"
-        yield Trouble(Reason.POD_TEMPLATE_REJECTED, message, stalled=True, ready=serving, told=True)
+        yield Problem(Reason.POD_TEMPLATE_REJECTED, message, stalled=True, ready=serving, told=True)
     if template.ignored:
         message = f"ignored in spec.pod: {listed(template.ignored)}"
-        yield Trouble(Reason.POD_FIELDS_IGNORED, message, ready=True, note=True)
+        yield Problem(Reason.POD_FIELDS_IGNORED, message, ready=True, note=True)
 
 
 def removing(state: ClusterState | None) -> list[int]:
@@ -545,7 +549,7 @@ def removing(state: ClusterState | None) -> list[int]:
 
 def removals(
     blueprint: Blueprint, state: ClusterState | None, pods: Collection[Object], *, now_ms: int
-) -> Iterator[Trouble]:
+) -> Iterator[Problem]:
     """Yield the removed brokers whose pods still exist."""
     ids = set(removing(state)).intersection(map(broker_id_of, pods))
     if not ids:
@@ -559,17 +563,17 @@ def removals(
                 f"{deadline}. Bring the node back, or if it is powered off, run: kubectl taint node {node} "
                 "node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"
             )
-            yield Trouble(Reason.REBALANCING, message, stalled=True, ready=True, told=True)
+            yield Problem(Reason.REBALANCING, message, stalled=True, ready=True, told=True)
     names = ", ".join(map(blueprint.pod_name, sorted(ids)))
     message = f"waiting for pods to end that nothing needs any more: {names}"
     if ids.intersection(range(blueprint.cluster.replicas)):
         message += "; they start anew, because spec.replicas was raised again"
-    yield Trouble(Reason.REBALANCING, message, ready=True)
+    yield Problem(Reason.REBALANCING, message, ready=True)
 
 
-def pod_troubles(
+def pod_problems(
     pods: Iterable[Object], warnings: Mapping[str, str], state: ClusterState | None = None
-) -> Iterator[Trouble]:
+) -> Iterator[Problem]:
     """Yield why brokers do not run; `warnings` are the newest Events by pod, also of pods that cannot be made.
 
     A broker that leaves keeps no Cluster from being ready, and one that ends for good is not worth a word.
@@ -584,10 +588,10 @@ def pod_troubles(
         message = f"pod {name} does not run: {reason[:_MAX_REASON]}"
         index = name.rpartition("-")[2]
         broker = int(index) if index.isdecimal() else None
-        yield Trouble(Reason.PODS_NOT_RUNNING, message, ready=leaves, broker=broker)
+        yield Problem(Reason.PODS_NOT_RUNNING, message, ready=leaves, broker=broker)
 
 
-def missing_secrets(blueprint: Blueprint, names: Sequence[str], *, serving: bool) -> Trouble:
+def missing_secrets(blueprint: Blueprint, names: Sequence[str], *, serving: bool) -> Problem:
     """Return that Secrets are not there; until they are, `serving` brokers keep what they have."""
     wanted = {name: f"listener {one.name}" for one in blueprint.listeners for name in one.secrets}
     named = ", ".join(f"{name} ({wanted[name]})" for name in names)
@@ -595,4 +599,4 @@ def missing_secrets(blueprint: Blueprint, names: Sequence[str], *, serving: bool
     message = (
         f"there is no Secret {named}: create it in this namespace, or name another one in the spec; {then}"
     )
-    return Trouble(Reason.SECRET_NOT_FOUND, message, ready=serving)
+    return Problem(Reason.SECRET_NOT_FOUND, message, ready=serving)

@@ -26,7 +26,7 @@ from typing import Any, Final
 from strandline_broker.cluster.model import CLUSTER, BrokerIdentity, Object, PartitionSet, PartitionState
 from strandline_broker.cluster.transitions import effective_min_isr
 from strandline_operator.controller.actions import Notice
-from strandline_operator.controller.conditions import Reason, Trouble
+from strandline_operator.controller.conditions import Problem, Reason
 from strandline_operator.controller.elections import expected_brokers
 from strandline_operator.controller.loop import Controller
 from strandline_operator.kubernetes.blueprint import CONTAINER, changed_by_operator
@@ -66,7 +66,7 @@ class RollingUpdate:
         self._notify = notify
         # UID of the pod that was replaced last: until the watch shows that it goes, nothing more is decided.
         self._replaced = ""
-        self._troubles: tuple[Trouble, ...] = ()
+        self._problems: tuple[Problem, ...] = ()
         # The broker that was restarted last, until it is ready again or the deadline passes.
         self._restarting: int | None = None
         self._restart_deadline = 0.0
@@ -90,11 +90,11 @@ class RollingUpdate:
         progress = await self._advance(stateful_set, known, unapplied)
         if self._restarting is None:
             return progress
-        troubles = list(progress.troubles)
+        problems = list(progress.problems)
         # The last broker's pod is up to date before the broker is ready, so `_advance` no longer reports it.
-        if all(one.reason is not Reason.ROLLING_UPDATE for one in troubles):
-            troubles.append(_trouble(f"waiting for broker {self._restarting} to be ready"))
-        return Progress(done=False, troubles=tuple(replace(one, broker=self._restarting) for one in troubles))
+        if all(one.reason is not Reason.ROLLING_UPDATE for one in problems):
+            problems.append(_problem(f"waiting for broker {self._restarting} to be ready"))
+        return Progress(done=False, problems=tuple(replace(one, broker=self._restarting) for one in problems))
 
     def _restart_is_over(self, stateful_set: Object, pods: Sequence[BrokerPod]) -> bool:
         """Return whether the restarted broker is back, has failed to start, was removed, or has taken too long."""
@@ -111,10 +111,10 @@ class RollingUpdate:
         if not is_settled(stateful_set):
             message = "Kubernetes has not acted on the last change of the StatefulSet yet"
             return Progress(
-                done=False, troubles=(Trouble(Reason.APPLYING, message, ready=True, own_condition=False),)
+                done=False, problems=(Problem(Reason.APPLYING, message, ready=True, own_condition=False),)
             )
         if any(one.pod["metadata"]["uid"] == self._replaced and not one.ending for one in known):
-            return Progress(done=False, troubles=self._troubles)
+            return Progress(done=False, problems=self._problems)
         view = self._controller.view
         outcome = next_restart(
             stateful_set,
@@ -133,10 +133,10 @@ class RollingUpdate:
                     reason = (
                         f"brokers restart when Cluster {first} runs what the operator's last change asks for"
                     )
-                    return Progress(done=False, troubles=(_trouble(reason),))
+                    return Progress(done=False, problems=(_problem(reason),))
                 return await self._restart(outcome)
             case Wait(reason):
-                return Progress(done=False, troubles=(_trouble(reason),))
+                return Progress(done=False, problems=(_problem(reason),))
             case None:
                 self._turns.give_back(cluster)
                 return Progress(done=True)
@@ -153,19 +153,19 @@ class RollingUpdate:
             going = await self._client.delete("Pod", self._namespace, metadata["name"], metadata["uid"])
         if not going:
             reason = f"the disruption budget does not let broker {restart.broker_id} go now"
-            return Progress(done=False, troubles=(_trouble(reason),))
+            return Progress(done=False, problems=(_problem(reason),))
         self._replaced = metadata["uid"]
         self._restarting = restart.broker_id
         self._restart_deadline = asyncio.get_running_loop().time() + RESTART_ALLOWANCE_S
         message = f"restarting broker {restart.broker_id}: {restart.reason}"
         self._notify(Notice(CLUSTER, self._cluster_name, "BrokerRestarted", message))
-        self._troubles = (_trouble(message),)
-        return Progress(done=False, troubles=self._troubles)
+        self._problems = (_problem(message),)
+        return Progress(done=False, problems=self._problems)
 
 
-def _trouble(message: str) -> Trouble:
+def _problem(message: str) -> Problem:
     # The Cluster serves all the while.
-    return Trouble(Reason.ROLLING_UPDATE, message, ready=True)
+    return Problem(Reason.ROLLING_UPDATE, message, ready=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -173,7 +173,7 @@ class Progress:
     """What came of one look. `done`: no more looks are needed until something changes."""
 
     done: bool
-    troubles: tuple[Trouble, ...] = ()
+    problems: tuple[Problem, ...] = ()
 
 
 class Turns:

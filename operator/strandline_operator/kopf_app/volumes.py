@@ -13,7 +13,7 @@ from typing import Final
 
 from strandline_broker.cluster.model import CLUSTER, LABEL_CLUSTER, Object
 from strandline_operator.controller.actions import Notice
-from strandline_operator.controller.conditions import Reason, Trouble
+from strandline_operator.controller.conditions import Problem, Reason
 from strandline_operator.kubernetes.blueprint import DATA_VOLUME, Blueprint
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.objects import DEFAULT_SIZE
@@ -26,7 +26,7 @@ _NAMED: Final = 3
 
 async def grow_volumes(
     client: KubernetesClient, blueprint: Blueprint, notify: Callable[[Notice], None]
-) -> tuple[Trouble, ...]:
+) -> tuple[Problem, ...]:
     """Enlarge what may be enlarged; return what is in the way. Raises ApiRejection, Unavailable."""
     labels = {LABEL_CLUSTER: blueprint.name}
     claims, _ = await client.list("PersistentVolumeClaim", blueprint.namespace, labels)
@@ -47,17 +47,17 @@ async def grow_volumes(
     if found.enlarge:
         message = f"volumes grow to {found.size}: {names_of(found.enlarge)}"
         notify(Notice(CLUSTER, blueprint.name, "VolumesGrow", message))
-    troubles = [*await _look_at_unbound(client, blueprint, found.unbound, classes)]
+    problems = [*await _look_at_unbound(client, blueprint, found.unbound, classes)]
     if found.fixed:
         message = (
             f"the storage class does not let volumes grow to {found.size}: {names_of(found.fixed)}; set "
             "allowVolumeExpansion in it if its driver can do that"
         )
-        troubles.append(Trouble(Reason.VOLUMES_CANNOT_GROW, message, stalled=True, ready=True))
+        problems.append(Problem(Reason.VOLUMES_CANNOT_GROW, message, stalled=True, ready=True))
     if found.pending or found.enlarge:
         message = f"volumes grow to {found.size}: {names_of((*found.pending, *found.enlarge))}"
-        troubles.append(Trouble(Reason.VOLUMES_GROWING, message, ready=True))
-    return tuple(troubles)
+        problems.append(Problem(Reason.VOLUMES_GROWING, message, ready=True))
+    return tuple(problems)
 
 
 async def _look_at_unbound(
@@ -65,7 +65,7 @@ async def _look_at_unbound(
     blueprint: Blueprint,
     claims: Sequence[Object],
     classes: Mapping[str, Object | None],
-) -> list[Trouble]:
+) -> list[Problem]:
     """Remove claims of a class that is no longer wanted: the StatefulSet makes them anew. Name a class that is missing."""
     lacking = set()
     for claim in claims:
@@ -88,7 +88,7 @@ async def _look_at_unbound(
         "there is no StorageClass {}: create it, or delete the Cluster with deletionPolicy Retain and apply it with "
         "another className"
     )
-    return [Trouble(Reason.PODS_NOT_RUNNING, message.format(name), stalled=True) for name in sorted(lacking)]
+    return [Problem(Reason.PODS_NOT_RUNNING, message.format(name), stalled=True) for name in sorted(lacking)]
 
 
 @dataclass(frozen=True, slots=True)

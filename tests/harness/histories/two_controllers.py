@@ -105,7 +105,7 @@ class Fleet:
                 now_ms=lambda: 1_700_000_000_000 + int(asyncio.get_running_loop().time() * 1000),
                 notify=lambda _: None,
                 rng=random.Random(seed + index),
-                placement_patience_s=0.1,
+                placement_wait_s=0.1,
                 check_interval_s=0.0,  # each decision about what changed is compared with one about everything
             )
             for index in range(2)

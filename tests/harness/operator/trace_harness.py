@@ -42,10 +42,10 @@ from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_broker.cluster.store import StoreError
 from strandline_operator.controller.actions import Action, Create, Delete, Patch
 from strandline_operator.controller.decisions import Decision, decide
-from strandline_operator.controller.rebalances import LONGEST_REST_MS, make_plan
+from strandline_operator.controller.rebalances import MAX_MOVE_INTERVAL_MS, make_plan
 from strandline_operator.controller.scaling import decide_scaling
 from strandline_operator.controller.status import POSITIVE
-from strandline_operator.controller.tier_figures import TopicBytes
+from strandline_operator.controller.topic_sizes import TopicBytes
 from strandline_operator.controller.world import FINALIZER, Inventory, World, group_sets, read_grace_period_ms
 
 MAX_STEPS = 30
@@ -66,7 +66,7 @@ class Trace:
         self.room: dict[int, int] = {}
         self.awaited: set[int] = set()
         self.settled = True
-        self.without_room: frozenset[int] = frozenset()
+        self.full_brokers: frozenset[int] = frozenset()
         self.returning = 0
         # Rounds in which brokers have retired, and who has a process; None while nobody has looked.
         self.retired: dict[int, int] = {}
@@ -244,7 +244,7 @@ class Trace:
 
     async def do_full(self, names: list[str], _: dict[str, str]) -> None:
         """Let the disks of these brokers be full, and time enough be gone since room was made last."""
-        self.without_room = frozenset(map(int, names))
+        self.full_brokers = frozenset(map(int, names))
 
     async def do_returning(self, names: list[str], _: dict[str, str]) -> None:
         """Let so many leaderships return to their preferred replicas with each decision."""
@@ -345,7 +345,7 @@ class Trace:
             present=self.present,
             awaited=frozenset(self.awaited - self.brokers.keys()),
             returning=self.returning,
-            without_room=self.without_room,
+            full_brokers=self.full_brokers,
             tiers=dict(self.tiers),
             room=dict(self.room),
             unopened=parse_partitions(self.unopened),
@@ -407,8 +407,8 @@ class Trace:
 
     async def _step(self, *, quietly: bool) -> bool:
         decision = self._decide(await self.world())
-        if decision.made_room:
-            self.without_room = frozenset()
+        if decision.purges_early:
+            self.full_brokers = frozenset()
         actions = sorted(decision.actions, key=lambda action: action.priority)
         # As the loop does: statuses wait while there is something to do.
         for action in actions or [status.patch for status in decision.statuses]:
@@ -425,7 +425,7 @@ class Trace:
         if actions or decision.statuses:
             return True
         next_move_ms = decide_scaling(await self.world()).wake_at_ms
-        if next_move_ms is None or next_move_ms > self.now_ms + LONGEST_REST_MS:
+        if next_move_ms is None or next_move_ms > self.now_ms + MAX_MOVE_INTERVAL_MS:
             return False
         self.now_ms = next_move_ms
         return True

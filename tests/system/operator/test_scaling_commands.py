@@ -180,7 +180,7 @@ def test_a_plan_is_shown_with_bytes_and_reasons() -> None:
     assert move_row(moves[1], {})[3] == "0 B", "only the preferred leader changes"
     nothing = rebalance({"plan": [], "message": "0 moves: spread is 8 %, limit 10 %"}, mode="DryRun")
     assert summary.plan_line(nothing) == "0 moves: spread is 8 %, limit 10 %"
-    assert not summary.is_at_work(nothing)
+    assert not summary.is_active(nothing)
 
 
 # -- beside a supervisor -----------------------------------------------------------------------------------------------

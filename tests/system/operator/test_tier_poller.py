@@ -17,8 +17,8 @@ from tests.harness.net import idle_clock
 
 from strandline_broker.cluster.model import BrokerLease, Endpoint, PartitionState, ReplicaRef, http_endpoint
 from strandline_operator.controller import tier_poller
-from strandline_operator.controller.tier_figures import Figures, TopicBytes, Troubles
 from strandline_operator.controller.tier_poller import TierPoller
+from strandline_operator.controller.topic_sizes import TopicBytes, TopicProblems, TopicSizes
 from strandline_operator.controller.world import TopicSets, group_sets
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
@@ -70,7 +70,7 @@ class Brokers:
             cluster=SimpleNamespace(spec={"tiering": {"bucket": "b"}}),
             leases={},
         )
-        self.figures: list[Figures] = []
+        self.figures: list[TopicSizes] = []
         self.poller = TierPoller(
             cast("Any", self), lambda lease: http_endpoint(lease, "INTERNAL"), rng=random.Random(1)
         )
@@ -81,8 +81,8 @@ class Brokers:
     def topics(self) -> tuple[TopicSets, ...]:
         return group_sets([self.part], {})
 
-    def report_sizes(self, figures: Figures, troubles: Troubles, room: dict[int, int]) -> None:
-        assert not troubles
+    def report_sizes(self, figures: TopicSizes, problems: TopicProblems, room: dict[int, int]) -> None:
+        assert not problems
         self.room = room
         self.figures.append(figures)
 

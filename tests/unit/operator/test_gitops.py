@@ -13,20 +13,20 @@ import pytest
 import yaml
 from lupa import lua51
 
-from strandline_operator.controller.conditions import Reason, Trouble, conditions
+from strandline_operator.controller.conditions import Problem, Reason, conditions
 
 GITOPS = Path(__file__).resolve().parents[3] / "manifests" / "gitops"
 SCRIPT = (GITOPS / "health.lua").read_text(encoding="utf-8")
-STARTING = Trouble(Reason.WAITING_FOR_BROKERS, "1 of 3 brokers run", own_condition=False)
-ROLLING = Trouble(Reason.ROLLING_UPDATE, "restarting broker 1", ready=True)
-OFFLINE = Trouble(Reason.PARTITIONS_OFFLINE, "orders-0 has no leader")
-BEHIND = Trouble(Reason.PARTITIONS_UNDER_REPLICATED, "orders-0 has replicas that are not in sync", note=True)
-REFUSED = Trouble(Reason.SCALE_DOWN_REFUSED, "three brokers run", stalled=True)
+STARTING = Problem(Reason.WAITING_FOR_BROKERS, "1 of 3 brokers run", own_condition=False)
+ROLLING = Problem(Reason.ROLLING_UPDATE, "restarting broker 1", ready=True)
+OFFLINE = Problem(Reason.PARTITIONS_OFFLINE, "orders-0 has no leader")
+BEHIND = Problem(Reason.PARTITIONS_UNDER_REPLICATED, "orders-0 has replicas that are not in sync", note=True)
+REFUSED = Problem(Reason.SCALE_DOWN_REFUSED, "three brokers run", stalled=True)
 
 
-def resource(*troubles: Trouble, observed: int = 2, **metadata: Any) -> dict[str, Any]:
+def resource(*problems: Problem, observed: int = 2, **metadata: Any) -> dict[str, Any]:
     found = conditions(
-        troubles, ready_message="all is well", generation=observed, previous=(), now_ms=1_700_000_000_000
+        problems, ready_message="all is well", generation=observed, previous=(), now_ms=1_700_000_000_000
     )
     return {
         "metadata": {"name": "demo", "generation": 2, **metadata},

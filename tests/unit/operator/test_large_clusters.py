@@ -24,7 +24,7 @@ from strandline_broker.cluster.model import (
     new_partition_set,
 )
 from strandline_operator.controller.decisions import Decision, decide
-from strandline_operator.controller.tier_figures import TopicBytes
+from strandline_operator.controller.topic_sizes import TopicBytes
 from strandline_operator.controller.world import FINALIZER, Inventory, World, group_sets
 
 BROKERS = tuple(BrokerIdentity(number, f"i{number}", 5) for number in range(3))
@@ -176,7 +176,7 @@ def test_statuses_of_topics_that_waited_come_afterwards_and_that_of_the_cluster_
         assert decision == decide(replace(now, kept=None))
         return sorted(status.patch.name for status in decision.statuses)
 
-    waiting = replace(now, topic_statuses_wait=True)
+    waiting = replace(now, defer_topic_statuses=True)
     assert written(waiting) == written(waiting) == ["demo"]
     assert written(now) == ["demo", "t0", "t1", "t2"]
     assert written(waiting) == ["demo"]

@@ -32,8 +32,8 @@ from strandline_broker.cluster.store import Invalid
 from strandline_broker.cluster.transitions import FollowerProgress, grow_isr
 from strandline_broker.cluster.view import ClusterView
 from strandline_operator.controller.actions import Notice
-from strandline_operator.controller.conditions import Reason, Trouble
-from strandline_operator.controller.elections import RETURNING
+from strandline_operator.controller.conditions import Problem, Reason
+from strandline_operator.controller.elections import PREFERRED_BATCH_SIZE
 from strandline_operator.controller.loop import Controller
 
 DEADLINE_S = 10.0
@@ -245,8 +245,8 @@ def test_leaderships_return_a_while_after_a_restart() -> None:
                 await b.lease(0, "a")
                 await b.lease(1, "b")
             await b.topic("wake-up")
-            await b.until(lambda sets: at_home(sets) >= before + RETURNING)
-            assert at_home(await b.sets()) == before + RETURNING, "a few at a time"
+            await b.until(lambda sets: at_home(sets) >= before + PREFERRED_BATCH_SIZE)
+            assert at_home(await b.sets()) == before + PREFERRED_BATCH_SIZE, "a few at a time"
             b.now += 1.1
             await b.topic("wake-up-again")
             (orders, *_) = await b.until(lambda sets: at_home(sets) == 50)
@@ -411,9 +411,9 @@ def test_surroundings_are_part_of_the_clusters_status() -> None:
     async def scenario() -> None:
         async with bench() as b:
             await b.lease(0, "a")
-            trouble = Trouble(Reason.SCALE_DOWN_REFUSED, "three brokers run", stalled=True)
+            problem = Problem(Reason.SCALE_DOWN_REFUSED, "three brokers run", stalled=True)
             listeners = ({"name": "PLAIN", "type": "ClusterIP"},)
-            b.controller.report_platform("demo-bootstrap.shop.svc:9092", (trouble,), listeners)
+            b.controller.report_platform("demo-bootstrap.shop.svc:9092", (problem,), listeners)
 
             def stalled(_: object) -> bool:
                 cluster = b.controller.view.cluster

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from strandline_broker.cluster.model import BrokerIdentity, BrokerLease, BrokerPhase, ClusterState, Leaving
-from strandline_operator.controller.conditions import Reason, Trouble, conditions, flipped
+from strandline_operator.controller.conditions import Problem, Reason, conditions, flipped
 from strandline_operator.controller.elections import PAUSE_S, LeaderBalance, expected_brokers
 from strandline_operator.controller.liveness import LivenessTracker
 from strandline_operator.validation.quantity import format_time, parse_duration_ms, parse_time_ms
@@ -18,8 +18,8 @@ RUNNING = BrokerLease(0, "a", 5, {}, state=BrokerPhase.RUNNING, cluster="demo", 
 
 def ids(tracker: LivenessTracker, now: float) -> list[int]:
     """The brokers that live when a list of the Leases at `now` says what is known already."""
-    tracker.asks(now)
-    tracker.answered(now)
+    tracker.list_started(now)
+    tracker.list_succeeded(now)
     return [broker.broker_id for broker in tracker.live()]
 
 
@@ -38,13 +38,13 @@ def test_a_broker_is_down_when_its_lease_did_not_change_for_its_duration() -> No
 def test_no_verdict_without_a_list_that_was_asked_for_when_the_time_was_over() -> None:
     tracker = LivenessTracker()
     tracker.observe([RUNNING], 0.0)
-    tracker.asks(9.8)
-    tracker.answered(10.3)
+    tracker.list_started(9.8)
+    tracker.list_succeeded(10.3)
     assert tracker.live(), "the list may have been made before the time was over"
     assert tracker.list_due_s(10.3) == 0.0
-    tracker.asks(10.3)
+    tracker.list_started(10.3)
     assert tracker.live()
-    tracker.unanswered()
+    tracker.list_failed()
     assert tracker.live(), "a store that does not answer says nothing about brokers"
     assert ids(tracker, 10.4) == []
 
@@ -52,9 +52,9 @@ def test_no_verdict_without_a_list_that_was_asked_for_when_the_time_was_over() -
 def test_a_list_that_shows_a_renewal_saves_a_broker_whose_watch_is_late() -> None:
     tracker = LivenessTracker()
     tracker.observe([RUNNING], 0.0)
-    tracker.asks(10.0)
+    tracker.list_started(10.0)
     tracker.observe([replace(RUNNING, resource_version="2")], 10.1)
-    tracker.answered(10.1)
+    tracker.list_succeeded(10.1)
     assert tracker.live()
     assert ids(tracker, 20.0) == [0]
     assert ids(tracker, 20.1) == []
@@ -74,8 +74,8 @@ def test_when_no_lease_changes_the_store_is_asked_whether_it_stands_still() -> N
 def test_the_time_in_which_a_store_stood_still_counts_against_nobody() -> None:
     tracker = LivenessTracker()
     tracker.observe([RUNNING], 0.0)
-    tracker.asks(3.5)
-    tracker.answered(9.5)  # nothing is new: the broker could not renew either
+    tracker.list_started(3.5)
+    tracker.list_succeeded(9.5)  # nothing is new: the broker could not renew either
     assert ids(tracker, 10.0) == [0]
     assert ids(tracker, 19.4) == [0]
     assert ids(tracker, 19.5) == []
@@ -85,9 +85,9 @@ def test_a_renewal_may_be_the_first_word_of_a_store_that_stood_still() -> None:
     tracker = LivenessTracker()
     other = replace(RUNNING, broker_id=1)
     tracker.observe([RUNNING, other], 0.0)
-    tracker.asks(3.5)
+    tracker.list_started(3.5)
     tracker.observe([RUNNING, replace(other, resource_version="2")], 12.0)
-    tracker.answered(12.0)
+    tracker.list_succeeded(12.0)
     assert ids(tracker, 21.9) == [0, 1]
     assert ids(tracker, 22.0) == []
 
@@ -97,9 +97,9 @@ def test_a_store_that_is_always_slow_hides_no_dead_broker() -> None:
     tracker.observe([RUNNING], 0.0)
     now = 0.0
     while tracker.live():
-        tracker.asks(now)
+        tracker.list_started(now)
         now += 2.0
-        tracker.answered(now)
+        tracker.list_succeeded(now)
         assert now < 30.0
     assert now > 10.0
 
@@ -126,21 +126,21 @@ def test_who_knows_which_life_ended_harms_no_successor() -> None:
 def test_after_being_blind_a_full_duration_passes_before_a_verdict() -> None:
     tracker = LivenessTracker()
     tracker.observe([RUNNING], 0.0)
-    tracker.was_blind(9.0)
+    tracker.reset_deadlines(9.0)
     assert ids(tracker, 18.9) == [0]
     assert ids(tracker, 19.0) == []
-    tracker.was_blind(20.0)
+    tracker.reset_deadlines(20.0)
     assert ids(tracker, 20.0) == [], "a verdict stands until the Lease changes"
 
 
 def test_time_in_which_nobody_looked_counts_against_nobody() -> None:
     tracker = LivenessTracker()
     tracker.observe([RUNNING], 0.0)
-    tracker.did_not_look(4.0, 9.0)
+    tracker.discount_gap(4.0, 9.0)
     assert ids(tracker, 13.9) == [0]
     assert ids(tracker, 14.0) == []
     tracker.observe([replace(RUNNING, resource_version="2")], 20.0)
-    tracker.did_not_look(59.0, 80.0)
+    tracker.discount_gap(59.0, 80.0)
     assert ids(tracker, 88.9) == [0]
     assert ids(tracker, 89.0) == []
 
@@ -151,12 +151,12 @@ def test_a_process_that_is_held_up_again_and_again_finds_out_who_is_dead() -> No
     now = 0.0
     while ids(tracker, now):
         now += 1.5
-        tracker.did_not_look(1.5, now)
+        tracker.discount_gap(1.5, now)
         assert now <= 21.0
     assert now > 19.0
     tracker.observe([replace(RUNNING, resource_version="2")], now)
     assert ids(tracker, now + 9.0) == [0]
-    tracker.did_not_look(1.5, now + 9.0)
+    tracker.discount_gap(1.5, now + 9.0)
     assert ids(tracker, now + 11.0) == [0], "a renewal begins anew"
 
 
@@ -230,14 +230,14 @@ def test_leaderships_do_not_wait_for_brokers_that_leave_or_never_ran() -> None:
     assert expected_brokers(4, {0, 1, 2, 3}, None) == {0, 1, 2, 3}
 
 
-def make(troubles: list[Trouble], previous: list[dict[str, Any]], now_ms: int) -> dict[str, dict[str, Any]]:
-    found = conditions(troubles, ready_message="fine", generation=3, previous=previous, now_ms=now_ms)
+def make(problems: list[Problem], previous: list[dict[str, Any]], now_ms: int) -> dict[str, dict[str, Any]]:
+    found = conditions(problems, ready_message="fine", generation=3, previous=previous, now_ms=now_ms)
     return {condition["type"]: condition for condition in found}
 
 
 def test_the_transition_time_moves_only_when_the_status_does() -> None:
-    first = make([Trouble(Reason.CREATING, "a", own_condition=False)], [], 1_000_000)
-    same = make([Trouble(Reason.PARTITIONS_OFFLINE, "b")], list(first.values()), 2_000_000)
+    first = make([Problem(Reason.CREATING, "a", own_condition=False)], [], 1_000_000)
+    same = make([Problem(Reason.PARTITIONS_OFFLINE, "b")], list(first.values()), 2_000_000)
     other = make([], list(same.values()), 3_000_000)
     assert (
         first["Ready"]["lastTransitionTime"] == same["Ready"]["lastTransitionTime"] == format_time(1_000_000)
@@ -253,7 +253,7 @@ def test_the_transition_time_moves_only_when_the_status_does() -> None:
 
 
 def test_stalled_wins_over_reconciling() -> None:
-    both = make([Trouble(Reason.CREATING, "a"), Trouble(Reason.INVALID_CONFIG, "b", stalled=True)], [], 0)
+    both = make([Problem(Reason.CREATING, "a"), Problem(Reason.INVALID_CONFIG, "b", stalled=True)], [], 0)
     assert (both["Stalled"]["status"], both["Reconciling"]["status"]) == ("True", "False")
     assert both["Ready"]["reason"] == "InvalidConfig"
 

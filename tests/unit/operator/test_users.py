@@ -38,7 +38,7 @@ from strandline_operator.cli import passwords as files
 from strandline_operator.cli.passwords import FolderPasswords
 from strandline_operator.controller import users as module
 from strandline_operator.controller.user_passwords import Connection, Kept, client_settings
-from strandline_operator.controller.users import UserKeeper
+from strandline_operator.controller.users import UserController
 from strandline_operator.kubernetes.client import KubernetesClient
 from strandline_operator.kubernetes.passwords import SecretPasswords, login_connection
 
@@ -64,7 +64,7 @@ class Bench:
         self.api = FakeApi()
         self.connection: Connection | None = CONNECTION
         client = KubernetesClient(cast(KubernetesApi, self.api))
-        self.keeper = UserKeeper(
+        self.keeper = UserController(
             self.store,
             "demo",
             SecretPasswords(client),

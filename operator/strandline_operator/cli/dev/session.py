@@ -47,7 +47,7 @@ from strandline_operator.cli.layout import INTERNAL_LISTENER, LayoutError
 from strandline_operator.cli.output import printable
 from strandline_operator.cli.passwords import FolderPasswords, login_connection
 from strandline_operator.controller.actions import Notice
-from strandline_operator.controller.conditions import Reason, Trouble
+from strandline_operator.controller.conditions import Problem, Reason
 from strandline_operator.controller.loop import Controller
 from strandline_operator.controller.manager import Environment, build_controllers
 from strandline_operator.controller.scaling import broker_count, may_remove
@@ -70,9 +70,9 @@ STOP_DEADLINE_S = 20.0
 # A store on this machine takes more writes than an API server.
 TIERS_INTERVAL_S = 10.0
 # When a new broker could not be started, most likely because somebody else has its port.
-START_AGAIN_S = 5.0
+START_RETRY_S = 5.0
 # Before everything was ready once: so many quick ends in a row mean that starting again will not help.
-HOPELESS_AFTER = 3
+MAX_FAILED_STARTS = 3
 RESERVE_INTERVAL_S = 60.0
 _USAGE_ERROR = 2
 
@@ -90,12 +90,12 @@ class DevSession:
         self._failure: str | None = None
         self._ready = False
         # The brokers that ran when that was said last.
-        self._said_ready: list[int] = []
+        self._announced: list[int] = []
         # Why a new broker could not be started the last time.
-        self._hindered_by = ""
+        self._start_error = ""
         # Set when the number of brokers may have to change.
         self._scale = asyncio.Event()
-        self._quick_ends: dict[int, int] = {}
+        self._failed_starts: dict[int, int] = {}
         self._background = Tasks(self._loop)
         self.store = SqliteStore(options.data_dir.store_file)
         protocols = _protocols_of(options.assignments)
@@ -125,7 +125,7 @@ class DevSession:
             self.controller.expect_restarts(self._former)
             for run in self._controller_tasks.values():
                 self._background.keep(run)
-            self._background.keep(self._follow_number)
+            self._background.keep(self._follow_replicas)
             tasks.append(asyncio.create_task(self._get_ready(), name="get-ready"))
             tasks[0].add_done_callback(self._task_ended)
             await self._end.wait()
@@ -235,7 +235,7 @@ class DevSession:
         await view.wait_until(self._all_brokers_run)
         await self.controller.quiet.wait()
         self._ready = True
-        self._say_ready()
+        self._announce_ready()
         self._background.keep(self._keep_reserves)
         if not self._options.plain:
 
@@ -245,11 +245,11 @@ class DevSession:
             self._background.keep(live_table)
         while True:
             await view.wait_until(
-                lambda seen: self._all_brokers_run(seen) and self._numbers() != self._said_ready
+                lambda seen: self._all_brokers_run(seen) and self._numbers() != self._announced
             )
-            self._say_ready()
+            self._announce_ready()
 
-    def _say_ready(self) -> None:
+    def _announce_ready(self) -> None:
         leases = self.controller.view.leases
         page = http_endpoint(leases[min(leases)], INTERNAL_LISTENER) if leases else None
         if page is not None:
@@ -258,7 +258,7 @@ class DevSession:
             click.echo(f"see the cluster at http://{host}:{page.port}/", err=True)
         click.echo(f"ready bootstrap={self.bootstrap}")
         sys.stdout.flush()
-        self._said_ready = self._numbers()
+        self._announced = self._numbers()
 
     async def _keep_reserves(self) -> None:
         """Keep space for the store: a full disk is emptied by what is written there."""
@@ -298,7 +298,7 @@ class DevSession:
     def _numbers(self) -> list[int]:
         return [process.broker_id for process in self.supervisor.processes]
 
-    async def _follow_number(self) -> None:
+    async def _follow_replicas(self) -> None:
         """Start and end brokers as the Cluster and its state say, until cancelled."""
         view = self.controller.view
 
@@ -312,14 +312,14 @@ class DevSession:
                 # Without the state nobody could tell that a broker is on its way out.
                 await view.wait_fresh()
                 self._scale.clear()
-                wait_s = self._bring_to_number(view)
+                wait_s = self._scale_processes(view)
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(wait_s):
                         await self._scale.wait()
         finally:
             stop_listening()
 
-    def _bring_to_number(self, view: ClusterView) -> float | None:
+    def _scale_processes(self, view: ClusterView) -> float | None:
         """Start and end what has to be now; return the seconds until it is worth another try, None if nothing failed."""
         if view.cluster is None or self._end.is_set():
             return None
@@ -327,24 +327,24 @@ class DevSession:
         for process in reversed(processes[:]):
             if may_remove(view.state, process.broker_id):
                 self.supervisor.end(process, STOP_DEADLINE_S)
-        trouble = ""
+        problem = ""
         for broker_id in range(
             len(processes), broker_count(view.state, view.cluster.replicas, len(processes))
         ):
             try:
                 process = make_next_process(self._options, broker_id)
             except LayoutError as error:
-                trouble = f"broker {broker_id} cannot be started, and is tried again: {error}"
+                problem = f"broker {broker_id} cannot be started, and is tried again: {error}"
                 break
             self._say(f"starting broker {broker_id} on {process.address}")
             self.supervisor.add(process)
         self.controller.report_present(self._numbers())
-        troubles = (Trouble(Reason.WAITING_FOR_BROKERS, trouble, stalled=True),) if trouble else ()
-        self.controller.report_platform(self.bootstrap, troubles)
-        if trouble and trouble != self._hindered_by:
-            self._say(f"warning: {trouble}")
-        self._hindered_by = trouble
-        return START_AGAIN_S if trouble else None
+        problems = (Problem(Reason.WAITING_FOR_BROKERS, problem, stalled=True),) if problem else ()
+        self.controller.report_platform(self.bootstrap, problems)
+        if problem and problem != self._start_error:
+            self._say(f"warning: {problem}")
+        self._start_error = problem
+        return START_RETRY_S if problem else None
 
     def _broker_gone(self, process: BrokerProcess) -> None:
         folder = self._options.data_dir.broker_dir(process.broker_id)
@@ -367,9 +367,9 @@ class DevSession:
         if process.ending:
             return False
         if not self._ready:
-            quick = self._quick_ends.get(process.broker_id, 0) + 1 if ran_s < STABLE_AFTER_S else 0
-            self._quick_ends[process.broker_id] = quick
-            if self._is_to_stay(process) and (code == _USAGE_ERROR or quick >= HOPELESS_AFTER):
+            quick = self._failed_starts.get(process.broker_id, 0) + 1 if ran_s < STABLE_AFTER_S else 0
+            self._failed_starts[process.broker_id] = quick
+            if self._is_to_stay(process) and (code == _USAGE_ERROR or quick >= MAX_FAILED_STARTS):
                 log = self._options.data_dir.log_file(process.broker_id)
                 tail = self._options.data_dir.log_tail(process.broker_id)
                 self._fail(f"broker {process.broker_id} does not start ({how}); the end of {log}:\n{tail}")
@@ -446,7 +446,7 @@ def render(controller: Controller) -> RenderableType:
     view = controller.view
     slices = list(view.partition_sets())
     leads = summary.leads(slices)
-    marks = summary.brokers_marks(view.cluster, view.state)
+    marks = summary.broker_marks(view.cluster, view.state)
     brokers = [
         summary.broker_row(
             view.leases[broker_id],
@@ -468,7 +468,7 @@ def render(controller: Controller) -> RenderableType:
         state = f"{waiting} of them not ready" if waiting else "all ready"
         parts.append(Text(f"and {len(hidden)} more topics, {state} (strandline topics shows them)"))
     parts += [
-        Text(summary.rebalance_line(one, slices)) for one in view.rebalances() if summary.is_at_work(one)
+        Text(summary.rebalance_line(one, slices)) for one in view.rebalances() if summary.is_active(one)
     ]
     status = view.cluster.status if view.cluster is not None else {}
     if bucket := summary.bucket_line(status):

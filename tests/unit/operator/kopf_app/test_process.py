@@ -17,7 +17,7 @@ from strandline_broker.cluster.model import API_VERSION, TOPIC, USER, Object, ne
 from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_operator.controller.actions import Notice
 from strandline_operator.kopf_app import deletion
-from strandline_operator.kopf_app.application import run_patiently
+from strandline_operator.kopf_app.application import run_with_restarts
 from strandline_operator.kopf_app.deletion import delete_cluster
 from strandline_operator.kopf_app.events import MAX_WAITING, EventPoster
 from strandline_operator.kopf_app.lock import DURATION_S, OperatorLock, Waiter
@@ -284,7 +284,7 @@ def test_what_fails_or_ends_begins_anew_until_it_is_told_to_stop() -> None:
                 runs.append("cancelled")
 
         backoff = Backoff(random.Random(1), first_s=0.001, cap_s=0.001)
-        task = asyncio.create_task(run_patiently(work, stop.wait, name="test", backoff=backoff))
+        task = asyncio.create_task(run_with_restarts(work, stop.wait, name="test", backoff=backoff))
         while len(runs) < 3:
             await asyncio.sleep(0.005)
         stop.set()
@@ -305,7 +305,9 @@ def test_a_cancelled_daemon_leaves_nothing_running() -> None:
                 ended.set()
 
         backoff = Backoff(random.Random(1))
-        task = asyncio.create_task(run_patiently(work, asyncio.Event().wait, name="test", backoff=backoff))
+        task = asyncio.create_task(
+            run_with_restarts(work, asyncio.Event().wait, name="test", backoff=backoff)
+        )
         await asyncio.sleep(0.01)
         task.cancel()
         with pytest.raises(asyncio.CancelledError):

@@ -188,7 +188,7 @@ def test_a_spec_at_which_nobody_has_looked_is_not_called_done() -> None:
                     b.controller.view.cluster and b.controller.view.cluster.status["observedGeneration"] == 2
                 )
             )
-            assert b.conditions()["Reconciling"] == "brokers are brought in line with the spec"
+            assert b.conditions()["Reconciling"] == "applying the spec to the brokers"
             b.api.away = False
             await b.until_said("Reconciling", "0 of 2 brokers run")
 
@@ -204,7 +204,7 @@ def test_a_pass_that_began_before_the_spec_changed_does_not_call_it_done() -> No
             await b.respec(flush="Replicated")
             await b.until(lambda: b.controller.view.cluster and b.controller.view.cluster.flush_replicated)
             b.loop._show(Blueprint(before, "shop", SETTINGS, 2), {}, ())
-            assert "Applying" in [trouble.reason for trouble in b.controller._platform.outside]
+            assert "Applying" in [problem.reason for problem in b.controller._platform.outside]
 
     virtual_run.run(scenario())
 
@@ -236,11 +236,11 @@ def test_a_restart_is_under_way_also_before_the_pod_shows_it() -> None:
         }
         unseen = await rolling.step(stateful_set, pods)
         assert not unseen.done
-        assert [trouble.reason for trouble in unseen.troubles] == ["Applying"]
+        assert [problem.reason for problem in unseen.problems] == ["Applying"]
         stateful_set["status"]["observedGeneration"] = 2
         for _ in range(2):
             progress = await rolling.step(stateful_set, pods)
-            assert [trouble.message.split(":")[0] for trouble in progress.troubles] == ["restarting broker 0"]
+            assert [problem.message.split(":")[0] for problem in progress.problems] == ["restarting broker 0"]
         assert len(b.notices) == 1
         await b.store.close()
 

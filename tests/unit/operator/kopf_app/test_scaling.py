@@ -23,7 +23,7 @@ from strandline_broker.cluster.model import (
     Leaving,
     new_object,
 )
-from strandline_operator.controller.rebalances import LONGEST_REST_MS, SPREAD_MS
+from strandline_operator.controller.rebalances import MAX_MOVE_INTERVAL_MS, SPREAD_MS
 from strandline_operator.kopf_app import resources
 from strandline_operator.kubernetes.plan import REMOVABLE
 
@@ -60,7 +60,7 @@ def test_moves_begin_one_after_the_other_with_time_between_them() -> None:
 
     began = staged(scenario)
     assert len(began) > 3
-    rest_s = min(LONGEST_REST_MS, SPREAD_MS // len(began)) / 1000
+    rest_s = min(MAX_MOVE_INTERVAL_MS, SPREAD_MS // len(began)) / 1000
     # `startTime` has whole seconds, so the first rest may be that much shorter.
     assert all(later - earlier > rest_s - 3 * STEP_S for earlier, later in pairwise(began[1:])), str(began)
     assert began[-1] - began[0] < SPREAD_MS / 1000
@@ -70,13 +70,13 @@ def test_people_learn_which_pods_are_waited_for() -> None:
     entry = Leaving(1, removing=True)
     state = ClusterState("demo", leaving={2: Leaving(1), 3: entry, 4: entry})
     pods = [running_pod(broker_id) for broker_id in range(5)]
-    (trouble,) = resources.removals(blueprint_of_spec({"replicas": 2}), state, pods, now_ms=0)
-    assert trouble.message == (
+    (problem,) = resources.removals(blueprint_of_spec({"replicas": 2}), state, pods, now_ms=0)
+    assert problem.message == (
         "waiting for pods to end that nothing needs any more: demo-broker-3, demo-broker-4"
     )
-    assert trouble.ready
-    (trouble,) = resources.removals(blueprint_of_spec({"replicas": 5}), state, pods[:4], now_ms=0)
-    assert trouble.message.endswith("demo-broker-3; they start anew, because spec.replicas was raised again")
+    assert problem.ready
+    (problem,) = resources.removals(blueprint_of_spec({"replicas": 5}), state, pods[:4], now_ms=0)
+    assert problem.message.endswith("demo-broker-3; they start anew, because spec.replicas was raised again")
     assert not list(resources.removals(blueprint_of_spec({"replicas": 2}), state, pods[:3], now_ms=0))
 
 

@@ -8,7 +8,7 @@ import yaml
 from tests.harness.operator.kubernetes.builders import blueprint_of_spec
 
 from strandline_broker.config.broker import BrokerConfig
-from strandline_operator.kopf_app.resources import outside_troubles
+from strandline_operator.kopf_app.resources import outside_problems
 from strandline_operator.kubernetes.chosen_settings import OPERATOR_SETTINGS, chosen_settings
 from strandline_operator.kubernetes.objects import config_map, pod_template
 
@@ -23,7 +23,7 @@ def test_brokers_get_the_settings_in_every_spelling() -> None:
     assert given["log_cleaner_backoff_ms"] == 60_000
     plain = blueprint_of_spec({})
     assert pod_template(blueprint) != pod_template(plain), "a change restarts the brokers"
-    assert not list(outside_troubles(blueprint, ()))
+    assert not list(outside_problems(blueprint, ()))
 
 
 def test_what_brokers_would_not_start_with_is_left_out_and_named() -> None:
@@ -41,9 +41,9 @@ def test_what_brokers_would_not_start_with_is_left_out_and_named() -> None:
     assert "spec.flush" in problems[1]
     assert "max_connections" in problems[3]
     assert "spec.config" in problems[5]
-    (trouble,) = outside_troubles(blueprint_of_spec({"brokerConfig": wrong}), ())
-    assert trouble.stalled
-    assert trouble.ready, "brokers run as before"
+    (problem,) = outside_problems(blueprint_of_spec({"brokerConfig": wrong}), ())
+    assert problem.stalled
+    assert problem.ready, "brokers run as before"
 
 
 def test_the_operator_decides_about_files_and_listeners() -> None:

@@ -18,7 +18,7 @@ _UNITS: Final = ("Ki", "Mi", "Gi", "Ti", "Pi", "Ei")
 
 LOST: Final = "Lost"
 HANGING: Final = "Hanging"
-MAX_TROUBLES: Final = 5
+MAX_PROBLEMS: Final = 5
 """Troubles of a topic that are kept: a few tell enough."""
 MAX_MESSAGE: Final = 1200
 """Characters of a trouble's message that are kept: a key has up to 1024."""
@@ -52,26 +52,26 @@ class TierProblem(NamedTuple):
     message: str
 
 
-class Share(NamedTuple):
+class SizeReport(NamedTuple):
     """What one broker says of a topic: of so many partitions that it leads, and knows the bucket's part of."""
 
     partitions: int
     bytes: TopicBytes
-    troubles: tuple[TierProblem, ...] = ()
+    problems: tuple[TierProblem, ...] = ()
 
 
-Shares = Mapping[UUID, Share]
+SizeReports = Mapping[UUID, SizeReport]
 
 
-Figures = Mapping[UUID, TopicBytes]
+TopicSizes = Mapping[UUID, TopicBytes]
 """By topic id. A topic that is missing: nothing is known of it."""
 
 
-Troubles = Mapping[UUID, tuple[TierProblem, ...]]
+TopicProblems = Mapping[UUID, tuple[TierProblem, ...]]
 """By topic id, in the order of partitions; only topics that have any."""
 
 
-def parse_shares(document: Any) -> Shares:
+def parse_size_reports(document: Any) -> SizeReports:
     """Read a broker's answer (`/v1/tiers`). Raises ValueError for what is none."""
     try:
         entries = [*document["topics"], *document.get("untiered", ())]
@@ -82,17 +82,17 @@ def parse_shares(document: Any) -> Shares:
         raise ValueError(f"not what a broker says of its tiers: {error!r}") from error
 
 
-def _share(entry: Mapping[str, Any]) -> Share:
+def _share(entry: Mapping[str, Any]) -> SizeReport:
     partitions = entry["partitions"]
     counts = TopicBytes(*(entry.get(f"{name}Bytes") for name in TopicBytes._fields))
     told = (partitions, *(count for count in counts if count is not None))
     if any(type(number) is not int or number < 0 for number in told):
         raise ValueError(f"not counts of topic {entry['topicId']}")
-    troubles = tuple(_trouble(row) for row in (entry.get("troubles") or ())[:MAX_TROUBLES])
-    return Share(partitions, counts, troubles)
+    problems = tuple(_problem(row) for row in (entry.get("troubles") or ())[:MAX_PROBLEMS])
+    return SizeReport(partitions, counts, problems)
 
 
-def _trouble(row: Mapping[str, Any]) -> TierProblem:
+def _problem(row: Mapping[str, Any]) -> TierProblem:
     partition, start, end = (row[key] for key in ("partition", "startOffset", "endOffset"))
     if any(type(number) is not int or number < 0 for number in (partition, start, end)):
         raise ValueError("not numbers of a partition and its offsets")
@@ -107,10 +107,10 @@ def total(parts: Iterable[TopicBytes]) -> TopicBytes:
 
 
 def topic_columns(
-    figures: Figures, topic_id: UUID, shown: Mapping[str, Any], *, tiering: bool
+    sizes: TopicSizes, topic_id: UUID, shown: Mapping[str, Any], *, tiering: bool
 ) -> dict[str, str]:
     """Return the columns of a topic; those that are `shown` now while its figures are not known."""
-    return _columns(figures.get(topic_id), shown, _TEXTS if tiering else ("size",))
+    return _columns(sizes.get(topic_id), shown, _TEXTS if tiering else ("size",))
 
 
 class BucketTotal:
@@ -127,13 +127,13 @@ class BucketTotal:
         other._known, other._unknown, other._sum = self._known.copy(), self._unknown.copy(), self._sum
         return other
 
-    def put(self, name: str, figures: Sequence[TopicBytes | None]) -> None:
+    def put(self, name: str, sizes: Sequence[TopicBytes | None]) -> None:
         """Take the figures of the topics that have a name now; None for one of which nothing is known."""
-        if None in figures:
+        if None in sizes:
             self._unknown.add(name)
         else:
             self._unknown.discard(name)
-        tiered = tuple(one for one in figures if one is not None and one.stored is not None)
+        tiered = tuple(one for one in sizes if one is not None and one.stored is not None)
         if self._known.pop(name, ()) != tiered:
             self._sum = None
         if tiered:

@@ -22,19 +22,19 @@ from strandline_broker.cluster.model import (
 )
 from strandline_broker.replica.transaction_watch import HangingTransaction
 from strandline_operator.controller.conditions import Finding, Reason, conditions
-from strandline_operator.controller.status import PROTECTED, bucket_findings, bucket_notices, topic_troubles
-from strandline_operator.controller.tier_figures import (
+from strandline_operator.controller.status import PROTECTED, bucket_findings, bucket_notices, topic_problems
+from strandline_operator.controller.tier_poller import combine, combine_problems
+from strandline_operator.controller.topic_sizes import (
     HANGING,
     BucketTotal,
-    Share,
+    SizeReport,
     TierProblem,
     TopicBytes,
     next_power,
-    parse_shares,
+    parse_size_reports,
     topic_columns,
     two_digits,
 )
-from strandline_operator.controller.tier_poller import combine, troubles_of
 from strandline_operator.controller.world import TopicSets, World
 
 A = UUID(int=1)
@@ -48,12 +48,12 @@ def topic(*leaders: int) -> TopicSets:
     return TopicSets(A, (partition_set(*states),), 0)
 
 
-def says(partitions: int, stored: int, unprotected: int) -> dict[UUID, Share]:
-    return {A: Share(partitions, TopicBytes(stored + unprotected, unprotected, stored))}
+def says(partitions: int, stored: int, unprotected: int) -> dict[UUID, SizeReport]:
+    return {A: SizeReport(partitions, TopicBytes(stored + unprotected, unprotected, stored))}
 
 
-def untiered(partitions: int, size: int) -> dict[UUID, Share]:
-    return {A: Share(partitions, TopicBytes(size))}
+def untiered(partitions: int, size: int) -> dict[UUID, SizeReport]:
+    return {A: SizeReport(partitions, TopicBytes(size))}
 
 
 SEVEN = TopicBytes(7, 7, 7)
@@ -76,7 +76,11 @@ FORMER = {A: SEVEN}
         ((0, 1), {0: untiered(1, 10), 1: {}}, SEVEN),
         # All leaders answer, and are too old to say anything of a topic without a bucket.
         ((0, 1), {0: {}, 1: {}}, TopicBytes()),
-        ((0, 1), {0: says(1, 10, 1), 1: {A: Share(1, TopicBytes(None, 2, 20))}}, TopicBytes(None, 3, 30)),
+        (
+            (0, 1),
+            {0: says(1, 10, 1), 1: {A: SizeReport(1, TopicBytes(None, 2, 20))}},
+            TopicBytes(None, 3, 30),
+        ),
     ],
 )
 def test_a_topic_is_the_sum_of_its_leaders(
@@ -177,7 +181,7 @@ def test_rounding_is_small_and_never_hides_what_is_unprotected(byte_count: int) 
 )
 def test_what_is_no_answer_is_refused(document: Any) -> None:
     with pytest.raises(ValueError, match=r"."):
-        parse_shares(document)
+        parse_size_reports(document)
 
 
 LOST = TierProblem(0, "Lost", 0, 500, "a/topics/t/0/0-1.seg and 3 more is gone")
@@ -187,18 +191,18 @@ STUCK = TierProblem(1, "Stuck", 0, 700, "the local log begins at 700")
 def test_what_is_lost_is_in_the_status_of_its_topic_until_its_leader_says_otherwise() -> None:
     said = {"partitions": 1, "storedBytes": 1, "unprotectedBytes": 1, "topicId": str(A)}
     row = dict(zip(("partition", "kind", "startOffset", "endOffset", "message"), LOST, strict=True))
-    answers = {0: parse_shares({"topics": [{**said, "troubles": [row]}]}), 1: says(1, 1, 1)}
-    found = troubles_of({}, answers, [topic(0, 1)])
+    answers = {0: parse_size_reports({"topics": [{**said, "troubles": [row]}]}), 1: says(1, 1, 1)}
+    found = combine_problems({}, answers, [topic(0, 1)])
     assert found == {A: (LOST,)}
-    assert troubles_of({A: (LOST, STUCK)}, {0: answers[0]}, [topic(0, 1)]) == {A: (LOST, STUCK)}
-    assert troubles_of(found, {0: says(1, 1, 1), 1: says(1, 1, 1)}, [topic(0, 1)]) == {}
+    assert combine_problems({A: (LOST, STUCK)}, {0: answers[0]}, [topic(0, 1)]) == {A: (LOST, STUCK)}
+    assert combine_problems(found, {0: says(1, 1, 1), 1: says(1, 1, 1)}, [topic(0, 1)]) == {}
     with pytest.raises(ValueError, match="offsets"):
-        parse_shares({"topics": [{**said, "troubles": [{**row, "endOffset": "many"}]}]})
+        parse_size_reports({"topics": [{**said, "troubles": [{**row, "endOffset": "many"}]}]})
 
 
 def test_a_topic_names_partition_offsets_object_and_the_way_out() -> None:
     told = conditions(
-        topic_troubles([LOST, STUCK]),
+        topic_problems([LOST, STUCK]),
         ready_message="every partition has a leader",
         generation=1,
         previous=(),
@@ -215,7 +219,7 @@ def test_a_topic_names_partition_offsets_object_and_the_way_out() -> None:
 
 def test_a_topic_says_how_to_abort_a_transaction_that_hangs() -> None:
     advice = HangingTransaction("orders", A, 3, 7, 55, 90, 1000.0).advice
-    (told,) = topic_troubles([TierProblem(3, HANGING, 55, 90, advice)])
+    (told,) = topic_problems([TierProblem(3, HANGING, 55, 90, advice)])
     assert told.reason == Reason.TRANSACTION_HANGS
     assert "producer 7" in told.message
     assert "abort --topic orders --partition 3 --start-offset 55" in told.message
