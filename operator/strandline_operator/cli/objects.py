@@ -78,7 +78,7 @@ class _AllKinds(Kinds):
             words: Sequence[str] = params["words"] or []
             if len(words) == 1 and self.meant(words[0]) not in (None, *self._table):
                 folder = Path(params["data_dir"] or DEFAULT_DATA_DIR)
-                if params["server"] or params["properties"] or asyncio.run(_has_topic(folder, words[0])):
+                if params["server"] or params["properties"] or asyncio.run(_may_have_topic(folder, words[0])):
                     args = [self._default, *args]
         return super().parse_args(ctx, args)
 
@@ -208,9 +208,9 @@ async def _logins(store: SqliteStore) -> set[str]:
     return {entry.name for entry in entries_of(data).values()}
 
 
-async def _has_topic(folder: Path, name: str) -> bool:
+async def _may_have_topic(folder: Path, name: str) -> bool:
     if not DataDir(folder).store_file.exists():
-        return False
+        return True
     async with open_store(folder) as store:
         objects = [*(await store.list(TOPIC))[0], *(await store.list(PARTITION_SET))[0]]
     return any(name in (obj["metadata"]["name"], obj["spec"].get("topicName")) for obj in objects)

@@ -1,14 +1,11 @@
-"""Changes of partitions: elections, reassignments a step further, leaderships back to preferred replicas. Pure.
+"""Changes to partitions: elections, reassignment steps, and the return of leaderships to preferred replicas. Pure.
 
-`Elections` decides all of it at one place, so that a PartitionSet is written once, whatever happens to however many
-partitions. When a broker dies, thousands of partitions need a leader at once. They are elected in portions of
-`ELECTION_BATCH_SIZE` writes, those first for which clients wait, and nothing else is decided meanwhile: each portion is decided from what is
-known then.
+`Elections` combines them, so each PartitionSet is written once per pass. When a broker dies, thousands of partitions need
+a leader. `decide_urgent` elects them in batches, the most urgent first, and nothing else is decided until they are done.
 
-`LeaderBalance` says when leaderships may return to their preferred replicas. Kafka looks every five minutes whether a
-broker leads a tenth less than it should, and then moves all at once. Here a return needs
-`leader.imbalance.check.interval.seconds` (10) in which every expected broker ran, none was about to stop, and none
-started anew; then `PREFERRED_BATCH_SIZE` leaderships a second go home, down to the last one (ADR 6).
+Kafka checks leader imbalance every five minutes and then moves all leaderships at once. `LeaderBalance` instead waits for
+`leader.imbalance.check.interval.seconds` (10) in which every expected broker ran and none drained or restarted. Then
+`PREFERRED_BATCH_SIZE` leaderships return each second, until all have returned (ADR 6).
 """
 
 from __future__ import annotations
