@@ -28,7 +28,7 @@ WORLDS_HEADER = (
     "| states | depth | seconds |\n|---|---|---|---|---|---|---|---|---|---|---|---|"
 )
 TIERING_HEADER = (
-    "| brokers | records (tiered) | epochs | lost answers | crashes, volumes | resumed | unclean | log starts | scrubs "
+    "| brokers | records (tiered) | epochs | lost responses | crashes, volumes | resumed | unclean | log starts | scrubs "
     "| more | states | depth | seconds |\n|---|---|---|---|---|---|---|---|---|---|---|---|---|"
 )
 LEAVING_HEADER = "| rounds | placements | restarts | states | depth | seconds |\n|---|---|---|---|---|---|"
@@ -66,7 +66,7 @@ def describe(bounds: Bounds) -> str:
 def describe_tiering(bounds: TieringBounds) -> str:
     """Return the cells that tell a configuration of tiering."""
     more = {
-        "late answers": bounds.late_answers,
+        "late responses": bounds.late_answers,
         "late DELETEs of manifests": bounds.late_collection,
         f"segments of {' and '.join(map(str, bounds.segment_sizes))}": len(set(bounds.segment_sizes)) > 1,
     }
