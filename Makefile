@@ -193,6 +193,10 @@ fuzz: $(STAMP) ## coverage-guided fuzzing of every decoder, 60 s each [installs 
 docs: $(STAMP) ## regenerate the generated documentation pages
 	$(BIN)/python -m docs.generate
 
+.PHONY: site
+site: $(STAMP) ## build the searchable manual in .cache/site/site, and check its links
+	$(BIN)/python -m docs.build_site
+
 HELM ?= helm
 .PHONY: manifests
 manifests: $(STAMP) ## regenerate the config rules in crds/, the chart's CRDs and manifests/install.yaml [helm]
