@@ -25,14 +25,12 @@ _SECTIONS: Final = {
 
 def _broker_rows() -> Iterator[tuple[str, str, str, str]]:
     """Yield the rows of every metric table of the broker, so that a new table needs no change here."""
-    for table_name, rows in vars(metrics).items():
+    for rows in vars(metrics).values():
         if not (isinstance(rows, tuple) and rows and isinstance(rows[0], metrics._Row)):
             continue
         for row in rows:
             kind = row.kind(row.name, row.help).type
             labels = (row.label,) if isinstance(row.label, str) else row.label
-            # The collector adds this label to the per-topic tables.
-            labels = ("topic", *labels) if table_name.startswith("_TOPIC") else labels
             yield (
                 row.name + _SUFFIXES.get(kind, ""),
                 kind,
