@@ -13,6 +13,8 @@ _SOURCE: Final = "the descriptions in crds/"
 # The operator and the brokers write these kinds. The design describes them.
 _INTERNAL_KINDS: Final = ("AccessRules", "ClusterState", "PartitionSet")
 _HEADER: Final = ("field", "type", "default", "description")
+# Fields with enough content for a page of their own, by kind.
+_SEPARATE_FIELDS: Final = {"Cluster": ("spec.pod", "spec.listeners", "spec.networkPolicy")}
 
 Schema = dict[str, Any]
 
@@ -22,36 +24,36 @@ def pages() -> dict[str, str]:
     result, rows = {}, []
     for path in sorted((ROOT / "crds").glob("*.yaml")):
         definition = yaml.load(path.read_text(encoding="utf-8"), Loader=yaml.CSafeLoader)["spec"]
-        kind, version = definition["names"]["kind"], definition["versions"][-1]
-        if kind in _INTERNAL_KINDS:
+        if definition["names"]["kind"] in _INTERNAL_KINDS:
             continue
-        schema = version["schema"]["openAPIV3Schema"]
-        description = schema.get("description", "")
-        api_version = f"`apiVersion: {definition['group']}/{version['name']}`"
-        blocks = [
-            block
-            for part in ("spec", "status")
-            for block in _sections(part, schema["properties"].get(part, {}))
-        ]
-        result[f"resources/{kind.lower()}.md"] = page(kind, _SOURCE, description, api_version, *blocks)
-        rows.append((f"[{kind}]({kind.lower()}.md)", description))
+        for name, title, description, blocks in _pages_of_kind(definition):
+            result[f"resources/{name}"] = page(title, _SOURCE, description, *blocks)
+            rows.append((f"[{title}]({name})", description))
     introduction = (
         "`kubectl explain` shows the same descriptions, for example `kubectl explain cluster.spec.storage`."
     )
-    result["resources/README.md"] = page("Resources", _SOURCE, introduction, table(("kind", "purpose"), rows))
+    result["resources/README.md"] = page("Resources", _SOURCE, introduction, table(("page", "content"), rows))
     return result
 
 
-def _sections(path: str, schema: Schema) -> Iterator[str]:
-    """Yield a table of the direct fields, and a section for each field that has fields of its own."""
-    if not _properties(schema):
-        return
-    yield f"## {path}"
-    yield table(_HEADER, _rows(schema, "", recursive=False))
-    for name, field in _properties(schema).items():
-        if _properties(field):
-            yield f"### {path}.{name}"
-            yield table(_HEADER, _rows(field, "", recursive=True))
+def _pages_of_kind(definition: Schema) -> list[tuple[str, str, str, list[str]]]:
+    """Return the file name, title, description and blocks of a kind's main page, and of its separate pages."""
+    kind, version = definition["names"]["kind"], definition["versions"][-1]
+    schema = version["schema"]["openAPIV3Schema"]
+    blocks = [f"`apiVersion: {definition['group']}/{version['name']}`"]
+    result = [(f"{kind.lower()}.md", kind, schema.get("description", ""), blocks)]
+    for part in ("spec", "status"):
+        parent = schema["properties"].get(part, {})
+        blocks += [f"## {part}", table(_HEADER, _rows(parent, "", recursive=False))]
+        for name, field in _properties(parent).items():
+            path, fields = f"{part}.{name}", table(_HEADER, _rows(field, "", recursive=True))
+            if path in _SEPARATE_FIELDS.get(kind, ()):
+                file_name = f"{kind}-{name}.md".lower()
+                result.append((file_name, f"{kind}: {path}", field.get("description", ""), [fields]))
+                blocks += [f"### {path}", f"See [{kind}: {path}]({file_name})."]
+            elif fields:
+                blocks += [f"### {path}", fields]
+    return result
 
 
 def _properties(schema: Schema) -> dict[str, Schema]:

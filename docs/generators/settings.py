@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import fields
-from typing import Final
+from dataclasses import Field, fields
+from typing import Any, Final
 
 from docs.generators.markdown import ROOT, code, one_of, page, table
 
@@ -23,8 +23,10 @@ setting from the first of these sources that has it:
 
 Kafka's names also work. Times and sizes accept the same [units](../guides/topics.md#configure-a-topic) as topic settings.
 `kafka-configs.sh` can change `max.connections`, `max.connections.per.ip` and `producer.id.expiration.ms` in running
-brokers. For settings such as `retention.ms`, see [Topic settings](topic-settings.md).
+brokers. [Tiering settings](tiering-settings.md) and [topic settings](topic-settings.md) have their own pages.
 """
+_BROKER_SOURCE: Final = "the declarations in config/broker.py"
+_TIERING_PREFIX: Final = "tiering_"
 # A setting is in the first section that has a prefix of its name, or else in "General".
 _SECTIONS: Final = {
     "Listeners and TLS": ("listener", "advertised_", "inter_broker_", "ssl_", "tls_", "http_"),
@@ -55,24 +57,36 @@ _SECTIONS: Final = {
         "producer_",
     ),
     "Groups and transactions": ("group_", "offset", "transaction"),
-    "Tiered storage": ("tiering_",),
 }
 
 
 def broker_page() -> str:
     """Return the page of broker settings."""
-    sections: dict[str, list[tuple[str, ...]]] = {title: [] for title in ("General", *_SECTIONS)}
+    sections: dict[str, list[Field[Any]]] = {title: [] for title in ("General", *_SECTIONS)}
     for field in fields(BrokerConfig):
+        if not field.name.startswith(_TIERING_PREFIX):
+            titles = (title for title, prefixes in _SECTIONS.items() if field.name.startswith(prefixes))
+            sections[next(titles, "General")].append(field)
+    blocks = (f"## {title}\n\n{_broker_table(settings)}" for title, settings in sections.items())
+    return page("Broker settings", _BROKER_SOURCE, _BROKER_INTRODUCTION, *blocks)
+
+
+def tiering_page() -> str:
+    """Return the page of the broker settings for tiered storage."""
+    settings = [field for field in fields(BrokerConfig) if field.name.startswith(_TIERING_PREFIX)]
+    introduction = (
+        "These [broker settings](broker-settings.md) configure [tiered storage](../guides/tiering.md)."
+    )
+    return page("Tiering settings", _BROKER_SOURCE, introduction, _broker_table(settings))
+
+
+def _broker_table(settings: Iterable[Field[Any]]) -> str:
+    rows = []
+    for field in settings:
         spec = spec_of(field.metadata)
-        title = next(
-            (title for title, prefixes in _SECTIONS.items() if field.name.startswith(prefixes)), "General"
-        )
-        sections[title].append(
-            (code(field.name), code(field.default), code(spec.kafka), spec.doc + one_of(spec.choices))
-        )
-    header = ("setting", "default", "Kafka's name", "description")
-    blocks = (f"## {title}\n\n{table(header, rows)}" for title, rows in sections.items())
-    return page("Broker settings", "the declarations in config/broker.py", _BROKER_INTRODUCTION, *blocks)
+        alias = f" Kafka's name is `{spec.kafka}`." if spec.kafka else ""
+        rows.append((code(field.name), code(field.default), spec.doc + one_of(spec.choices) + alias))
+    return table(("setting", "default", "description"), rows)
 
 
 def topic_page() -> str:
@@ -127,4 +141,9 @@ def chart_page() -> str:
 
 def pages() -> dict[str, str]:
     """Return the pages by their paths below docs/reference."""
-    return {"broker-settings.md": broker_page(), "topic-settings.md": topic_page(), "chart.md": chart_page()}
+    return {
+        "broker-settings.md": broker_page(),
+        "tiering-settings.md": tiering_page(),
+        "topic-settings.md": topic_page(),
+        "chart.md": chart_page(),
+    }

@@ -1,14 +1,19 @@
 from __future__ import annotations
 
+import re
+from dataclasses import fields
 from pathlib import Path
 
 import pytest
 from docs.generators.compatibility import Handler, compatibility_page, differences_page, read_handlers
-from docs.generators.settings import broker_page, typed_default
+from docs.generators.markdown import ROOT
+from docs.generators.monitoring import metrics_page
+from docs.generators.settings import broker_page, tiering_page, typed_default
 
 from strandline_broker.api.dispatch import build_registry
 from strandline_broker.cluster.cluster_settings import CLUSTER_SETTINGS
 from strandline_broker.cluster.topic_config import LONG_MAX, TABLE, TopicConfig
+from strandline_broker.config.broker import BrokerConfig
 from strandline_broker.wire.apis import KAFKA_RANGES, ApiKey
 
 
@@ -19,8 +24,8 @@ def test_the_pages_show_defaults_that_can_be_typed(config: TopicConfig) -> None:
 
 
 def test_every_setting_of_a_broker_says_what_it_means() -> None:
-    rows = [line for line in broker_page().splitlines() if line.startswith("| `")]
-    assert len(rows) > 30
+    rows = [line for line in (broker_page() + tiering_page()).splitlines() if line.startswith("| `")]
+    assert len(rows) == len(fields(BrokerConfig))
     assert all(len(row.split(" | ")[-1]) > 15 for row in rows)
 
 
@@ -66,3 +71,12 @@ def test_docstrings_that_contradict_are_refused(tmp_path: Path, titles: list[str
         write(tmp_path, f"handler_{number}.py", title)
     with pytest.raises(ValueError, match=r"Fetch|ApiKey"):
         read_handlers(tmp_path)
+
+
+def test_every_metric_that_the_manual_mentions_exists() -> None:
+    metric = re.compile(r"`(strandline_\w+)`")
+    packages = {"strandline_broker", "strandline_operator", "strandline_tiered"}
+    mentioned = {
+        name for page in ROOT.glob("docs/**/*.md") for name in metric.findall(page.read_text("utf-8"))
+    }
+    assert mentioned - packages - set(metric.findall(metrics_page())) == set()
