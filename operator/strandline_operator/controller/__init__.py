@@ -1,4 +1,4 @@
-"""The control loop: pure decisions over what was observed, and the loop that applies them to a cluster store.
+"""The controllers: pure decisions about observed state, and the runtime that applies them to a cluster store.
 
-`decisions` says what to do, `loop` does it, over Kubernetes as over SQLite. Kopf handlers and `strandline dev` start it.
+`manager` builds them, `work_queue` schedules them, `decisions` decides, and `loop` and `writer` apply the result.
 """

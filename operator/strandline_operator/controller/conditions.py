@@ -1,7 +1,6 @@
 """Status conditions in the form that kubectl, Flux and Argo CD read.
 
-`Ready`, `Reconciling` and `Stalled` are always there; a problem adds a condition of its own name while it lasts. The
-transition time moves only when the status does.
+`Ready`, `Reconciling` and `Stalled` are always present. A problem adds a condition of its own type while it lasts.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from strandline_operator.validation.quantity import format_time
 
 
 class Reason(StrEnum):
-    """Why something is not ready: the short list that programs may rely on."""
+    """The reasons of conditions. Programs may rely on these values."""
 
     READY = "Ready"
     CREATING = "Creating"
@@ -61,12 +60,11 @@ class Reason(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """Something that a person may want to know; most troubles keep an object from being ready.
+    """Something to report in an object's conditions. By default the object is not ready and is reconciling.
 
-    `stalled`: it stays until a person changes something; otherwise the controller works on it or waits. `ready`: the
-    object is ready all the same. `note`: neither does the controller work on it. `own_condition`: it also appears as a
-    condition of its own, True while it lasts. `told`: `Ready` names it, too, though the object is ready. `broker` is
-    the broker that a RollingUpdate restarts, or whose pod does not run.
+    `stalled`: a user must act. `ready`: the object is ready regardless. `note`: it is ready and not reconciling either.
+    `own_condition`: the problem also gets a condition of its own type. `told`: the message of `Ready` mentions it even if
+    the object is ready. `broker` is the broker that a rolling update restarts, or whose pod is not running.
     """
 
     reason: Reason
@@ -81,7 +79,7 @@ class Problem:
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """A condition that says of itself whether it holds (None: not known yet); it keeps nothing from being ready."""
+    """A condition with its own status (None means Unknown). It does not affect readiness."""
 
     kind: str
     reason: str
@@ -102,12 +100,12 @@ def name_brokers(ids: Iterable[int], limit: int = 5) -> str:
 
 
 def is_namespace_terminating(response: str) -> bool:
-    """Say whether the API server refuses something because its namespace is being deleted."""
+    """Return whether an error of the API server says that the namespace is being deleted."""
     return "because it is being terminated" in response
 
 
 def rejection(what: str, response: str, *, ready: bool = False) -> Problem:
-    """Return that the API server refuses to do something, by its answer, and what a person can do about it."""
+    """Return the problem for a request that the API server rejected, with advice that fits the response."""
     if is_namespace_terminating(response):
         message = "the namespace is being deleted, so nothing new can be made in it"
         return Problem(Reason.REQUEST_REFUSED, message, ready=ready)
@@ -138,9 +136,9 @@ def conditions(
     previous: Iterable[Mapping[str, Any]],
     now_ms: int,
 ) -> list[dict[str, Any]]:
-    """Return the conditions of an object that has these troubles; `previous` are the ones it shows now.
+    """Return the conditions of an object with these problems. `previous` are its current conditions.
 
-    Where an object is ready although something is wrong, `Ready` says so: lists show no other condition.
+    If a ready object has something wrong, the message of `Ready` mentions it, because lists show no other condition.
     """
     findings = list(findings)
     concerns: list[Finding | Problem] = [one for one in findings if one.holds is False]
@@ -199,7 +197,7 @@ def _transition_time(before: Mapping[str, Any] | None, status: str, now_ms: int)
 
 
 def flipped(old: Mapping[str, Any], new: Mapping[str, Any]) -> bool:
-    """Say whether a status change must not wait: a condition flipped, or another generation was observed."""
+    """Return whether a status change is urgent, because a condition flipped or a new generation was observed."""
     if old.get("observedGeneration") != new.get("observedGeneration"):
         return True
     return _essence(old) != _essence(new)

@@ -243,7 +243,7 @@ def _served(world: World, found: Iterable[TopicSets]) -> list[TopicSets]:
 
 
 def _differences(former: Mapping[K, object], new: Mapping[K, object]) -> Iterator[K]:
-    """Yield the keys that have another value than before, or had one, or got one."""
+    """Yield the keys that were added, changed or removed."""
     if former is new:
         return
     for key, value in new.items():
@@ -253,7 +253,7 @@ def _differences(former: Mapping[K, object], new: Mapping[K, object]) -> Iterato
 
 
 def _decide_state(world: World) -> list[Action]:
-    """Make the ClusterState, which gives the cluster an id for good: whatever Cluster object comes later, it stays."""
+    """Create the ClusterState. It holds the cluster id, which survives a recreation of the Cluster object."""
     if world.cluster is None:
         return []
     cluster_id = str(world.cluster.status.get("clusterId") or world.cluster.uid)
@@ -270,7 +270,7 @@ def _decide_state(world: World) -> list[Action]:
 
 
 def _rejections(world: World, actions: Iterable[Action]) -> list[Problem]:
-    """Return the first of these writes that the store refused the last time."""
+    """Return a problem for the first of these writes that the store rejected on the last attempt."""
     for action in actions:
         response = world.refused.get((action.kind, action.name))
         if response is not None:
@@ -279,7 +279,7 @@ def _rejections(world: World, actions: Iterable[Action]) -> list[Problem]:
 
 
 def _decide_guarded(world: World, topic: Topic, placer: Placer) -> Outcome:
-    """Decide about one Topic; one that cannot be decided about says so and harms no other."""
+    """Decide about one Topic. An exception becomes a condition of that Topic and affects no other."""
     if is_paused(topic.meta) and not topic.deleting:
         exists = world.live_sets(topic.topic_name) is not None
         message = (
@@ -302,7 +302,7 @@ def _decide_cluster_status(
     refusals = _rejections(world, (*decision.actions, *decision.later))
     problems = [*_cluster_problems(world), *world.outside, *found, *refusals]
     status = cluster_status(world, tally, problems)
-    # What needs no user's attention is not counted; what is wrong with it is.
+    # Internal topics are left out of the totals, but their problems are reported.
     for sets in _served(world, (s for name in INTERNAL_TOPICS for s in world.inventory.sets_named(name))):
         status["topics"] -= 1
         status["partitions"] -= sets.partition_count

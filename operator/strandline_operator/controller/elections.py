@@ -26,15 +26,15 @@ from strandline_operator.controller.actions import Notice, Patch, Priority
 from strandline_operator.controller.reassignments import Reassigner
 from strandline_operator.controller.world import TopicSets, World
 
-# Writes of elections in one pass: an API server takes a few hundred in a second.
+# The number of election writes in one pass. An API server handles a few hundred per second.
 ELECTION_BATCH_SIZE = 256
-# Leaderships that return at once, and the time until the next.
+# The number of leaderships that return at once, and the pause before the next batch.
 PREFERRED_BATCH_SIZE = 20
 PAUSE_S = 1.0
 
 
 class Elections:
-    """The changes of all partitions in one pass; `returned` counts the leaderships that went home."""
+    """The changes to all partitions in one pass. `returned` counts the leaderships returned to preferred replicas."""
 
     def __init__(self, world: World, reassigner: Reassigner) -> None:
         self._world = world
@@ -42,7 +42,7 @@ class Elections:
         self.returned = 0
 
     def decide(self, sets: TopicSets) -> Iterator[Patch]:
-        """Yield one write for each slice of a topic in which something must change."""
+        """Yield one write for each slice of a topic that must change."""
         live = self._world.live_by_id
         for slice_ in sets.slices:
             if self._is_slice_idle(sets, slice_):
@@ -64,7 +64,7 @@ class Elections:
                 yield _patch(slice_, changed, elections)
 
     def is_idle(self, sets: TopicSets) -> bool:
-        """Say whether nothing is to be done for a topic until something changes, but for leaderships that may return."""
+        """Return whether a topic needs nothing until an input changes. Preferred leaders are not considered."""
         live = self._world.live_by_id
         return all(
             _needs_no_election(live, state) and self._reassigner.is_idle(sets, state)
@@ -73,7 +73,7 @@ class Elections:
         )
 
     def _is_slice_idle(self, sets: TopicSets, slice_: PartitionSet) -> bool:
-        """Say whether plainly nothing is to be done for any partition of a slice: so it is nearly always."""
+        """Return whether no partition of a slice needs a change. This is the fast path for the usual case."""
         live = self._world.live_by_id
         may_return = self.returned < self._world.returning
         return all(
@@ -86,7 +86,7 @@ class Elections:
     def _advance(
         self, sets: TopicSets, slice_: PartitionSet, number: int, state: PartitionState
     ) -> PartitionState:
-        """Take a partition whose leader is in order a step further."""
+        """Take the next step of a reassignment, or return the leadership, for a partition whose leader is alive."""
         live = self._world.live_by_id
         minimum = slice_.min_insync_replicas
         new = state
@@ -102,10 +102,10 @@ class Elections:
 
 
 def decide_urgent(world: World, examined: Iterable[TopicSets]) -> list[Patch]:
-    """Return the first portion of the elections, for which clients wait: leaders or in-sync replicas are gone.
+    """Return the first batch of elections for partitions that lost their leader or an in-sync replica.
 
-    Internal topics come first, because groups wait for them, then partitions without a leader; hidden partitions come
-    last. A write that the store has rejected does not block the others.
+    Internal topics come first, because groups wait for them, then partitions without a leader. Hidden partitions come last.
+    A write that the store has rejected does not block the others.
     """
     live = world.live_by_id
     waiting = []
@@ -120,7 +120,7 @@ def decide_urgent(world: World, examined: Iterable[TopicSets]) -> list[Patch]:
                 rank = (*urgency, sets.topic_name, slice_.slice_index)
                 waiting.append((rank, slice_))
     patches: list[Patch] = []
-    # Thousands of partitions are in one of a few states, and their topics have the same few settings.
+    # Thousands of partitions share a few states and configs, so each distinct election is computed once.
     decided: dict[object, dict[PartitionState, transitions.Election | None]] = {}
     for _, slice_ in sorted(waiting, key=lambda found: found[0]):
         alike = decided.setdefault(frozenset(slice_.config.items()), {})
@@ -140,7 +140,7 @@ def decide_urgent(world: World, examined: Iterable[TopicSets]) -> list[Patch]:
 
 
 def has_non_preferred_leader(sets: TopicSets) -> bool:
-    """Say whether some partition of a topic is led by another broker than its first replica, or by none."""
+    """Return whether a partition of a topic is not led by its first replica."""
     return any(state.leader != state.replicas[0] for slice_ in sets.slices for state, _ in slice_.groups)
 
 
@@ -162,7 +162,7 @@ def _patch(
 
 
 def _needs_no_election(live: transitions.Live, state: PartitionState) -> bool:
-    """Say whether it is plain that a partition needs no election."""
+    """Return whether the leader and all in-sync replicas are alive and unchanged."""
     leader = live.get(state.leader)
     if leader is None or leader.incarnation != state.leader_incarnation or leader.draining or state.elr:
         return False
@@ -174,7 +174,7 @@ def _needs_no_election(live: transitions.Live, state: PartitionState) -> bool:
 
 
 def _elect(world: World, slice_: PartitionSet, state: PartitionState) -> transitions.Election:
-    """Do what the living brokers ask for, and nothing against those that nobody has judged yet."""
+    """Elect among the live brokers, but take no role from a broker that is still awaited."""
     live = world.live_by_id
     awaited = world.awaited.intersection(ref.broker_id for ref in (*state.isr, *state.elr))
     if state.leader in world.awaited or (
@@ -188,15 +188,16 @@ def _elect(world: World, slice_: PartitionSet, state: PartitionState) -> transit
         min_isr=slice_.min_insync_replicas,
         unclean_allowed=slice_.unclean_leader_election,
         flush_replicated=world.cluster is not None and world.cluster.flush_replicated,
-        # Also where the Cluster seems to have no bucket: brokers know better, and say at once that nothing is to be done.
+        # This applies even if the Cluster shows no bucket. A broker without one reports at once that it has nothing to
+        # restore.
         tierable=slice_.tierable,
     )
 
 
 def _notices(slice_: PartitionSet, elections: Mapping[int, transitions.Election]) -> Iterator[Notice]:
-    """Say what a person should know: partitions without a leader, and every election that was not a clean one.
+    """Yield notices for partitions without a leader and for elections from outside the ISR.
 
-    One notice names all partitions of a slice that went the same way: brokers lead thousands.
+    One notice covers all partitions of a slice with the same outcome, because a broker may lead thousands.
     """
     groups: dict[tuple[transitions.ElectionResult, int], list[int]] = {}
     for number, election in elections.items():
@@ -227,25 +228,25 @@ def _notices(slice_: PartitionSet, elections: Mapping[int, transitions.Election]
 
 
 def expected_brokers(replicas: int, known: Collection[int], state: ClusterState | None) -> frozenset[int]:
-    """Return the brokers that others wait for: of 0 to `replicas` - 1 those that ran before and stay.
+    """Return the brokers to wait for: those below `replicas` that have a Lease (`known`) and are not leaving.
 
-    `known` brokers have a Lease. One that never ran may wait for a machine for days; one that leaves need not come back.
+    A broker that has never run may wait days for a node, and a leaving broker need not return.
     """
     leaving = state.leaving if state is not None else {}
     return frozenset(range(replicas)).intersection(known).difference(leaving)
 
 
 class LeaderBalance:
-    """Remembers since when all is calm; times are seconds of one monotonic clock."""
+    """Tracks how long the set of brokers has been stable. Times are monotonic seconds."""
 
     def __init__(self) -> None:
         self._brokers: tuple[BrokerIdentity, ...] = ()
-        # None while a broker is missing or about to stop.
+        # None while a broker is missing or draining.
         self._stable_since: float | None = None
         self._next_at = 0.0
 
     def observe(self, live: Iterable[BrokerIdentity], expected: Collection[int], now: float) -> None:
-        """Take the brokers that may lead now, and those that should run (`expected_brokers`); no others matter."""
+        """Record the live brokers. Only those in `expected` matter (see `expected_brokers`)."""
         brokers = tuple(broker for broker in live if broker.broker_id in expected)
         if len(brokers) < len(expected) or any(broker.draining for broker in brokers):
             self._stable_since = None
@@ -254,11 +255,11 @@ class LeaderBalance:
         self._brokers = brokers
 
     def wait_s(self, now: float, stable_s: float) -> float | None:
-        """Return the seconds until leaderships may return, 0 for now; None while only a broker can change that."""
+        """Return the seconds until leaderships may return, or None while a broker is missing or draining."""
         if self._stable_since is None:
             return None
         return max(0.0, self._stable_since + stable_s - now, self._next_at - now)
 
     def returned(self, now: float) -> None:
-        """Note that some have returned: the next wait for a moment."""
+        """Start the pause after a batch of returned leaderships."""
         self._next_at = now + PAUSE_S

@@ -1,17 +1,14 @@
-"""The topics that a Cluster needs for itself, each made once and never taken away. Pure.
+"""Creates a Cluster's internal topics, once and permanently. Pure.
 
-`__consumer_offsets` is made with the Cluster, `__transaction_state` when a broker says that a producer asked for
-transactions (`ClusterState.uses_transactions`): most clusters never need its partitions.
+`__consumer_offsets` is created with the Cluster. `__transaction_state` is created when a broker reports the first use of
+transactions (`ClusterState.uses_transactions`), because most clusters never need it. Slice 0 is created last.
 
-Such a PartitionSet belongs to the Cluster and to no Topic: elections treat it as any other, and the decisions about Topics
-never reach it, because no Topic may have its name. Its number of partitions says where each group or transactional id is
-kept, so it stays what it was when it was made, whatever the Cluster's config says later. Its replicas become more when the
-Cluster gets more brokers, up to the replication factor in that config, and never fewer; `min.insync.replicas` follows it.
+No Topic may have these names, so decisions about Topics never touch them, but elections do. The partition count never
+changes, because it determines where each group and transactional id is stored. The replication factor only grows, with the
+number of brokers, up to the configured factor. `min.insync.replicas` follows it.
 
-    no slices ──brokers there──▶ all slices but 0 made ──▶ slice 0 made: served
-
-The Cluster's status records how many partitions were made. If they vanish from the store, the brokers still have their
-records: no empty topic takes their place, a person is told.
+The Cluster's status records the partition counts. If PartitionSets disappear from the store, brokers still have their
+records, so the controller reports the loss instead of creating an empty topic.
 """
 
 from __future__ import annotations
@@ -35,10 +32,7 @@ STATUS_KEY = "internalTopics"
 
 @dataclass(frozen=True, slots=True)
 class InternalOutcome:
-    """What was decided: slices to make, what keeps them from being made, and the partitions of each topic so far.
-
-    `factors` has the number of replicas that a topic is to have, by id.
-    """
+    """The writes, the problems, the partition counts by name (`made`), and the target replication factors by id."""
 
     actions: tuple[Action, ...] = ()
     problems: tuple[Problem, ...] = ()
@@ -47,7 +41,7 @@ class InternalOutcome:
 
 
 def decide_internal(world: World, placer: Placer) -> InternalOutcome:
-    """Decide about `__consumer_offsets`, and about `__transaction_state` once somebody uses transactions."""
+    """Decide about `__consumer_offsets`, and about `__transaction_state` once transactions are in use."""
     cluster = world.cluster
     if cluster is None:
         return InternalOutcome()
@@ -63,7 +57,7 @@ def decide_internal(world: World, placer: Placer) -> InternalOutcome:
         if TRANSACTION_STATE in recorded or (world.state is not None and world.state.uses_transactions):
             wanted.append(internal_topics.transaction_state(config, brokers=cluster.replicas))
     except InvalidTopicConfig:
-        return InternalOutcome(made=recorded)  # the Cluster's status names it already
+        return InternalOutcome(made=recorded)  # The Cluster's status already reports the error.
     outcomes = [_decide_one(world, topic, recorded.get(topic.name, 0), placer) for topic in wanted]
     made = dict(recorded)
     factors: dict[UUID, int] = {}
@@ -97,7 +91,7 @@ def _decide_one(world: World, wanted: InternalTopic, recorded: int, placer: Plac
 
 
 def _factors(world: World, sets: TopicSets, wanted: InternalTopic) -> Mapping[UUID, int]:
-    """Return the wish for more replicas, where there are fewer than there could be."""
+    """Return the higher replication factor to move to, if enough brokers are available."""
     factor = wanted.replication_factor
     there = [len(transitions.target_of(state)) for slice_ in sets.slices for state in slice_.partitions]
     if min(there) < factor >= max(there) and world.settled and len(world.usable) >= factor:
@@ -116,7 +110,7 @@ def _reconfigure(sets: TopicSets, wanted: InternalTopic) -> Iterator[Action]:
 def _create(
     world: World, wanted: InternalTopic, present: Mapping[int, PartitionSet], placer: Placer
 ) -> tuple[Action, ...]:
-    """Make the slices that are missing; slice 0 comes last, when all others are there."""
+    """Create the missing slices. Slice 0 comes last, when all others exist."""
     assert world.cluster is not None
     topic_id = derive_topic_id(world.cluster.uid, wanted.name)
     actions: list[Action] = []

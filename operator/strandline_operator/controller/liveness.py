@@ -1,14 +1,12 @@
-"""Which brokers live, judged by Leases that change and by processes that were seen to end.
+"""Failure detection: decides which brokers are alive from their Leases and from reports of ended processes.
 
-A broker is down when its Lease has not *changed* for the lease duration by this process's own monotonic clock (what the
-Lease says about time is never read), when it let its Lease go, or when somebody who can know (a kubelet, the supervisor
-of `strandline dev`) says that the process ended. Safety never depends on it (invariant 2): a wrong verdict costs an
-election, not a record.
+A broker is down when it releases its Lease, when the kubelet or `strandline dev` reports that its process ended, or when
+its Lease has not *changed* for the lease duration on this process's monotonic clock. Timestamps in the Lease are never
+read. A wrong verdict costs an election but no records (invariant 2).
 
-Time alone judges nobody: a store that stands still, or whose watches are late, looks as if no broker renewed. The verdict
-needs a consistent list of the Leases that was asked for after the duration was over (design section 3.5). And while no
-Lease changes at all, a list now and then tells a store that stands still from brokers that do: what it takes the store
-to answer counts against nobody.
+Elapsed time is not enough, because a stalled store or a late watch looks like a missing renewal. A Lease expires only after
+a consistent list that was requested after its deadline (design section 3.5). While no Lease changes at all, periodic lists
+detect a stalled store, and the time that the store takes to respond does not count against any broker.
 """
 
 from __future__ import annotations
@@ -19,9 +17,9 @@ from typing import Final
 
 from strandline_broker.cluster.model import BrokerIdentity, BrokerLease, BrokerPhase
 
-# Shares of a lease duration. Leases are renewed every 0.3 of it: when none has changed for longer than this, look.
+# Fractions of a lease duration. Leases are renewed every 0.3, so the monitor lists them if none changes for 0.35.
 _QUIET_SHARE: Final = 0.35
-# A store that takes longer than this for a list stood still meanwhile.
+# A list that takes longer than this means that the store was stalled.
 _SLOW_SHARE: Final = 0.1
 
 
@@ -29,9 +27,9 @@ _SLOW_SHARE: Final = 0.1
 class _Seen:
     lease: BrokerLease
     changed_at: float
-    # Time granted on top since then, because nobody looked.
+    # The total extension of the deadline by `discount_gap` since the Lease last changed.
     granted_s: float = 0.0
-    # A list has confirmed that the duration is over; only a change of the Lease takes it back.
+    # A list has confirmed the expiry. Only a change of the Lease resets this.
     expired: bool = False
 
     @property
@@ -40,18 +38,18 @@ class _Seen:
 
 
 class LivenessTracker:
-    """Remembers when each Lease last changed; all times are seconds of one monotonic clock."""
+    """Tracks when each Lease last changed. Times are monotonic seconds."""
 
     def __init__(self) -> None:
         self._seen: dict[int, _Seen] = {}
-        # When the store last said something about Leases, and since when it owes an answer.
+        # When the store last delivered Leases, and when the outstanding list was requested.
         self._responded_at = 0.0
         self._list_started_at: float | None = None
         # Incarnations known to have ended, at most one per broker.
         self._ended: dict[int, str] = {}
 
     def observe(self, leases: Iterable[BrokerLease], now: float) -> None:
-        """Take the current Leases of the cluster, all of them; call it after every change and before every verdict."""
+        """Record all current Leases of the cluster. Call this after every change and before every verdict."""
         current = {lease.broker_id: lease for lease in leases}
         changed = [lease for lease in current.values() if self._has_changed(lease)]
         if changed:
@@ -66,10 +64,7 @@ class LivenessTracker:
                 del self._ended[broker_id]
 
     def process_ended(self, broker_id: int, incarnation: str | None = None) -> None:
-        """Note that the process behind the broker's current Lease is gone; a new incarnation clears it.
-
-        With `incarnation`, the one that ended, nothing happens to a successor that holds the Lease already.
-        """
+        """Mark a broker as down until a new incarnation appears. With `incarnation`, a successor is not affected."""
         seen = self._seen.get(broker_id)
         if seen is None:
             if incarnation is not None:
@@ -78,11 +73,11 @@ class LivenessTracker:
             self._ended[broker_id] = seen.lease.incarnation
 
     def list_started(self, now: float) -> None:
-        """Note that a consistent list of the Leases is asked for; `list_succeeded` or `list_failed` says how that ended."""
+        """Record the start of a consistent list. `list_succeeded` or `list_failed` must follow."""
         self._list_started_at = now
 
     def list_succeeded(self, now: float) -> None:
-        """Judge, after `observe` got the list that was asked for."""
+        """Expire the Leases whose deadlines passed before the list started. Call `observe` with the list first."""
         started_at = self._list_started_at
         assert started_at is not None, "nobody asked"
         self._record_response(now)
@@ -91,23 +86,25 @@ class LivenessTracker:
             seen.expired |= started_at >= seen.changed_at + seen.duration_s
 
     def list_failed(self) -> None:
-        """Note that the store failed to answer; `reset_deadlines` follows when it is back."""
+        """Record that the list failed. The caller calls `reset_deadlines` when the store is available again."""
         self._list_started_at = None
 
     def reset_deadlines(self, now: float) -> None:
-        """Start all waiting times again: for a while nobody would have noticed a renewal."""
+        """Give every Lease a full duration again, after a period in which renewals could not be seen."""
         self._responded_at = now
         for seen in self._seen.values():
             seen.changed_at = now
 
     def discount_gap(self, gap_s: float, now: float) -> None:
-        """Leave out of all waiting times a while until `now` in which this process itself did not run.
+        """Extend the deadlines by the last `gap_s` seconds, in which this process could not see renewals.
 
-        Example: a Lease of 10 s changed at 0, and the process stood still from 2 to 8. The Lease then counts as changed at
-        6, so its broker is judged at 16 instead of 10.
+        A Lease's deadline is `changed_at` plus its duration, and `left_s` is the time until then, or zero. Moving
+        `changed_at` forward by the gap, but not beyond `now`, would add `wanted_s` to that time. The extensions of an
+        unchanged Lease are limited to one duration in total, so that a process that is paused repeatedly still detects dead
+        brokers. `more_s` is the part within that limit, and `changed_at` is set so that `left_s + more_s` remain.
 
-        No more than one lease duration is granted to a Lease that does not change: a process that is held up again and
-        again must find out who is dead, too.
+        For example, a Lease of 10 s changed at 0, and the process was paused from 2 to 8. Then 2 s are left and 6 s are
+        added, so the Lease counts as changed at 6 and expires at 16.
         """
         self._responded_at = min(now, self._responded_at + gap_s)
         for seen in self._seen.values():
@@ -124,12 +121,12 @@ class LivenessTracker:
         return now if self._list_started_at is None else self._responded_at
 
     def holds(self, broker_id: int) -> bool:
-        """Say whether the broker's process counts as alive, in whatever phase."""
+        """Return whether a broker's process is alive, in any phase."""
         seen = self._seen.get(broker_id)
         return seen is not None and self._alive(seen)
 
     def live(self) -> tuple[BrokerIdentity, ...]:
-        """Return the brokers that may lead and follow: alive, and past recovery."""
+        """Return the brokers that may lead and follow: those that are alive and have finished recovery."""
         return tuple(
             seen.lease.identity
             for _, seen in sorted(self._seen.items())
@@ -137,10 +134,7 @@ class LivenessTracker:
         )
 
     def list_due_s(self, now: float) -> float | None:
-        """Return the seconds until the Leases should be listed, because a duration is over or no Lease changes at all.
-
-        None while nobody is alive about whom it could say something.
-        """
+        """Return the seconds until a deadline or a quiet store requires a list, or None if no broker is alive."""
         due = [
             min(seen.changed_at + seen.duration_s, self._responded_at + _QUIET_SHARE * seen.duration_s)
             for seen in self._seen.values()
@@ -156,7 +150,10 @@ class LivenessTracker:
         )
 
     def _record_response(self, now: float) -> None:
-        """Note that the store speaks. If it owed an answer for long, no renewal could be stored since it spoke last."""
+        """Record a response.
+
+        After a slow list, discount the time since the previous response, when renewals stalled too.
+        """
         started_at, responded_at = self._list_started_at, self._responded_at
         if started_at is not None and self._seen:
             shortest_s = min(seen.duration_s for seen in self._seen.values())

@@ -1,15 +1,13 @@
-"""Which partitions move where when brokers come, go or are emptied. Pure, and the same for two controllers.
+"""Computes which partitions move where when brokers are added or emptied. Pure and deterministic.
 
-A plan takes these steps, each over all partitions:
+1. **Empty.** Replicas leave the brokers that must be emptied, the largest first.
+2. **Separate.** A replica moves if it needlessly shares a machine or a rack with another replica of its partition.
+3. **Even out.** Replicas move from brokers above the average to brokers below it, by bytes and by count, so only the
+   excess moves. Partitions that are cheap to copy go first.
+4. **Order.** Preferred leaders and their successors are balanced, which copies nothing.
 
-1. **Empty.** Replicas leave the brokers that are to hold nothing, the largest first.
-2. **Separate.** Where copies of a partition share a machine or a rack and need not, one of them moves.
-3. **Even out.** Replicas go from brokers above the average to brokers below it, in bytes and in number. So no more moves
-   than lies above the average. Partitions that are cheap to copy go first.
-4. **Order.** Preferred leaderships even out, and so do their successors. That copies nothing.
-
-Each step takes the emptiest broker that has room and shares machine and rack with the fewest other copies. Only the first
-step, and the order of what it moved, belong to a wish that does not ask for spreading.
+Each step chooses the emptiest broker that has space and shares a machine or rack with the fewest other replicas. Without
+`Wish.spread`, only step 1 runs, and step 4 for the partitions that it moved.
 """
 
 from __future__ import annotations
@@ -35,27 +33,25 @@ from strandline_broker.cluster.placement import (
 from strandline_operator.validation.quantity import size
 
 MOVES_MAX: Final = 2000
-"""Moves of one plan: it has to fit into the status of an object."""
+"""The limit for one plan, which must fit into an object's status."""
 LIMIT_PERCENT: Final = 10
-"""Nothing moves for evenness while every broker is so near to the average."""
-# Bytes count for evenness as a share of what a broker has on average, but of no less than this: nobody wants partitions to
-# move for some megabytes.
+"""Balancing starts only if a broker deviates from the average by more than this."""
+# Byte imbalance is relative to the brokers' average, but to at least this, so that a few megabytes move nothing.
 _MIN_AVERAGE_BYTES: Final = 1 << 30
-# Rounds over all brokers in which partitions move for evenness; two or three are usual.
+# The limit for balancing rounds over all brokers. Two or three are usual.
 _ROUNDS_MAX: Final = 20
 _NAMED: Final = 5
-# Once partitions move for evenness, they do until every broker is so near to the average.
+# Once started, balancing continues until every broker is this close to the average.
 _AIM_PERCENT: Final = 5
 _EPSILON: Final = 1e-9
 _ORDER: Final = "spread leaders"
 
 
 class _Stage(NamedTuple):
-    """Which replicas move for evenness: at first only the best moves, then others as far as they are needed.
+    """The requirements for a balancing move. The first stage accepts only the best moves, and later ones accept more.
 
-    `off_share`: by how many replicas of a topic more than its average the giving broker must have, and the taking one less.
-    So every topic becomes even, not only all together. `worth`: how much nearer to the average both brokers must come, as a
-    part of what moves; 2 is the best that there is.
+    `off_share` is how many replicas of the topic the source must be above its average, and the target below. This balances
+    each topic as well as the total. `worth` is the minimum gain of both brokers relative to the moved load, at most 2.
     """
 
     off_share: float
@@ -67,11 +63,10 @@ _STAGES: Final = (_Stage(0.5, 1.5), _Stage(0, 1.5), _Stage(0, 0.75), _Stage(-mat
 
 @dataclass(frozen=True, slots=True)
 class Sizes:
-    """What is known of bytes, by (topic, partition) and by broker; empty where nobody has said yet.
+    """Known byte counts by (topic, partition) or by broker. Entries are missing until brokers report them.
 
-    `local`: what a new replica copies from another broker. `stored`: what a replica has on its volume in the long run; take
-    the most that any replica of the partition has. `tiered`: what is in the bucket. `free`: what a broker's volume takes
-    before producers are slowed down.
+    `local` is what a new replica copies from another broker. `stored` is the long-term size on a volume, of the largest
+    replica. `tiered` is the size in the bucket. `free` is what a broker's volume accepts before producers are throttled.
     """
 
     local: Mapping[tuple[str, int], int]
@@ -85,10 +80,10 @@ NO_SIZES: Final = Sizes({}, {}, {}, {})
 
 @dataclass(frozen=True, slots=True)
 class Wish:
-    """What a plan is made for.
+    """The goal of a plan.
 
-    `brokers` may hold replicas afterwards: they live and do not leave. Of them, `cordoned` ones only keep what they have.
-    `emptied` brokers are to hold nothing. `spread`: whether partitions also move for evenness, and off shared machines.
+    `brokers` are alive and not leaving, and may hold replicas. The `cordoned` ones get no new replicas, and `emptied`
+    brokers must end with none. `spread` also moves partitions for balance and off shared machines.
     """
 
     brokers: tuple[BrokerIdentity, ...]
@@ -99,13 +94,11 @@ class Wish:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """Moves, the most urgent first, and what they mean.
+    """The moves, most urgent first, and their cost. If there are `refusals` (messages for users), nothing may move.
 
-    `later` is how many more moves there are than fit; the next plan finds them. `to_copy` and `in_bucket` are bytes of the
-    new replicas, and `move_bytes` is each move's part of `to_copy`. A `spread` is the imbalance: the largest deviation of a
-    broker from the average, in percent of bytes or of replicas.
-    `shared_nodes` counts the partitions that have two copies on one machine afterwards. With `refusals`, texts for people,
-    nothing may move.
+    `later` counts the moves left for the next plan. `to_copy` and `in_bucket` are bytes of the new replicas, and
+    `move_bytes` is each move's part of `to_copy`. A `spread` is the largest deviation of a broker from the average, in
+    percent of bytes or of replicas. `shared_nodes` counts the partitions that end with two replicas on one machine.
     """
 
     moves: tuple[Move, ...]
@@ -126,11 +119,11 @@ def plan(
     sizes: Sizes = NO_SIZES,
     factors: Mapping[UUID, int] | None = None,
 ) -> Plan:
-    """Return the moves that lead from the partitions as they are to the wish.
+    """Return the moves that fulfil a wish.
 
-    `factors` has the number of replicas that topics are to have, by id, where it is another one than now. That change is
-    made elsewhere and first: the plan begins with what comes of it. Deleted topics do not move; what moves already keeps
-    its goal unless that names an emptied broker.
+    `factors` holds pending changes of the replication factor by topic id. The controller applies them first, so the plan
+    starts from their result. Deleted topics do not move. A running reassignment keeps its target unless that includes an
+    emptied broker.
     """
     draft = _Draft(partition_sets, wish, sizes)
     spread_before = draft.spread()
@@ -182,7 +175,7 @@ def _brokers(broker_ids: Iterable[int]) -> str:
 
 @dataclass(slots=True, eq=False)
 class _Partition:
-    """A partition in a draft. `free`: it may move for others' sake; `reason`: why it does, empty while it stays."""
+    """A partition in a draft. If `free`, it may move for balance. `reason` is empty unless it moves."""
 
     topic: str
     number: int
@@ -202,7 +195,7 @@ class _Partition:
 
 
 class _Draft:
-    """Where all replicas are while a plan is made, and what each broker has by that."""
+    """The placement of all replicas while a plan is computed, and the resulting load of each broker."""
 
     def __init__(self, partition_sets: Iterable[PartitionSet], wish: Wish, sizes: Sizes) -> None:
         self._wish = wish
@@ -218,22 +211,19 @@ class _Draft:
         self._partitions = list(_read(partition_sets, sizes))
         for one in self._partitions:
             self._count(one, 1)
-        # What a byte and what a replica add to a broker's fullness, which is 2 on average.
+        # The weights of a byte and of a replica in a broker's fullness, which averages 2.
         count = max(1, len(self._remaining))
         self._per_byte = count / max(self._stored.total(), count * _MIN_AVERAGE_BYTES)
         self._per_replica = count / max(self._load.replicas.total(), 1)
         self._unplaceable: dict[str, _Partition] = {}
         self._excessive: dict[str, int] = {}
-        # Where partitions were when a plan was full, and why.
+        # The replicas and reasons of the moved partitions at the moment when the plan reached `MOVES_MAX`.
         self._first: dict[_Partition, tuple[tuple[int, ...], str]] = {}
         self.moved: list[_Partition] = []
         """Partitions that move, in the order in which the steps found them."""
 
     def spread(self) -> int:
-        """Return by how many percent the broker furthest from the average is off it.
-
-        A cordoned broker below the average does not count: it takes nothing.
-        """
+        """Return the largest deviation from the average in percent. Cordoned brokers below the average are ignored."""
         furthest = 0.0
         for loads, least in ((self._stored, _MIN_AVERAGE_BYTES), (self._load.replicas, 1e-9)):
             average = sum(loads[b] for b in self._remaining) / max(1, len(self._remaining))
@@ -244,12 +234,12 @@ class _Draft:
         return round(100 * furthest)
 
     def shared_nodes(self) -> int:
-        """Return how many partitions have two copies on one machine."""
+        """Return how many partitions have two replicas on one machine."""
         node = self._domains.node
         return sum(len({node(b) for b in one.after}) < len(one.after) for one in self._partitions)
 
     def change_factors(self, factors: Mapping[UUID, int]) -> None:
-        """Give partitions the replicas that their topics' new factor will give them."""
+        """Give partitions the replicas that their topic's new replication factor will give them."""
         takers = [broker for broker in self._brokers if broker.broker_id in self._takers]
         for one in self._partitions:
             factor = factors.get(one.topic_id, len(one.after))
@@ -264,11 +254,11 @@ class _Draft:
             try:
                 after = with_factor(one.after, factor, takers, in_sync=one.in_sync, load=self._load)
             except NotEnoughBrokers:
-                continue  # cordoned brokers take none; the topic's status says so
+                continue  # Cordoned brokers accept no replicas, which the Topic's status reports.
             self._put(one, after)
 
     def empty(self) -> None:
-        """Take everything off the brokers that are to hold nothing, the largest first: it needs room most."""
+        """Move all replicas off the emptied brokers, the largest first, because they are the hardest to fit."""
         leaving = [one for one in self._partitions if not self._emptied.isdisjoint(one.after)]
         for one in sorted(leaving, key=lambda p: (-p.stored, p.topic, p.number)):
             for source in [b for b in one.after if b in self._emptied]:
@@ -284,7 +274,7 @@ class _Draft:
                     self._unplaceable.setdefault(one.topic, one)
 
     def refusals(self) -> Iterator[str]:
-        """Yield why brokers cannot be emptied: too few remain for a topic, or they have no room."""
+        """Yield why brokers cannot be emptied: too few brokers remain for a topic, or they lack space."""
         if not self._emptied:
             return
         count = len(self._remaining)
@@ -314,7 +304,7 @@ class _Draft:
             )
 
     def separate(self) -> None:
-        """Move copies that share a machine or a rack with another one and need not."""
+        """Move replicas that needlessly share a machine or a rack."""
         nodes = len({self._domains.node(b) for b in self._remaining})
         racks = len({self._domains.rack(b) for b in self._remaining})
         for one in self._partitions:
@@ -335,7 +325,7 @@ class _Draft:
                     self._move(one, source, taker, f"two copies on {where}")
 
     def _is_crowded(self, replicas: Sequence[int], nodes: int, racks: int) -> bool:
-        """Say whether copies may share a machine or a rack needlessly, if there are so many of them."""
+        """Return whether the replicas could be spread better over this many machines and racks."""
         used_nodes = [self._domains.node(b) for b in replicas]
         used_racks = [self._domains.rack(b) for b in replicas]
         return any(
@@ -354,8 +344,8 @@ class _Draft:
         )
         of_topic = Counter(one.topic for one in self._partitions for _ in one.after)
         self._share = {topic: replicas / count for topic, replicas in of_topic.items()}
-        # What is in the bucket comes first. Otherwise the order is arbitrary, so that large and small ones go alike: then
-        # bytes and numbers become even together.
+        # Partitions that are mostly in the bucket come first. The rest are not sorted by size, so that large and small ones
+        # move alike and bytes and counts are balanced together.
         order = sorted(
             (one for one in self._partitions if one.free),
             key=lambda p: (2 * p.copied > p.stored, p.topic, p.number),
@@ -368,7 +358,7 @@ class _Draft:
                     break
 
     def _even_out_once(self, order: Sequence[_Partition], stage: _Stage) -> bool:
-        """Let each broker, the fullest first, give replicas away while that helps. Return whether one did."""
+        """Move replicas off each broker, the fullest first, while that helps. Return whether a replica moved."""
         held = defaultdict(list)
         for one in order:
             for broker_id in one.after:
@@ -387,7 +377,7 @@ class _Draft:
         return moved
 
     def _taker(self, one: _Partition, source: int, takers: Sequence[int], stage: _Stage) -> int | None:
-        """Return the first of `takers` that a replica suits, where both brokers together get nearer to the average."""
+        """Return the first of `takers` that can hold the replica and meets the stage's requirements."""
         share = self._share[one.topic]
         if self._held[source, one.topic] - share <= stage.off_share:
             return None
@@ -409,21 +399,21 @@ class _Draft:
         return None
 
     def _off(self, broker_id: int) -> tuple[float, float]:
-        """Return how far a broker is above the average in bytes and in replicas, as shares of the average."""
+        """Return how far a broker is above the average in bytes and in replicas, as fractions of the average."""
         return (
             self._stored[broker_id] * self._per_byte - self._average[0],
             self._load.replicas[broker_id] * self._per_replica - self._average[1],
         )
 
     def _gain(self, broker_id: int, bytes_: float, replicas: float) -> float:
-        """Return by how much such a change brings a broker nearer to the average."""
+        """Return how much closer to the average this change brings a broker."""
         off_bytes, off_replicas = self._off(broker_id)
         return abs(off_bytes) - abs(off_bytes + bytes_) + abs(off_replicas) - abs(off_replicas + replicas)
 
     def order(self, *, among_all: bool) -> None:
-        """Even out preferred leaderships among the partitions that move, of each topic and of all.
+        """Balance preferred leaders among the moved partitions, per topic and overall.
 
-        `among_all`: the other partitions help where something moves, or leaderships are far from even.
+        With `among_all`, other partitions are reordered too if anything moves or the leaders are clearly unbalanced.
         """
         led: dict[str, Counter[int]] = defaultdict(Counter)
         for one in self._partitions:
@@ -452,10 +442,10 @@ class _Draft:
             self._load.count(one.after)
 
     def cut(self) -> int:
-        """Take back the moves that do not fit into a plan, and return how many that are.
+        """Undo the moves beyond `MOVES_MAX`, and return their number.
 
-        What is left is what there was when the plan was full. Each step until then was right by itself, whereas where a
-        partition ends may be right only together with later moves: one plan after the other could go round in circles.
+        The draft returns to its state when the plan became full, because each step until then was an improvement by itself.
+        A final placement may be good only together with later moves, so successive plans could otherwise cycle.
         """
         self._forget_returned()
         found = len(self.moved)
@@ -464,7 +454,7 @@ class _Draft:
         return found - len(self.moved)
 
     def return_to(self, places: Mapping[_Partition, tuple[tuple[int, ...], str]]) -> None:
-        """Let these partitions, and no others, move: to these replicas, for these reasons."""
+        """Undo all moves, then apply these replicas and reasons."""
         for one in self.moved:
             self._put(one, one.before)
             one.reason = ""
@@ -474,7 +464,7 @@ class _Draft:
         self.moved = list(places)
 
     def _forget_returned(self) -> None:
-        """Leave out partitions that came back to where they were."""
+        """Drop the moves of partitions that ended on their original brokers."""
         for one in self.moved:
             if set(one.after) == set(one.before):
                 if one.after[0] == one.before[0]:
@@ -491,7 +481,7 @@ class _Draft:
                 self._note(one, _ORDER)
 
     def _best(self, one: _Partition, takers: Iterable[int], others: Iterable[int]) -> int:
-        """Return the broker for another copy: with room, away from other copies, with the records already, the emptiest."""
+        """Return the best broker for a replica, by free space, separation, being in sync already, and load."""
         sharing, room = self._domains.sharing(others), self._room
         return min(
             takers, key=lambda b: (room[b] < one.stored, sharing(b), b not in one.in_sync, self._fullness(b))
@@ -501,7 +491,7 @@ class _Draft:
         return self._stored[broker_id] * self._per_byte + self._load.replicas[broker_id] * self._per_replica
 
     def _move(self, one: _Partition, source: int, taker: int, reason: str) -> None:
-        # The new copy comes last: whoever has the records already leads.
+        # The new replica comes last, so that a broker that already has the records leads.
         self._put(one, (*(b for b in one.after if b != source), taker))
         if taker in self._room:
             self._room[taker] -= one.stored
@@ -529,10 +519,7 @@ class _Draft:
 
 
 def _read(partition_sets: Iterable[PartitionSet], sizes: Sizes) -> Iterator[_Partition]:
-    """Yield the partitions of topics that are not deleted, in the same order for everybody.
-
-    A partition whose size nobody knows counts as an average one.
-    """
+    """Yield the partitions of visible topics in a deterministic order. An unknown size counts as the average."""
     typical = sum(sizes.stored.values()) // max(1, len(sizes.stored))
     for slice_ in sorted(partition_sets, key=lambda s: (s.topic_name, s.slice_index, s.name)):
         if slice_.deleting:

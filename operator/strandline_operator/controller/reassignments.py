@@ -1,14 +1,11 @@
-"""Which partitions begin to move, and how far those that move have come. Pure.
+"""Starts reassignments and reports their progress. Pure.
 
-A partition moves because a Kafka client set a target, or because its topic is to have another number of replicas. Both wait
-until there is room: `reassignment.max.partitions` are copied at once, over the whole Cluster. What a client asked for is
-kept in the partition (`target`) meanwhile; the other needs no record, it shows in the difference to `spec.replicas`.
-A partition whose number of replicas a client has chosen keeps that number until `spec.replicas` changes.
+A partition moves because a Kafka client set its `target`, or because its replica count differs from `spec.replicas`. At
+most `reassignment.max.partitions` partitions of a Cluster are copied at once. Dropping replicas copies nothing and does not
+wait. If a client has chosen a partition's replica count, that count stays until `spec.replicas` changes.
 
-Dropping replicas copies nothing and does not wait.
-
-Plans name partitions by topic name, which a hidden topic does not own. Hidden partitions therefore move without a plan, and
-only to leave a broker that is being emptied.
+Plans identify partitions by topic name, which a hidden topic does not own. Hidden partitions therefore move without a plan,
+and only to leave a broker that is being emptied.
 """
 
 from __future__ import annotations
@@ -25,11 +22,10 @@ from strandline_operator.controller.world import TopicSets, World
 
 
 class Reassigner:
-    """Begins reassignments while there is room, over all decisions of one pass.
+    """Starts the reassignments of one pass, within the concurrency limit.
 
-    `factors` has the number of replicas that topics are to have, by id; topics that are not in it stay as they are.
-    `goals` are the replicas that a plan wants some partitions to have now, by topic name and number. `examined` has every
-    topic with a partition that moves.
+    `factors` holds the target replication factors by topic id; other topics keep theirs. `goals` are the moves that a plan
+    starts now. `examined` must include every topic with a moving partition.
     """
 
     def __init__(
@@ -51,7 +47,7 @@ class Reassigner:
         self._last: tuple[TopicSets | None, int | None] = None, None
 
     def is_idle(self, sets: TopicSets, state: PartitionState) -> bool:
-        """Say whether neither this partition nor another one of its topic that differs in epochs only is to move."""
+        """Return whether no partition of the topic with this state, ignoring epochs, needs to move."""
         if sets.deleting:
             return self._world.emptied.isdisjoint(state.replicas) and not transitions.is_reassigning(state)
         return sets.topic_name not in self._planned and self._is_in_place(sets, state)
@@ -63,13 +59,13 @@ class Reassigner:
         return transitions.required_factor(state, factor) in (None, len(state.replicas))
 
     def _factor(self, sets: TopicSets) -> int | None:
-        """Return the number of replicas that a topic is to have; it is asked for partition after partition."""
+        """Return a topic's target replication factor. The last result is cached, because each partition needs it."""
         if self._last[0] is not sets:
             self._last = sets, self._factors.get(sets.topic_id)
         return self._last[1]
 
     def advance(self, sets: TopicSets, number: int, state: PartitionState) -> PartitionState:
-        """Return the partition with its reassignment begun or redirected, if that can be now; else the very same."""
+        """Return the state with its reassignment started or redirected, or the same object if that must wait."""
         if sets.deleting:
             return self._advance_hidden(state)
         planned = self._goals.get((sets.topic_name, number))
@@ -88,7 +84,7 @@ class Reassigner:
         try:
             return self._start(state, self._placer.change_factor(state, factor))
         except placement.NotEnoughBrokers:
-            return state  # the topic's status says so
+            return state  # The Topic's status reports this.
 
     def _advance_hidden(self, state: PartitionState) -> PartitionState:
         """Replace the replicas on brokers that are being emptied, with fewer replicas if too few brokers remain."""
@@ -102,7 +98,7 @@ class Reassigner:
         return self._start(state, self._placer.add_replicas(kept, factor))
 
     def _start(self, state: PartitionState, target: tuple[int, ...]) -> PartitionState:
-        """Return the partition on its way to other replicas, if there is room and they can take it."""
+        """Start a reassignment if a slot is free and the target brokers accept replicas."""
         added = set(target).difference(state.replicas)
         if not can_begin(state, target, self._world) or (added and not self._has_room()):
             return state
@@ -135,13 +131,16 @@ def max_moving(world: World) -> int:
 
 
 def can_begin(state: PartitionState, target: Collection[int], world: World) -> bool:
-    """Say whether a partition can move to these brokers now: it has a leader, and the new ones take it."""
+    """Return whether a partition has a leader and all its new brokers accept replicas."""
     added = set(target).difference(state.replicas)
     return state.leader != NO_LEADER and added.issubset(broker.broker_id for broker in world.usable)
 
 
 def is_copied(state: PartitionState, world: World) -> bool:
-    """Say whether a partition uses room: one that waits for a dead broker does not, or twenty could stop all."""
+    """Return whether a partition occupies a slot.
+
+    Waiting for a dead broker does not, or twenty such moves would block all.
+    """
     if not state.adding or state.leader == NO_LEADER:
         return False
     missing = set(state.adding).difference(state.isr_ids)
@@ -149,10 +148,7 @@ def is_copied(state: PartitionState, world: World) -> bool:
 
 
 def progress(world: World, sets: TopicSets, factor: int | None) -> Problem:
-    """Say how far the partitions of a topic are that are not where they should be, and what they wait for.
-
-    `factor`: the number of replicas that the topic is to have; None where nothing is asked for.
-    """
+    """Report how many partitions of a topic move or wait, and what blocks them. `factor` is the target, if any."""
     moving = waiting = 0
     has_factor = True
     blockers = []
@@ -170,7 +166,7 @@ def progress(world: World, sets: TopicSets, factor: int | None) -> Problem:
     message = f"moving {moving} of {sets.partition_count} partitions"
     if waiting:
         message += f", {waiting} wait for their turn (at most {max_moving(world)} at once)"
-    # What is down comes first: it needs somebody's attention.
+    # A broker that is down comes first, because it needs a user's attention.
     _, first = min(blockers, key=lambda found: found[0], default=(2, ""))
     if first:
         message += f"; waiting for {first}"
@@ -192,7 +188,7 @@ def factor_overrides(sets: TopicSets, factor: int) -> list[Problem]:
 
 
 def blocker(world: World, partition: str, state: PartitionState) -> tuple[int, str]:
-    """Return what a partition waits for, and how much that matters: 0 for what is down, 2 for its turn."""
+    """Return a rank and a description of what a partition waits for: 0 is an outage, 1 copying, and 2 a free slot."""
     if state.leader not in world.live_by_id:
         return 0, f"a leader of {partition}"
     missing = [broker_id for broker_id in state.adding if broker_id not in state.isr_ids]

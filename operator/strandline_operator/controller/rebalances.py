@@ -42,22 +42,21 @@ logger = logging.getLogger(__name__)
 Goals = Mapping[tuple[str, int], tuple[int, ...]]
 CREATED_BY_OPERATOR: Final = "operator"
 HISTORY_LIMIT: Final = 10
-"""Rebalances of the operator that are kept when they have ended."""
+"""The number of finished automatic Rebalances that are kept."""
 COPY_BYTES_PER_S: Final = 50_000_000
-"""What brokers copy from each other in a second when nothing else holds them up; for estimates."""
+"""The assumed replication rate between brokers, for estimates."""
 _MOVES_PER_SLOT: Final = 50
-"""A plan moves one partition at a time, and one more for each so many moves."""
+"""A plan moves one partition at a time, plus one for each this many moves."""
 _RAMP_UP_MS: Final = 60_000
-"""After each minute it moves one more at a time: a partition that cannot finish must not hold up all others."""
+"""A plan gains one slot after each such period, so that a stuck partition cannot block the others."""
 SPREAD_MS: Final = 30_000
 MAX_MOVE_INTERVAL_MS: Final = 3_000
-"""The moves of a plan begin over half a minute, and no two of a short one further apart than this. Producers wait a tenth
-of a second where the leader changes, and brokers work for each move: spread out, few requests notice it."""
+"""A plan's moves start over `SPREAD_MS`, at most this far apart, so that few requests notice a leader change (0.1 s)."""
 
 
 @dataclass(slots=True)
 class Scaling:
-    """What is to be done. `goals`: where partitions should go now, by topic name and number. `unplanned` needs a plan."""
+    """The decision about brokers and Rebalances. `unplanned` is a Rebalance that needs a plan."""
 
     actions: list[Action] = field(default_factory=list)
     statuses: list[StatusWrite] = field(default_factory=list)
@@ -65,12 +64,12 @@ class Scaling:
     goals: Goals = field(default_factory=dict)
     unplanned: Rebalance | None = None
     wake_at_ms: int | None = None
-    """When the next move may begin, where it only waits for its time."""
+    """When the next move may start, if it waits only for its time."""
 
 
 @dataclass(frozen=True, slots=True)
 class Intent:
-    """What the operator wants by itself: to empty `leaving`, or, if that is empty, to use brokers that are new."""
+    """The operator's own goal: to empty the `leaving` brokers or, if there are none, to use new brokers."""
 
     leaving: frozenset[int]
 
@@ -84,7 +83,7 @@ def change_state(
         operations.append({"op": "add", "path": "/spec/leaving", "value": leaving_object(new.leaving)})
     if new.spread_over != old.spread_over:
         operations.append({"op": "add", "path": "/spec/spreadOver", "value": sorted(new.spread_over or ())})
-    # The version, not the fields: a list of leaving brokers can become what it was, in another round.
+    # The test is on the version, because the list of leaving brokers can recur in a later round.
     tests = (("/metadata/resourceVersion", old.resource_version),)
     return Patch(CLUSTER_STATE, old.name, old.uid, tests, tuple(operations), unless_assigned=unless_assigned)
 
@@ -99,7 +98,7 @@ class Rebalances:
         self._all = sorted(world.rebalances or (), key=lambda one: (one.meta.creation_timestamp, one.name))
 
     def decide(self) -> Rebalance | None:
-        """Return the one that is carried out now, if there is one."""
+        """Return the running Rebalance, if there is one."""
         current = None
         open_ones = [one for one in self._all if not one.ended and one.meta.deletion_timestamp is None]
         for one in sorted(open_ones, key=lambda one: not self._is_intended(one)):
@@ -142,7 +141,7 @@ class Rebalances:
         return self._has_current_brokers(one) if self._intent.leaving else not one.leaving
 
     def _has_current_brokers(self, one: Rebalance) -> bool:
-        """Whether no other broker is to be emptied, and none of its own is wanted again; some may be gone already."""
+        """Return whether a Rebalance covers all brokers to empty, and none that is wanted again. Some may be gone."""
         assert self._world.cluster is not None
         done = one.leaving - self._world.emptied
         return self._world.emptied <= one.leaving and all(b >= self._world.cluster.replicas for b in done)
@@ -161,7 +160,7 @@ class Rebalances:
         self._decision.actions += (Delete(REBALANCE, one.name, one.uid) for one in ended[: 1 - HISTORY_LIMIT])
 
     def _carry_out(self, one: Rebalance) -> None:
-        """Say which moves begin now, and how far all are."""
+        """Choose the moves that start now, and report the progress."""
         assert one.plan is not None
         goals: dict[tuple[str, int], tuple[int, ...]] = {}
         begun, waiting = one.begun, None
@@ -175,7 +174,7 @@ class Rebalances:
                 begun = index + 1 if all_begun else begun
                 continue
             if transitions.target_of(state) != move.after and index >= one.begun:
-                # One that cannot begin takes no place: it would hold up all behind it.
+                # A move that cannot start takes no slot, because it would block all later moves.
                 if len(goals) < room and index < due and can_begin(state, move.after, self._world):
                     goals[move.topic, move.partition] = move.after
                 waiting = waiting or (move, state)
@@ -196,18 +195,18 @@ class Rebalances:
             message += f"; {remaining_work(one, unfinished)}"
             self._report(one, phase="Running", message=message, begun=begun, moved=moved)
         elif self._may_end(one):
-            # Why nothing had to move is worth more than that nothing did.
+            # An empty plan keeps its message, which explains why nothing had to move.
             message = f"{moved} partitions are where they should be" if one.plan else one.status["message"]
             self._end(one, "Done", message, begun=begun, moved=moved)
 
     def _pace(self, one: Rebalance) -> int:
-        """Return how many partitions move at once: few of a short plan, because producers feel each of them."""
+        """Return how many partitions may move at once. A short plan moves few, because each move delays producers."""
         assert one.plan is not None
         minutes = self._elapsed_ms(one) // _RAMP_UP_MS
         return min(max_moving(self._world), 1 + len(one.plan) // _MOVES_PER_SLOT + minutes)
 
     def _due(self, one: Rebalance) -> int:
-        """Return how many moves may have begun by now, and see to it that somebody asks again when more may."""
+        """Return how many moves may have started by now, and set the time of the next decision."""
         assert one.plan is not None
         rest_ms = _move_interval_ms(len(one.plan))
         elapsed_ms = self._elapsed_ms(one)
@@ -220,7 +219,7 @@ class Rebalances:
         return max(0, self._world.now_ms - parse_time_ms(one.status["startTime"]))
 
     def _concerns(self, one: Rebalance, move: Move, state: PartitionState) -> bool:
-        """Whether a move is still to be made, or on its way: nobody else has moved the partition since the plan."""
+        """Return whether a move is still pending or running, and has not been superseded by another reassignment."""
         goal = transitions.target_of(state)
         if goal == move.after:
             return True
@@ -229,11 +228,11 @@ class Rebalances:
         return goal == move.before and not transitions.is_reassigning(state) and self._can_take(move)
 
     def _can_take(self, move: Move) -> bool:
-        """Whether no broker that a partition was to get has left since, or is about to."""
+        """Return whether all new brokers of a move still accept replicas."""
         return self._world.closed.isdisjoint(set(move.after).difference(move.before))
 
     def _states(self, plan: Sequence[Move]) -> list[PartitionState | None]:
-        """Return the partition of each move; None for one that is gone."""
+        """Return the partition of each move, or None if it no longer exists."""
         topics = {name: self._world.live_sets(name) for name in {move.topic for move in plan}}
         return [
             partition_of(sets, move.partition) if (sets := topics[move.topic]) is not None else None
@@ -241,7 +240,7 @@ class Rebalances:
         ]
 
     def _may_end(self, one: Rebalance) -> bool:
-        """Note which brokers are used now, before the Rebalance ends: later nobody would know."""
+        """Return whether a Rebalance may end. Its brokers must be in `spreadOver` first, so this requests that write."""
         state = self._world.state
         assert state is not None
         used = frozenset(one.status.get("brokers") or ())
@@ -257,7 +256,7 @@ class Rebalances:
         return False
 
     def _cancel(self, one: Rebalance) -> None:
-        """Take back what is being copied, then end."""
+        """Revert the moves that are still copying, then end the Rebalance."""
         goals = {}
         plan = one.plan or ()
         for move, state in zip(plan, self._states(plan), strict=True):
@@ -289,7 +288,7 @@ def _is_automatic(one: Rebalance) -> bool:
 def _status_writes(
     one: Rebalance, columns: Mapping[str, Any], now_ms: int, failure: Problem | None = None
 ) -> Iterator[StatusWrite]:
-    """Yield the write of what differs; the plan, which is long, is not sent again."""
+    """Yield a write of the changed status fields only, so that the long plan is not sent again."""
     columns = {"observedGeneration": one.meta.generation, **columns}
     changed = {key: value for key, value in columns.items() if one.status.get(key) != value}
     if not changed:
@@ -344,18 +343,15 @@ def remaining_work(one: Rebalance, unfinished: Sequence[int]) -> str:
 
 
 def partition_of(sets: TopicSets, number: int) -> PartitionState | None:
-    """Return one partition of a topic, if it is there."""
+    """Return one partition of a topic, if it exists."""
     for slice_ in sets.slices:
         if 0 <= number - slice_.first_partition < len(slice_.partitions):
             return slice_.partition(number)
     return None
 
 
-# -- plans ------------------------------------------------------------------------------------------------------------
-
-
 class Planned(NamedTuple):
-    """The status that says the plan, or why there is none; None where it says so already."""
+    """The status with the plan or the reason for its rejection. None if the stored status is current."""
 
     status: StatusWrite | None
     refused: bool

@@ -1,20 +1,15 @@
-"""Brokers that come and go, and the moves that follow from it. Pure.
+"""Removes brokers safely, and decides when the operator needs a Rebalance. Pure.
 
     runs ──spec.replicas falls──▶ leaving ──empty and retired──▶ removing ──process is gone──▶ forgotten
       ▲                             │
       └────spec.replicas rises──────┘
 
-A broker that leaves takes nothing new: `World.usable` lacks it from the first decision on. `ClusterState.leaving` makes
-every controller and every broker know, and holds the round of its retirement (`Leaving`). No write can test a PartitionSet
-and a StatefulSet together, so the broker itself has the last word: once its Lease says that it has retired, it serves
-nothing in this round, whatever names it. **Only `may_remove` says whether its process, pod or volume may go.**
+A leaving broker gets no new replicas. `ClusterState.leaving` informs all controllers and brokers, and holds the round of
+the broker's retirement (`Leaving`). No write can test a PartitionSet and a StatefulSet together, so the broker itself
+confirms: once its Lease shows that it has retired, it serves nothing in this round, even if a partition is assigned to it.
+**Only `may_remove` decides whether its process, pod or volume may be removed.**
 
-Partitions move by the plan of a Rebalance object (`planner`). One is made for each wish: brokers to be emptied, new
-brokers to be used, or what a person asks for; in this order, and one is carried out at a time. Its plan is made once and
-never again while it runs, so that two controllers that know different sizes do not fight. A plan for evenness passes over
-partitions that somebody else moved meanwhile; one that empties a broker goes through with it.
-
-`ClusterState.spreadOver` tells a new broker from one that was always there: an upgrade of the operator moves nothing.
+`ClusterState.spreadOver` distinguishes new brokers from existing ones, so an upgrade of the operator moves nothing.
 """
 
 from __future__ import annotations
@@ -45,19 +40,16 @@ from strandline_operator.validation.quantity import format_time
 
 
 def may_remove(state: ClusterState | None, broker_id: int) -> bool:
-    """Whether a broker's process may end for good, and its pod or volume go: nothing is on it, and nothing can come.
-
-    Erasing a whole Cluster is the one exception.
-    """
+    """Return whether a broker is empty and stays empty, so that it may be removed. Only purging a Cluster skips this."""
     entry = state.leaving.get(broker_id) if state is not None else None
     return entry is not None and entry.removing
 
 
 def broker_count(state: ClusterState | None, wanted: int, running: int) -> int:
-    """Return how many brokers there should be now, where the first `running` have a process or a place for one.
+    """Return the number of brokers to run now, given that the first `running` have a process or a StatefulSet ordinal.
 
-    Brokers have the numbers from 0, so they go from the highest on, and only as far as `may_remove` lets them. One that is
-    being removed does not come back before it was gone. One that leaves and does not run has to, to be emptied.
+    Brokers are removed from the highest id down, as far as `may_remove` allows. A broker that is being removed does not
+    return before it is gone. A leaving broker that is not running is started, so that it can be emptied.
     """
     brokers = {*range(running), *(state.leaving if state is not None else ())}
     needed = max((broker_id for broker_id in brokers if not may_remove(state, broker_id)), default=-1) + 1
@@ -65,12 +57,12 @@ def broker_count(state: ClusterState | None, wanted: int, running: int) -> int:
 
 
 def decide_scaling(world: World) -> Scaling:
-    """Decide who leaves, which plan is made or carried out, and what of it begins now."""
+    """Decide which brokers leave, which Rebalance is planned or runs, and which moves start now."""
     cluster, state = world.cluster, world.state
     if cluster is None or state is None or cluster.meta.deletion_timestamp is not None:
         return Scaling()
     if is_paused(cluster.meta):
-        return Scaling()  # what moves already goes on; a broker that is empty waits
+        return Scaling()  # Running moves continue, and an empty broker is not removed.
     decision = Scaling()
     assigned = _Assignments(world)
     decision.actions += _decide_leaving(world, state, assigned)
@@ -88,26 +80,26 @@ def decide_scaling(world: World) -> Scaling:
 
 
 class _Assignments:
-    """Which brokers PartitionSets name. Counted only when somebody wants to know."""
+    """The brokers that PartitionSets refer to. Each set is computed on first use."""
 
     def __init__(self, world: World) -> None:
         self._world = world
 
     @cached_property
     def by_goals(self) -> frozenset[int]:
-        """Those that topics in use want to keep replicas on, when all that moves has moved."""
+        """The brokers with replicas of visible topics after all running reassignments."""
         return frozenset(
             broker_id for state in self._states(deleting=False) for broker_id in transitions.target_of(state)
         )
 
     @cached_property
     def by_topics(self) -> frozenset[int]:
-        """Those that topics in use have replicas on, or want to."""
+        """The brokers with current or target replicas of visible topics."""
         return self._of(deleting=False)
 
     @cached_property
     def by_deleted(self) -> frozenset[int]:
-        """Those that deleted topics name, which may still be brought back."""
+        """The brokers with replicas of deleted topics that can still be undeleted."""
         return self._of(deleting=True)
 
     def __contains__(self, broker_id: int) -> bool:
@@ -126,19 +118,16 @@ class _Assignments:
                     yield from (state for state, _ in slice_.groups)
 
 
-# -- who leaves -------------------------------------------------------------------------------------------------------
-
-
 def _decide_leaving(world: World, state: ClusterState, assigned: _Assignments) -> Iterator[Action]:
-    """Bring `ClusterState` in line with the number of brokers that the Cluster should have."""
+    """Update `ClusterState` for the Cluster's desired number of brokers."""
     assert world.cluster is not None
     wanted = world.cluster.replicas
-    # No round of this cluster ever had the number.
+    # The generation only grows, so no earlier round had this number.
     new_round = Leaving(state.generation + 1)
     known = world.leases.keys() | (world.present or set())
     leaving = {broker_id: new_round for broker_id in known if broker_id >= wanted} | state.leaving
     removable: set[int] = set()
-    higher_go = True  # a StatefulSet loses its pods from the highest number on
+    higher_go = True  # A StatefulSet removes its pods from the highest ordinal down.
     for broker_id, entry in sorted(leaving.items(), reverse=True):
         if broker_id not in state.leaving:
             higher_go = False
@@ -159,7 +148,7 @@ def _decide_leaving(world: World, state: ClusterState, assigned: _Assignments) -
                 leaving[broker_id] = entry._replace(removing=True)
                 removable.add(broker_id)
             elif broker_id in assigned and _has_retired(world, broker_id, entry):
-                leaving[broker_id] = new_round  # somebody who did not know yet has placed something on it
+                leaving[broker_id] = new_round  # A writer with a stale view assigned a replica to the broker.
     spread_over = state.spread_over
     if spread_over is not None:
         spread_over = spread_over.difference(leaving, world.cluster.drained)
@@ -171,7 +160,7 @@ def _decide_leaving(world: World, state: ClusterState, assigned: _Assignments) -
 
 
 def _may_go(world: World, broker_id: int, entry: Leaving) -> bool:
-    """Whether a broker will serve nothing any more: its Lease says so, or it never had one and does not run."""
+    """Return whether a broker will serve nothing: it has retired, or it never had a Lease and is not running."""
     return _has_retired(world, broker_id, entry) or (
         broker_id not in world.leases and _is_down(world, broker_id)
     )
@@ -182,10 +171,10 @@ def _is_down(world: World, broker_id: int) -> bool:
 
 
 def _retire(world: World, broker_id: int, entry: Leaving) -> Iterator[Action]:
-    """Let the Lease of a broker that is down say that it has retired.
+    """Write the retirement into the Lease of a broker that is down.
 
-    It may start at any moment, and lead what a late writer places on it, before `removing` is stored. Then it has taken its
-    Lease, and this write is refused; or it finds the round in there, and takes no role.
+    The broker could start before `removing` is stored, and lead a partition that a late writer assigns to it. If it takes
+    its Lease first, this write fails. Otherwise it finds the round in the Lease and accepts no role.
     """
     lease = world.leases.get(broker_id)
     if lease is not None and lease.retired != entry.round:
@@ -219,9 +208,6 @@ def _drop_deleted_replicas(world: World) -> Iterator[Action]:
                 yield patch_slice(slice_, new)
 
 
-# -- what is wished ---------------------------------------------------------------------------------------------------
-
-
 def _intent(world: World, assigned: _Assignments) -> Intent | None:
     assert world.cluster is not None
     assert world.state is not None
@@ -239,11 +225,8 @@ def _intent(world: World, assigned: _Assignments) -> Intent | None:
     return Intent(frozenset())
 
 
-# -- what people see --------------------------------------------------------------------------------------------------
-
-
 def _leaving_problems(world: World, assigned: _Assignments, current: Rebalance | None) -> Iterator[Problem]:
-    """Say what happens to the brokers of the Cluster, and what it waits for."""
+    """Report the progress of scaling and what it waits for."""
     assert world.state is not None
     leaving = sorted(world.state.leaving)
     if current is not None:

@@ -1,4 +1,4 @@
-"""New slices and changed slices of a topic, and where their partitions go. Pure."""
+"""Creates and changes the slices (PartitionSets) of a topic, and places their partitions. Pure."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from strandline_operator.controller.world import World
 
 
 class Placer:
-    """Places replicas on the brokers with the fewest, over all decisions of one pass."""
+    """Places replicas on the least loaded brokers, and counts all placements of one pass."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -31,14 +31,14 @@ class Placer:
 
     @property
     def load(self) -> placement.Load:
-        """What each broker has, with what this pass has placed."""
+        """The load of each broker, including this pass's placements."""
         if self._load is None:
             self._load = self._world.inventory.load.copy()
         return self._load
 
     @property
     def room(self) -> PartitionCapacity:
-        """How many more partitions there may be, with what this pass has granted."""
+        """The remaining partition capacity, after this pass's grants."""
         if self._room is None:
             inventory = self._world.inventory
             self._room = PartitionCapacity(self._world.cluster, self._world.known_brokers)
@@ -46,7 +46,7 @@ class Placer:
         return self._room
 
     def place(self, partition_count: int, factor: int) -> list[PartitionState]:
-        """Return the first states of new partitions. Raises NotEnoughBrokers."""
+        """Return the initial states of new partitions. Raises NotEnoughBrokers."""
         states = placement.assign(partition_count, factor, self._world.usable, load=self.load)
         for state in states:
             self.load.count(state.replicas)
@@ -55,10 +55,9 @@ class Placer:
     def place_chosen(
         self, numbers: range, factor: int, chosen: Mapping[int, tuple[int, ...]]
     ) -> list[PartitionState]:
-        """Return the first states of new partitions, some of them on the brokers that the user chose.
+        """Return the initial states of new partitions, using the user's assignment. Raises NotEnoughBrokers.
 
-        A choice that does not fit (another number of replicas, a broker that the Cluster does not have or that takes
-        nothing new, none that lives) is passed over. Raises NotEnoughBrokers.
+        An assignment is ignored if it has the wrong length, includes an unknown or closed broker, or has no live broker.
         """
         live = self._world.live_by_id
         cluster = self._world.cluster
@@ -94,7 +93,7 @@ class Placer:
 
 
 def replication_factor(slice_: PartitionSet) -> int:
-    """Return the number of replicas that a topic's partitions have, or will have when what moves has moved."""
+    """Return a topic's replication factor after its running reassignments."""
     return len(transitions.target_of(slice_.partitions[0]))
 
 
@@ -108,12 +107,10 @@ def place(
     placer: Placer,
     chosen: Mapping[int, tuple[int, ...]],
 ) -> Iterator[Action]:
-    """Make the slices that are missing and fill those that are not full, up to what the Topic asks for.
+    """Create and fill slices up to the Topic's partition count. `chosen` is the user's replica assignment.
 
-    `chosen` are the replicas of partitions that the user wants on particular brokers.
-
-    Slice 0 comes last, when all others are there: with it the topic appears to clients, and should appear whole. A new
-    config waits for the next decision: each write changes one thing.
+    Slice 0 is created last, because it makes the topic visible to clients. A config change waits for the next decision, so
+    that each write changes one thing.
     """
     there = max((slice_.first_partition + len(slice_.partitions) for slice_ in present.values()), default=0)
     wanted = max(topic.partitions, there)
@@ -145,8 +142,8 @@ def create_slice(
 ) -> Create:
     """Return the creation of one slice.
 
-    It carries the Cluster's label and no ownerReference: Kubernetes would remove it when the Cluster is deleted, whatever
-    `deletionPolicy` says, and when a backup brings it back beside a Cluster with another UID.
+    The slice has the Cluster's label but no ownerReference. Kubernetes would otherwise delete it with the Cluster
+    regardless of `deletionPolicy`, and also after a backup restores it beside a Cluster with a new UID.
     """
     new = new_partition_set(
         cluster=world.cluster_name,
@@ -166,6 +163,6 @@ def patch_slice(
     more: tuple[dict[str, Any], ...] = (),
     notices: tuple[Notice, ...] = (),
 ) -> Patch:
-    """Return the change of one slice, with more operations on the object where given."""
+    """Return the change of one slice. `more` adds operations to the same patch."""
     tests, operations = patch_topic_epoch(old, new)
     return Patch(PARTITION_SET, old.name, old.uid, tuple(tests), (*operations, *more), notices=notices)

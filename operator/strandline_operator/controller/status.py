@@ -1,8 +1,8 @@
-"""What `kubectl get` answers: the status of Topics and of the Cluster, computed from what is stored. Pure.
+"""Computes the status of Topics and of the Cluster from stored state. Pure.
 
-The bucket has conditions of its own, made from what brokers say: `TieringReachable` and `TieringProtected` are there
-wherever the Cluster has tiering, `DiskPressure` only while it lasts. An Event tells when one flips. Records are safe
-on the brokers' volumes all the while, so only producers that are refused keep a Cluster from being ready.
+The bucket's conditions come from the brokers' reports. `TieringReachable` and `TieringProtected` are present whenever the
+Cluster has tiering, and `DiskPressure` only while it lasts. Each flip causes an Event. Records stay safe on the volumes
+during a bucket outage, so the Cluster becomes unready only when producers are rejected.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ REACHABLE: Final = "TieringReachable"
 PROTECTED: Final = "TieringProtected"
 DISK_PRESSURE: Final = "DiskPressure"
 POSITIVE: Final = (REACHABLE, PROTECTED)
-"""Conditions that are as they should be while they hold."""
+"""The conditions for which True is the healthy status."""
 UPLOADS_PENDING: Final = "UploadsPending"
 _PENDING: Final = (
     "nothing is in the bucket yet: a segment goes there when it is full, or as old as segment.ms or "
@@ -55,7 +55,7 @@ _PENDING: Final = (
 _THROTTLED: Final = "ProducersThrottled"
 _NAMED_BROKERS: Final = 5
 _NAMED_TOPICS: Final = 5
-# What Kubernetes takes for a reason; those of a bucket's refusals are words of its server.
+# The syntax of a Kubernetes reason. A bucket's error code comes from its server and may not match.
 _REASON: Final = re.compile(r"[A-Za-z]([A-Za-z0-9_,:]{0,100}[A-Za-z0-9_])?", re.ASCII)
 
 # Partitions named in a message before it says "and N more".
@@ -64,14 +64,14 @@ _NAMED_PARTITIONS = 5
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """Partitions of which something is to be said: how many, and the names of the first."""
+    """A number of affected partitions, and the names of the first few."""
 
     number: int = 0
     names: tuple[str, ...] = ()
 
     @classmethod
     def of(cls, names: Sequence[str]) -> Found:
-        """Return these partitions."""
+        """Summarize a list of partition names."""
         return cls(len(names), tuple(names[:_NAMED_PARTITIONS]))
 
     @classmethod
@@ -88,10 +88,10 @@ class Found:
 
 @dataclass(frozen=True, slots=True)
 class Counts:
-    """How the partitions of one or more topics are.
+    """The health of the partitions of one or more topics.
 
-    `offline` have no leader. `replaced`: those of them whose every in-sync replica lives with another log than it had.
-    `unopened`: partitions whose leader lives and cannot open their log.
+    `replaced` are offline partitions whose in-sync replicas are all alive but have lost their logs. `unopened` partitions
+    have a live leader that cannot open their log.
     """
 
     partitions: int = 0
@@ -117,13 +117,13 @@ class Counts:
 
 
 class Tally:
-    """The counts of all topics together. To put one in costs the same however many others there are."""
+    """The counts of all topics. An update takes constant time."""
 
     def __init__(self) -> None:
         self.topics = 0
         self.bucket = BucketTotal()
         self._counts: dict[str, tuple[Counts, ...]] = {}
-        # Partitions of which there is nothing to say; the topics with others; and the sum, until one of these changes.
+        # The number of healthy partitions, the counts of all other topics, and the cached sum of those.
         self._plain = 0
         self._noteworthy: dict[str, tuple[Counts, ...]] = {}
         self._total: Counts | None = None
@@ -139,7 +139,7 @@ class Tally:
         return other
 
     def put(self, name: str, counts: tuple[Counts, ...]) -> None:
-        """Take the counts of the topics that have a name now, in place of the former ones."""
+        """Replace the counts of the topics with this name."""
         if self._counts.get(name, ()) == counts:
             return
         former = self._counts.pop(name, ())
@@ -158,7 +158,7 @@ class Tally:
 
     @property
     def total(self) -> Counts:
-        """The sum; of topics with something to say, the first by name are named."""
+        """The sum. It names the affected partitions of the alphabetically first topics."""
         if self._total is None:
             noteworthy = (one for _, counts in sorted(self._noteworthy.items()) for one in counts)
             self._total = Counts.of_all(list(noteworthy))
@@ -166,9 +166,9 @@ class Tally:
 
 
 def count(sets: TopicSets, world: World, factor: int | None = None) -> Counts:
-    """Count the partitions of one topic, which is to have `factor` replicas (None: as it is).
+    """Count the partitions of one topic. `factor` is its target replication factor, if it has one.
 
-    A partition whose leader is not alive, or cannot open its log, is offline, whatever the store says.
+    A partition is offline if its leader is not alive or cannot open its log, regardless of the stored state.
     """
     live = world.live_by_id
     unopened = world.unopened.get(sets.topic_name, frozenset())
@@ -188,7 +188,7 @@ def count(sets: TopicSets, world: World, factor: int | None = None) -> Counts:
             if is_reassigning(state) or required_factor(state, factor) not in (None, len(state.replicas))
         )
         if not unopened and all(_is_healthy(state, live) for state, _ in slice_.groups):
-            continue  # so it is for nearly all of them, nearly always
+            continue  # This is the usual case.
         minimum = slice_.min_insync_replicas
         for number, state in enumerate(slice_.partitions, slice_.first_partition):
             if _is_healthy(state, live) and number not in unopened:
@@ -222,7 +222,7 @@ def _in_sync(state: PartitionState, live: Live) -> list[ReplicaRef]:
 
 
 def partition_problems(counts: Counts) -> list[Problem]:
-    """Return what the state of its partitions says against a topic or cluster."""
+    """Return the problems of a topic or cluster that follow from its partitions."""
     problems = []
     sentences = []
     if counts.offline.number:
@@ -260,11 +260,11 @@ def partition_problems(counts: Counts) -> list[Problem]:
 def topic_status(
     world: World, topic: Topic, sets: TopicSets | None, problems: Sequence[Problem], factor: int | None
 ) -> dict[str, Any]:
-    """Return the status that the Topic should show; `factor` is the number of replicas that is being brought about."""
+    """Return the status of a Topic. `factor` is its target replication factor, if it has one."""
     status: dict[str, Any] = {"observedGeneration": topic.meta.generation, "topicName": topic.topic_name}
     found = list(problems)
     if any(problem.reason is Reason.PARTITIONS_LOST for problem in found):
-        # What is missing must stay known, or the next decision would take the topic for a new one.
+        # Keep the recorded count, or the next decision would treat the topic as new.
         status |= {key: topic.status[key] for key in ("topicId", "partitions") if key in topic.status}
     elif sets is not None and sets.head.slice_index == 0:
         counts = count(sets, world, factor)
@@ -296,7 +296,7 @@ def topic_status(
 
 
 def cluster_status(world: World, tally: Tally, others: Sequence[Problem]) -> dict[str, Any]:
-    """Return the status that the Cluster should show."""
+    """Return the status of the Cluster."""
     assert world.cluster is not None
     cluster, counts = world.cluster, tally.total
     running = len(world.live)
@@ -315,7 +315,7 @@ def cluster_status(world: World, tally: Tally, others: Sequence[Problem]) -> dic
         headcount = f"{cluster.replicas - len(missing)} of {cluster.replicas} brokers run"
         ready = missing <= planned
         problems.append(Problem(Reason.WAITING_FOR_BROKERS, headcount, ready=ready, own_condition=False))
-    # A Rebalance says more, and this would flip twice with each of its moves.
+    # A Rebalance reports more detail, and this condition would flip twice for each of its moves.
     if counts.reassigning and not any(problem.reason is Reason.REBALANCING for problem in others):
         message = f"{counts.reassigning} of {counts.partitions} partitions are being reassigned"
         problems.append(Problem(Reason.REASSIGNING, message, ready=True))
@@ -348,7 +348,7 @@ def cluster_status(world: World, tally: Tally, others: Sequence[Problem]) -> dic
         status["listeners"] = [dict(listener) for listener in world.listeners]
         if world.image:
             status["image"] = world.image
-    else:  # an operator that has just started has not looked yet
+    else:  # A new operator has not read the Kubernetes objects yet.
         status |= {
             key: cluster.status[key] for key in ("bootstrap", "listeners", "image") if key in cluster.status
         }
@@ -373,7 +373,7 @@ def _planned_absences(world: World, missing: set[int], problems: Sequence[Proble
 
 
 def _access_problems(world: World) -> Iterator[Problem]:
-    """Yield that a Cluster looks closed and is not."""
+    """Yield a problem if the Cluster enables authorization and a running broker ignores it."""
     assert world.cluster is not None
     if world.cluster.authorization is None:
         return
@@ -417,7 +417,7 @@ def status_patch(
 
 
 def bucket_findings(world: World, tiered: TopicBytes) -> list[Finding]:
-    """Return the conditions; `tiered` is the sum of all tiered topics."""
+    """Return the bucket's conditions. `tiered` is the sum of all tiered topics."""
     found = []
     if world.cluster is not None and world.cluster.spec.get("tiering"):
         found += [_reachable(world), _protected(world, tiered)]
@@ -425,7 +425,7 @@ def bucket_findings(world: World, tiered: TopicBytes) -> list[Finding]:
 
 
 def bucket_problems(world: World) -> list[Problem]:
-    """Return what keeps the Cluster from being ready."""
+    """Return the bucket's problems that make the Cluster unready."""
     return [
         Problem(Reason.PRODUCERS_REFUSED, finding.message, own_condition=False)
         for finding in _disk_pressure(world)
@@ -434,7 +434,7 @@ def bucket_problems(world: World) -> list[Problem]:
 
 
 def topic_problems(problems: Iterable[TierProblem]) -> list[Problem]:
-    """Return what a Topic should say of records that are out of reach until a person does something."""
+    """Return a Topic's problems for records that are unavailable until a user acts."""
     found = []
     for one in problems:
         away = f"records {one.start_offset} to {one.end_offset - 1} of partition {one.partition}"
@@ -546,7 +546,7 @@ def _disk_pressure(world: World) -> Iterator[Finding]:
 def bucket_notices(
     cluster_name: str, previous: Iterable[Mapping[str, Any]], findings: Sequence[Finding]
 ) -> tuple[Notice, ...]:
-    """Return what people should learn where conditions differ from the `previous` ones."""
+    """Return the notices for conditions that differ from the `previous` ones."""
     before = {condition.get("type"): condition for condition in previous}
     notices = []
     for finding in findings:
@@ -554,7 +554,7 @@ def bucket_notices(
         if finding.kind in POSITIVE:
             news = finding.holds is False or (finding.holds is True and former.get("status") == "False")
             news &= former.get("status") != str(finding.holds)
-            # That they begin is worth a word to who waits for it.
+            # A user may be waiting for the first upload.
             news |= (
                 former.get("reason") == UPLOADS_PENDING
                 and finding.holds is True

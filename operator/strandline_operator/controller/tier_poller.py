@@ -1,8 +1,7 @@
-"""Asks brokers over HTTP how many bytes each topic has, and how many of them are in the bucket, for the Topics' status.
+"""Polls the brokers over HTTP for the sizes of topics, which statuses show and plans use.
 
-These figures change all the time, so brokers do not write them into the store. The poller asks about once a minute,
-which needs no right in Kubernetes. A broker that does not answer in time is left out of that round. Nothing is
-decided by what it finds.
+Sizes change constantly, so brokers do not write them to the store. The poller runs about once a minute and needs no
+Kubernetes permission. It skips a broker that does not respond in time.
 """
 
 from __future__ import annotations
@@ -37,21 +36,18 @@ logger = logging.getLogger(__name__)
 
 INTERVAL_S: Final = 60.0
 FIRST_S: Final = 5.0
-"""Time from the start of a controller to the first round."""
+"""The delay before the first round."""
 TIMEOUT_S: Final = 5.0
 CONCURRENCY: Final = 8
 MAX_ANSWER_BYTES: Final = 16 << 20
 _PATH: Final = "/v1/tiers"
 _PIECE_BYTES: Final = 1 << 16
-# Of a broker that does not say how much it has: nothing is refused for lack of it.
+# The free space of a broker that reports none, so that no plan is rejected because of it.
 _UNLIMITED_BYTES: Final = 1 << 62
 
 
 class TierPoller:
-    """One per Cluster; `run` belongs into a task beside the controller's.
-
-    `endpoint_of` says where a broker's HTTP port is, None if it has none.
-    """
+    """Polls one Cluster. `endpoint_of` returns a broker's HTTP endpoint, or None if it has none."""
 
     def __init__(
         self,
@@ -67,17 +63,17 @@ class TierPoller:
         self._rng = rng
         self._sizes: TopicSizes = {}
         self._problems: TopicProblems = {}
-        # What brokers' volumes take before producers are slowed down, by id, as they said last.
+        # The bytes that each broker's volume accepts before producers are throttled, as last reported.
         self._room: dict[int, int] = {}
-        # Brokers whose silence was logged.
+        # Brokers whose failure to respond has been logged.
         self._unresponsive: set[int] = set()
 
     async def run(self) -> None:
-        """Ask again and again until cancelled. Never raises because of a broker."""
+        """Poll until cancelled. Never raises because of a broker."""
         await asyncio.sleep(min(FIRST_S, self._interval_s))
-        # In a thread, and only now: `strandline dev` need not wait for it before its first record.
+        # The import is late and in a thread, so that it does not delay the start of `strandline dev`.
         aiohttp = await asyncio.to_thread(importlib.import_module, "aiohttp")
-        # Nothing is followed to elsewhere, and no proxy of the environment is asked.
+        # The session follows no redirects and ignores proxy environment variables.
         async with aiohttp.ClientSession(
             timeout=aiohttp.ClientTimeout(total=TIMEOUT_S), connector=aiohttp.TCPConnector(limit=CONCURRENCY)
         ) as session:
@@ -86,7 +82,7 @@ class TierPoller:
                 await asyncio.sleep(self._interval_s * self._rng.uniform(0.9, 1.1))
 
     async def look(self, session: aiohttp.ClientSession) -> None:
-        """Ask every broker that lives, once, and tell the controller what came of it."""
+        """Poll every live broker once, and pass the result to the controller."""
         view = self._controller.view
         if view.cluster is None:
             self._sizes, self._problems = {}, {}
@@ -113,7 +109,7 @@ class TierPoller:
     ) -> SizeReports | None:
         endpoint = self._endpoint_of(lease)
         if endpoint is None:
-            return None  # it starts, or has no such port
+            return None  # The broker is starting, or has no HTTP port.
         import aiohttp
         import orjson
 
@@ -147,7 +143,7 @@ class TierPoller:
 def combine(
     former: TopicSizes, responses: Mapping[int, SizeReports], topics: Iterable[TopicSets]
 ) -> TopicSizes:
-    """Return the figures after a round in which the brokers in `responses`, by id, said this."""
+    """Return the sizes after a round. `responses` are by broker id."""
     found: dict[UUID, TopicBytes] = {}
     for sets in topics:
         states = [state for slice_ in sets.slices for state in slice_.partitions]
@@ -166,7 +162,7 @@ def combine(
 def combine_problems(
     former: TopicProblems, responses: Mapping[int, SizeReports], topics: Iterable[TopicSets]
 ) -> TopicProblems:
-    """Return what is wrong after a round; of a topic with a leader that did not answer, also what was wrong before."""
+    """Return the problems after a round. A topic keeps its former problems if one of its leaders did not respond."""
     found: dict[UUID, tuple[TierProblem, ...]] = {}
     for sets in topics:
         shares = [response[sets.topic_id] for response in responses.values() if sets.topic_id in response]

@@ -1,9 +1,8 @@
-"""How many bytes each topic has, and where they are: from brokers' answers to columns of its status. Pure.
+"""Turns the brokers' reports of topic sizes into status fields. Pure.
 
-Only the leader of a partition knows what is in its part of the bucket, so a topic's figures are the sum of what the leaders
-of all its partitions say. While one of them does not say, what was known last stays: half a sum would look like a loss.
-
-What is shown is rounded so much that a topic at work does not change its status every time: the API server pays for that.
+Only a partition's leader knows its size in the bucket, so a topic's size is the sum over all its leaders. If a leader does
+not report, the last known size stays, because a partial sum would look like data loss. Sizes are rounded so that a busy
+topic does not change its status constantly.
 """
 
 from __future__ import annotations
@@ -13,36 +12,36 @@ from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 MAX_TOPICS: Final = 100_000
-"""More than a broker can lead anything of; an answer with more is none."""
+"""A response with more topics than this is rejected. No broker can lead that many."""
 _UNITS: Final = ("Ki", "Mi", "Gi", "Ti", "Pi", "Ei")
 
 LOST: Final = "Lost"
 HANGING: Final = "Hanging"
 MAX_PROBLEMS: Final = 5
-"""Troubles of a topic that are kept: a few tell enough."""
+"""The number of problems kept per topic."""
 MAX_MESSAGE: Final = 1200
-"""Characters of a trouble's message that are kept: a key has up to 1024."""
+"""The length limit of a problem's message, which may contain an object key of 1,024 characters."""
 
 
 class TopicBytes(NamedTuple):
-    """Figures of a topic in bytes. Brokers send each as `<name>Bytes`; `_TEXTS` shows it as the status field of its name.
+    """A topic's sizes in bytes. Brokers send each as `<name>Bytes`, and `_TEXTS` formats the status field `<name>`.
 
-    None: a broker of an older version does not say it; `unprotected` and `stored` also where the topic is not tiered.
+    A size is None if an older broker does not report it. `unprotected` and `stored` are also None without tiering.
     """
 
     size: int | None = None
     """One copy of its log, on volumes and in the bucket."""
     unprotected: int | None = None
-    """What of it should go to the bucket and is not there yet."""
+    """The part that awaits its upload to the bucket."""
     stored: int | None = None
     """Its objects in the bucket."""
 
 
 class TierProblem(NamedTuple):
-    """Records [start_offset, end_offset) of a partition that are out of reach until a person does something.
+    """The records [start_offset, end_offset) of a partition, which are unavailable until a user acts.
 
-    `kind`: `Lost`, objects are gone from the bucket; `Stuck`, log and bucket contradict each other; `Hanging`, a
-    transaction does not end, and `message` says what to do.
+    `kind` is `Lost` (objects are missing from the bucket), `Stuck` (the log and the bucket disagree) or `Hanging` (a
+    transaction does not end).
     """
 
     partition: int
@@ -53,7 +52,7 @@ class TierProblem(NamedTuple):
 
 
 class SizeReport(NamedTuple):
-    """What one broker says of a topic: of so many partitions that it leads, and knows the bucket's part of."""
+    """One broker's report on a topic. It covers the `partitions` that the broker leads and knows the sizes of."""
 
     partitions: int
     bytes: TopicBytes
@@ -64,15 +63,15 @@ SizeReports = Mapping[UUID, SizeReport]
 
 
 TopicSizes = Mapping[UUID, TopicBytes]
-"""By topic id. A topic that is missing: nothing is known of it."""
+"""By topic id. Topics of unknown size are missing."""
 
 
 TopicProblems = Mapping[UUID, tuple[TierProblem, ...]]
-"""By topic id, in the order of partitions; only topics that have any."""
+"""By topic id, ordered by partition. Topics without problems are missing."""
 
 
 def parse_size_reports(document: Any) -> SizeReports:
-    """Read a broker's answer (`/v1/tiers`). Raises ValueError for what is none."""
+    """Parse a broker's response to `/v1/tiers`. Raises ValueError if it is malformed."""
     try:
         entries = [*document["topics"], *document.get("untiered", ())]
         if len(entries) > MAX_TOPICS:
@@ -100,7 +99,7 @@ def _problem(row: Mapping[str, Any]) -> TierProblem:
 
 
 def total(parts: Iterable[TopicBytes]) -> TopicBytes:
-    """Return the sum of each figure, None where a part lacks it."""
+    """Return the sum of each size, or None if a part lacks that size."""
     return TopicBytes(
         *(None if None in counts else sum(filter(None, counts)) for counts in zip(*parts, strict=True))
     )
@@ -109,12 +108,12 @@ def total(parts: Iterable[TopicBytes]) -> TopicBytes:
 def topic_columns(
     sizes: TopicSizes, topic_id: UUID, shown: Mapping[str, Any], *, tiering: bool
 ) -> dict[str, str]:
-    """Return the columns of a topic; those that are `shown` now while its figures are not known."""
+    """Return a topic's size fields. If its sizes are unknown, return the fields that are `shown` now."""
     return _columns(sizes.get(topic_id), shown, _TEXTS if tiering else ("size",))
 
 
 class BucketTotal:
-    """What all topics together have in the bucket. It is added up only when the figures of one have changed."""
+    """The sizes of all tiered topics. The sum is recomputed only after a change."""
 
     def __init__(self) -> None:
         self._known: dict[str, tuple[TopicBytes, ...]] = {}
@@ -128,7 +127,7 @@ class BucketTotal:
         return other
 
     def put(self, name: str, sizes: Sequence[TopicBytes | None]) -> None:
-        """Take the figures of the topics that have a name now; None for one of which nothing is known."""
+        """Replace the sizes of the topics with this name. None means unknown."""
         if None in sizes:
             self._unknown.add(name)
         else:
@@ -140,12 +139,12 @@ class BucketTotal:
             self._known[name] = tiered
 
     def columns(self, shown: Mapping[str, Any]) -> dict[str, str]:
-        """Return the Cluster's columns; those that are `shown` now while a topic is not known."""
+        """Return the Cluster's size fields. If a topic's sizes are unknown, return the fields that are `shown` now."""
         return _columns(None if self._unknown else self.known, shown, ("unprotected", "stored"))
 
     @property
     def known(self) -> TopicBytes:
-        """The sum of the tiered topics of which something is known."""
+        """The sum of the tiered topics whose sizes are known."""
         if self._sum is None:
             self._sum = total(one for tiered in self._known.values() for one in tiered)
         return self._sum
@@ -158,7 +157,7 @@ def _columns(known: TopicBytes | None, shown: Mapping[str, Any], names: Iterable
 
 
 def two_digits(byte_count: int) -> str:
-    """Return bytes with two digits: 0, 1.0Ki, 14Gi, 140Gi."""
+    """Format bytes with two significant digits: 0, 1.0Ki, 14Gi, 140Gi."""
     if byte_count == 0:
         return "0"
     value = max(byte_count / 1024, 1.0)
@@ -171,7 +170,7 @@ def two_digits(byte_count: int) -> str:
 
 
 def next_power(byte_count: int) -> str:
-    """Return bytes rounded up to a power of two, of a kibibyte at least: 0, 1Ki, 64Mi."""
+    """Format bytes rounded up to a power of two, at least 1Ki: 0, 1Ki, 64Mi."""
     if byte_count == 0:
         return "0"
     exponent = max((byte_count - 1).bit_length(), 10)

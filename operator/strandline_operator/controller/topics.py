@@ -1,4 +1,4 @@
-"""One Topic, from its creation to the end of its records: created, configured, grown, deleted, brought back. Pure.
+"""The lifecycle of one Topic: creation, configuration, growth, deletion, undelete and purge. Pure.
 
     (no Topic) ──apply──▶ finalizer set ──▶ slices created ──▶ served ◀──────────────┐
                                                                  │                   │ re-applied: adopted
@@ -8,12 +8,11 @@
               grace period over, id recorded          └─ re-applied with strandline.io/undelete: `deleting` taken back
               in ClusterState.purgedTopicIds, slices removed
 
-Only an observed deletion deletes: the finalizer holds the Topic until what its policy says is on its way. A Topic
-gets no PartitionSet before it has the finalizer: otherwise a deletion could pass unobserved, and with it the policy
-that says what to do with the records.
+Records are deleted only after an observed deletion. A Topic therefore gets its finalizer before its first PartitionSet, and
+keeps the finalizer until its deletion policy has been applied.
 
-The annotation `strandline.io/undelete` asks for a deleted topic: "true" for the last one of that name, a topic id for
-that one. It usually stays in the manifest after it was obeyed.
+The annotation `strandline.io/undelete` requests a deleted topic: "true" means the last one of that name, and a topic id
+means that topic. The annotation usually stays in the manifest afterwards.
 """
 
 from __future__ import annotations
@@ -52,10 +51,10 @@ from strandline_operator.controller.world import (
 )
 from strandline_operator.validation.quantity import format_time, parse_duration_ms
 
-# What the annotation `strandline.io/undelete` may say besides a topic id.
+# The values of `strandline.io/undelete` other than a topic id.
 _YES: Final = frozenset({"", "true", "yes", "y", "on", "1"})
 _NO: Final = frozenset({"false", "no", "n", "off", "0"})
-# Deleted topics of one name that a message lists.
+# The number of deleted topics that a message lists.
 _LISTED_MAX: Final = 10
 # Kafka's tools write ids in base64.
 _KAFKA_ID_LENGTH: Final = 22
@@ -71,7 +70,7 @@ class Outcome:
 
 
 def decide_topic(world: World, topic: Topic, placer: Placer) -> Outcome:
-    """Decide about a Topic that exists, whether it is being deleted or not."""
+    """Decide about an existing Topic object, including one that is being deleted."""
     outcome = Outcome()
     if topic.topic_name in internal_topics.INTERNAL_TOPICS:
         _reject_internal(topic, outcome)
@@ -135,7 +134,7 @@ def _prepare(world: World, topic: Topic, served: TopicSets | None) -> Patch | No
 
 
 def _reject_internal(topic: Topic, outcome: Outcome) -> None:
-    """Let an object that only a store without a schema could take come and go, without a finger on the real topic."""
+    """Reject a Topic with an internal name, which only a store without a schema accepts. The real topic is not touched."""
     if topic.deleting:
         outcome.actions += release_only(topic)
         outcome.problems.append(Problem(Reason.DELETING, "being deleted", own_condition=False))
@@ -146,9 +145,6 @@ def _reject_internal(topic: Topic, outcome: Outcome) -> None:
     outcome.problems.append(Problem(Reason.RESOURCE_CONFLICT, message, stalled=True))
 
 
-# -- existing topics ------------------------------------------------------------------------------------------------
-
-
 def _update(
     world: World,
     topic: Topic,
@@ -157,7 +153,7 @@ def _update(
     outcome: Outcome,
     placer: Placer,
 ) -> None:
-    """Config, partitions and factor of a topic that is served."""
+    """Update the config, the partition count and the replication factor of an existing topic."""
     wanted = topic.partitions
     lost = _lost_partitions(topic, sets)
     if lost:
@@ -187,7 +183,7 @@ def _update(
     else:
         outcome.factor = topic.replicas
     factor = outcome.factor if outcome.factor is not None else replication_factor(sets.head)
-    if grow and complete:  # what was begun is brought to its end
+    if grow and complete:  # Growth that has started is finished regardless of the limit.
         grow = _has_room(placer, wanted - sets.partition_count, factor, outcome.problems)
     if grow and _enough_brokers(world, factor, outcome.problems):
         present = {slice_.slice_index: slice_ for slice_ in sets.slices}
@@ -201,7 +197,7 @@ def _update(
 
 
 def _needs_brokers(sets: TopicSets, factor: int) -> bool:
-    """Say whether some partition has fewer replicas than `factor`, and none on the way."""
+    """Return whether a partition has fewer replicas than `factor` and is not gaining any."""
     return any(
         len(state.replicas) - len(state.removing) < factor
         and len(transitions.target_of(state)) < factor
@@ -212,9 +208,9 @@ def _needs_brokers(sets: TopicSets, factor: int) -> bool:
 
 
 def _lost_partitions(topic: Topic, sets: TopicSets | None) -> Problem | None:
-    """Say if partitions that once were complete are no longer in the store.
+    """Return a problem if partitions that the status records are missing from the store.
 
-    They must not be made again: new ones would start empty, under ids and epochs that brokers have records for.
+    They must not be recreated, because they would start empty under ids and epochs for which brokers have records.
     """
     recorded = int(topic.status.get("partitions") or 0)
     present = sets.partition_count if sets is not None else 0
@@ -241,9 +237,6 @@ def _reconfigure(topic: Topic, sets: TopicSets, config: dict[str, str]) -> Itera
             )
 
 
-# -- new topics -----------------------------------------------------------------------------------------------------
-
-
 def _create_or_undelete(
     world: World, topic: Topic, config: dict[str, str] | None, outcome: Outcome, placer: Placer
 ) -> None:
@@ -261,7 +254,7 @@ def _create_or_undelete(
         return
     rejection = undelete_problems(world, topic, None)
     if rejection:
-        # A new topic would take the name from the one that is asked for.
+        # A new topic would take the name of the requested one.
         outcome.problems += rejection
         return
     if config is None:
@@ -283,16 +276,13 @@ def _create_or_undelete(
     outcome.problems.append(_creating())
 
 
-# -- checks ---------------------------------------------------------------------------------------------------------
-
-
 def _effective_config(
     world: World, topic: Topic, sets: TopicSets | None, problems: list[Problem]
 ) -> dict[str, str] | None:
-    """Return the defaults under the Topic's own config, or None with the reason added to `problems`.
+    """Return the Topic's config over the defaults. If it is invalid, add the reason to `problems` and return None.
 
-    Defaults are the Cluster's, and above them those that Kafka clients set for all brokers. One that makes no sense is the
-    Cluster's trouble: a new topic does without it, and an existing one keeps the value that it has.
+    Dynamic broker defaults override the Cluster's. An invalid default is reported on the Cluster: a new topic ignores it,
+    and an existing topic keeps its value.
     """
     assert world.cluster is not None
     defaults = dict(world.topic_defaults)
@@ -308,8 +298,7 @@ def _effective_config(
     except topic_config.InvalidTopicConfig as error:
         problems.append(Problem(Reason.INVALID_CONFIG, f"spec.config: {error}", stalled=True))
         return None
-    # A Cluster-wide default above the factor is fine: what applies never exceeds the number of replicas. Nor does it while
-    # the replicas become more.
+    # A cluster-wide default above the factor is allowed, because the effective value never exceeds the replica count.
     needed = int(own.get("min.insync.replicas", "1"))
     if needed > topic.replicas:
         problems.append(
@@ -324,7 +313,7 @@ def _effective_config(
 
 
 def _chosen_replicas(topic: Topic, problems: list[Problem]) -> dict[int, tuple[int, ...]] | None:
-    """Return where the user wants new partitions, or None with the reason added to `problems`."""
+    """Return the user's replica assignment. If it is invalid, add the reason to `problems` and return None."""
     try:
         return parse_assignment(topic.meta.annotations.get(ANNOTATION_REPLICA_ASSIGNMENT, "{}"))
     except ValueError as error:
@@ -357,7 +346,7 @@ def _has_room(placer: Placer, partitions: int, factor: int, problems: list[Probl
 
 
 def _has_room_for_replicas(placer: Placer, sets: TopicSets, factor: int, problems: list[Problem]) -> bool:
-    """Say whether the partitions that there are may have so many replicas; those that have them are counted already."""
+    """Reserve capacity for the replicas that the existing partitions lack. Return whether it is available."""
     missing = sum(
         len(slice_.partitions) * max(0, factor - replication_factor(slice_)) for slice_ in sets.slices
     )
@@ -380,11 +369,8 @@ def _waiting_for_brokers(world: World) -> Problem:
     )
 
 
-# -- deletion, and topics that are asked back -------------------------------------------------------------------------
-
-
 def decide_deletion(world: World, topic: Topic, *, is_owner: bool) -> Iterator[Action]:
-    """Do what the policy says, then let the object go. Every step is decided from what is there."""
+    """Apply the deletion policy, then remove the finalizer. Each step follows from the stored state."""
     if FINALIZER not in topic.meta.finalizers:
         return
     sets = world.live_sets(topic.topic_name)
@@ -406,7 +392,7 @@ def decide_deletion(world: World, topic: Topic, *, is_owner: bool) -> Iterator[A
 
 
 def release_only(topic: Topic) -> Iterator[Action]:
-    """Let the object go and do nothing else, whatever its policy says."""
+    """Remove the finalizer without applying the deletion policy."""
     if FINALIZER in topic.meta.finalizers:
         yield _release(topic, None)
 
@@ -414,7 +400,7 @@ def release_only(topic: Topic) -> Iterator[Action]:
 def _mark_deleted(world: World, topic: Topic, sets: TopicSets) -> Iterator[Action]:
     try:
         grace_ms = parse_duration_ms(topic.deletion_grace_period)
-    except ValueError:  # a store without a schema let it in
+    except ValueError:  # A store without a schema accepted the value.
         grace_ms = DEFAULT_GRACE_PERIOD_MS
     annotation = {
         "op": "add",
@@ -435,7 +421,7 @@ def _mark_deleted(world: World, topic: Topic, sets: TopicSets) -> Iterator[Actio
 
 
 def add_finalizer(topic: Topic) -> Patch:
-    """Return the write that makes sure that the Topic's deletion is observed."""
+    """Return the write of the finalizer, which ensures that the controller observes the Topic's deletion."""
     current = list(topic.meta.finalizers)
     return Patch(
         TOPIC,
@@ -461,7 +447,7 @@ def _release(topic: Topic, notice: Notice | None) -> Patch:
 
 
 def undelete_target(world: World, topic: Topic) -> TopicSets | None:
-    """Return the deleted topic that a Topic asks for, if it is there."""
+    """Return the deleted topic that a Topic requests, if it exists."""
     request = _undelete_request(topic)
     if request is None:
         return None
@@ -473,7 +459,7 @@ def undelete_target(world: World, topic: Topic) -> TopicSets | None:
 
 
 def undelete_problems(world: World, topic: Topic, served: TopicSets | None) -> list[Problem]:
-    """Say why a Topic does not get what it asks for, and what it could have; `served` is the topic that has its name."""
+    """Report why an undelete request is not fulfilled, and the alternatives. `served` is the topic with that name."""
     request = _undelete_request(topic)
     if request is None:
         return []
@@ -481,14 +467,14 @@ def undelete_problems(world: World, topic: Topic, served: TopicSets | None) -> l
     offer = describe_deleted(deleted)
     if served is None:
         if request in _YES:
-            return []  # there is none: a new topic is made, as without the annotation
+            return []  # There is no deleted topic, so a new one is created.
         message = (
             f'no deleted topic {topic.topic_name} has the id "{request}"; {offer}. Without {ANNOTATION_UNDELETE} a new, '
             "empty topic is made"
         )
         return [Problem(Reason.NOT_UNDELETED, message, stalled=True)]
     if request in _YES:
-        # One that was not made for this very object was brought back for it, or adopted.
+        # A topic whose id does not derive from this object was undeleted or adopted.
         is_new = served.topic_id == derive_topic_id(topic.uid, topic.topic_name)
         obeyed = not (is_new and deleted)
     else:
@@ -504,7 +490,7 @@ def undelete_problems(world: World, topic: Topic, served: TopicSets | None) -> l
 
 
 def _undelete_request(topic: Topic) -> str | None:
-    """Return what the annotation says, None if nothing is asked for."""
+    """Return the normalized undelete annotation, or None if it requests nothing."""
     text = topic.meta.annotations.get(ANNOTATION_UNDELETE)
     request = text.strip() if text is not None else "no"
     folded = request.lower()
@@ -512,7 +498,7 @@ def _undelete_request(topic: Topic) -> str | None:
 
 
 def parse_topic_id(text: str) -> UUID | None:
-    """Return the topic id that a text stands for, as the status shows it or as Kafka's tools do."""
+    """Parse a topic id as the status or Kafka's tools show it. Return None if it is invalid."""
     try:
         if len(text) == _KAFKA_ID_LENGTH:
             return UUID(bytes=base64.urlsafe_b64decode(f"{text}=="))
@@ -534,9 +520,9 @@ def describe_deleted(deleted: tuple[TopicSets, ...]) -> str:
 
 
 def decide_purges(world: World, examined: Iterable[TopicSets]) -> tuple[list[Action], bool]:
-    """Record the ids of topics whose grace period is over; remove the slices of those that are recorded.
+    """Record the ids of topics whose grace period has ended, and delete the slices of recorded topics.
 
-    `examined` has every topic that is recorded. Also returns whether a topic goes before its time, because a disk is full.
+    `examined` must include every recorded topic. The second result is whether a full disk causes an early purge.
     """
     actions: list[Action] = []
     for sets in examined:
@@ -569,7 +555,7 @@ def decide_purges(world: World, examined: Iterable[TopicSets]) -> tuple[list[Act
 
 
 def _is_being_undeleted(world: World, sets: TopicSets) -> bool:
-    """Say whether a Topic is about to undelete this topic. It may have been applied while no controller ran."""
+    """Return whether a Topic is about to undelete this topic. It may have been applied while no controller ran."""
     topic = world.owner(sets.topic_name)
     if topic is None or topic.deleting or is_paused(topic.meta) or world.cluster is None:
         return False
@@ -577,7 +563,7 @@ def _is_being_undeleted(world: World, sets: TopicSets) -> bool:
 
 
 def _longest_deleted(world: World) -> TopicSets | None:
-    """Return the topic that was deleted first of those that take space on a disk without room."""
+    """Return the earliest deleted topic that has a replica on a full broker."""
     waiting = [
         sets
         for sets in world.inventory.deleted.values()

@@ -1,7 +1,4 @@
-"""Everything a decision may look at, as one frozen value.
-
-Nothing here reads a clock: times are arguments.
-"""
+"""The input of a decision, as one frozen value. Nothing here reads a clock."""
 
 from __future__ import annotations
 
@@ -39,14 +36,14 @@ if TYPE_CHECKING:
 FINALIZER = "strandline.io/topic"
 ANNOTATION_UNDELETE = "strandline.io/undelete"
 ANNOTATION_PAUSED = "strandline.io/paused"
-# Copied from the Topic when its deletion begins: the Topic itself is gone while the grace period runs.
+# Copied from the Topic when its deletion starts, because the Topic is gone during the grace period.
 ANNOTATION_GRACE_PERIOD = "strandline.io/deletion-grace-period"
 DEFAULT_GRACE_PERIOD_MS = 86_400_000
 
 
 @dataclass(frozen=True, slots=True)
 class TopicSets:
-    """All slices of one topic, in order; the first that exists speaks for the topic."""
+    """All slices of one topic, in order. The first existing slice is authoritative."""
 
     topic_id: UUID
     slices: tuple[PartitionSet, ...]
@@ -59,7 +56,7 @@ class TopicSets:
 
     @property
     def topic_name(self) -> str:
-        """Name that Kafka clients use."""
+        """The name that Kafka clients use."""
         return self.head.topic_name
 
     @property
@@ -69,7 +66,7 @@ class TopicSets:
 
     @property
     def partition_count(self) -> int:
-        """Partitions that exist in all slices together."""
+        """The number of partitions in all slices."""
         return sum(len(slice_.partitions) for slice_ in self.slices)
 
     @property
@@ -84,11 +81,7 @@ class TopicSets:
 
 
 class Inventory:
-    """All Topics and slices of one Cluster by the names that Kafka clients use, with what they come to.
-
-    To put an object in costs the same however many others there are. `changed` collects the names of which something is
-    different, for whoever looks at these only.
-    """
+    """An index of a Cluster's Topics and slices by Kafka name, with totals that are updated incrementally."""
 
     def __init__(self) -> None:
         self.changed: set[str] = set()
@@ -99,19 +92,19 @@ class Inventory:
         self.deleted: dict[UUID, TopicSets] = {}
         """Topics that are being deleted."""
         self.load = Load()
-        """What each broker has of all others."""
+        """The load that visible topics put on each broker."""
         self.partitions = self.replicas = 0
-        """How many there are of all others."""
+        """The totals of visible topics."""
         self._objects: dict[tuple[str, str], Topic] = {}
         self._slices: dict[str, PartitionSet] = {}
         self._served: dict[str, tuple[TopicSets, ...]] = {}
-        # Ordered by the keys, which are name and id.
+        # `_order` holds the sort keys (name and id) of `_sets`.
         self._order: list[tuple[str, str]] = []
         self._sets: list[TopicSets] = []
 
     @classmethod
     def of(cls, topics: Iterable[Topic], sets: Iterable[TopicSets]) -> Inventory:
-        """Return the inventory of these."""
+        """Build an inventory of these objects."""
         made = cls()
         for topic in topics:
             made.put_topic(topic.name, topic, topic.meta.namespace)
@@ -135,7 +128,7 @@ class Inventory:
         return tuple(self._sets)
 
     def sets_named(self, name: str) -> tuple[TopicSets, ...]:
-        """Return the topics in the store that have, or had, this name, oldest first."""
+        """Return the stored topics with this name, including deleted ones, oldest first."""
         return self._served.get(name, ())
 
     def clear_changes(self) -> None:
@@ -158,7 +151,7 @@ class Inventory:
     def put_slice(
         self, object_name: str, slice_: PartitionSet | None, grace_period_ms: int | None = None
     ) -> None:
-        """Take a PartitionSet as it is now; None: it is gone. `grace_period_ms` is that of its topic; None: as known."""
+        """Store a PartitionSet, or remove it if `slice_` is None. Without `grace_period_ms`, the known period stays."""
         former = self._slices.pop(object_name, None)
         if slice_ is not None:
             self._slices[object_name] = slice_
@@ -230,12 +223,10 @@ def _put_or_drop(table: dict[str, tuple[Any, ...]], name: str, values: tuple[Any
 class World:
     """A snapshot of one Cluster.
 
-    `live` are the brokers that may lead, `alive` those that run in whatever phase; `known_brokers` counts those that hold a
-    Lease, and `leases` has the Leases of all that ever did. `settled` says that new
-    partitions may be placed: all brokers that should run do, or have been waited for long enough. `now_ms` is the wall
-    clock; it decides when a grace period ends and what a timestamp says, nothing else. `returning` is how many
-    leaderships may return to preferred replicas now. `outside` is what stands in the Cluster's way beyond its partitions:
-    where its processes run, somebody else knows.
+    `live` brokers may lead, and `alive` brokers run in any phase. `known_brokers` counts the held Leases, and `leases`
+    includes released ones. `settled` allows the placement of new partitions: all expected brokers run, or the wait for them
+    has ended. `now_ms` is the wall clock. `returning` is how many leaderships may return to preferred replicas now.
+    `outside` holds the problems that the platform reports about the brokers' processes.
     """
 
     cluster_name: str
@@ -249,38 +240,38 @@ class World:
     bootstrap: str = ""
     listeners: tuple[Mapping[str, Any], ...] = ()
     image: str = ""
-    # Whether clients of a cluster that is new create topics by asking for them.
+    # The default of `auto.create.topics.enable` for a new cluster.
     auto_create_topics: bool = True
     outside: tuple[Problem, ...] = ()
-    # Brokers that have a process, or will get one again; None while nobody has looked since others began to leave.
+    # Brokers that have a process or will get one. None if there was no report since the leaving brokers changed.
     present: frozenset[int] | None = None
     settled: bool = True
     alive: frozenset[int] = frozenset()
     leases: Mapping[int, BrokerLease] = field(default_factory=dict)
-    # None where they cannot be followed.
+    # None if Rebalances cannot be watched.
     rebalances: tuple[Rebalance, ...] | None = ()
-    # All brokers that should run do, or the others have been waited for: partitions may spread over those that run.
+    # Partitions may spread to new brokers: all expected brokers run, or the wait for them has ended.
     gathered: bool = False
-    # Not alive, but the controller has not watched for long enough to say that they are down.
+    # Brokers that are not alive, but have not been watched long enough to count as down.
     awaited: frozenset[int] = frozenset()
     returning: int = 0
-    # What brokers that live say of their bucket and disk, by id.
+    # The live brokers' reports on their bucket and disk, by id.
     storage: Mapping[int, StorageReport] = field(default_factory=dict)
-    # What the store answered to writes that it refuses, by kind and name of the object.
+    # The store's error messages for rejected writes, by kind and name.
     refused: Mapping[tuple[str, str], str] = field(default_factory=dict)
-    # Partitions by topic whose leader lives and cannot open their log.
+    # By topic, the partitions whose live leader cannot open their log.
     unopened: Mapping[str, frozenset[int]] = field(default_factory=dict)
-    # Brokers whose disks are full, or about to be: the oldest deleted topic of theirs need not wait any longer.
+    # Brokers whose disks are full or nearly full. Their oldest deleted topic may be purged early.
     full_brokers: frozenset[int] = frozenset()
-    # What is in the bucket of topics, as far as it is known.
+    # The known sizes of topics.
     tiers: TopicSizes = field(default_factory=dict)
-    # Bytes that brokers' volumes take before producers are slowed down, by id, as far as it is known.
+    # The bytes that each broker's volume accepts before producers are throttled, if known.
     room: Mapping[int, int] = field(default_factory=dict)
-    # Records that only a person brings back, or gives up.
+    # Records that are unavailable until a user restores or discards them.
     tier_problems: TopicProblems = field(default_factory=dict)
-    # Brokers and the store are needed for something else: what Topics should say is worked out later.
+    # Topic statuses are computed later, because brokers and the store are busy with elections.
     defer_topic_statuses: bool = False
-    # The same topics and sets, where somebody keeps them in order from one decision to the next.
+    # An existing index of `topics` and `sets`, if the caller maintains one.
     kept: Inventory | None = field(default=None, compare=False, repr=False)
 
     @cached_property
@@ -290,7 +281,7 @@ class World:
 
     @cached_property
     def topic_defaults(self) -> dict[str, str]:
-        """What topics inherit from the Cluster, and from what Kafka clients set for all brokers."""
+        """The defaults that topics inherit from the Cluster and from the dynamic config of all brokers."""
         return config_defaults(self).merged
 
     @cached_property
@@ -305,18 +296,18 @@ class World:
 
     @cached_property
     def usable(self) -> tuple[BrokerIdentity, ...]:
-        """The brokers that may take new replicas: alive, not about to stop, and not closed to them."""
+        """The brokers that accept new replicas: live, not draining, and not `closed`."""
         return tuple(b for b in self.live if not b.draining and b.broker_id not in self.closed)
 
     @cached_property
     def emptied(self) -> frozenset[int]:
-        """Brokers that are to hold nothing: they leave the Cluster, or somebody wants them empty."""
+        """The brokers that must be emptied, because they are leaving or drained."""
         leaving = self.state.leaving if self.state is not None else {}
         return frozenset(leaving) | (self.cluster.drained if self.cluster is not None else frozenset())
 
     @cached_property
     def closed(self) -> frozenset[int]:
-        """Brokers that take nothing new. Those that the Cluster does not want any more are among them at once."""
+        """The brokers that get no new replicas. This includes surplus brokers even before they are marked as leaving."""
         if self.cluster is None:
             return self.emptied
         surplus = {b.broker_id for b in self.live if b.broker_id >= self.cluster.replicas}
@@ -324,7 +315,7 @@ class World:
 
     @cached_property
     def sizes(self) -> Sizes:
-        """What is known of bytes. Partitions of one topic count as equal."""
+        """The known sizes for the planner. All partitions of a topic are assumed to be equally large."""
         tails: dict[tuple[str, int], int] = {}
         tiered: dict[tuple[str, int], int] = {}
         for sets in self.sets:
@@ -339,7 +330,7 @@ class World:
 
     @cached_property
     def purged(self) -> frozenset[UUID]:
-        """Ids whose data brokers may delete; nothing that carries one comes back."""
+        """The ids of topics whose data brokers may delete. Such a topic cannot be undeleted."""
         return frozenset(self.state.purged_topic_ids) if self.state is not None else frozenset()
 
     def is_replicated(self, sets: TopicSets) -> bool:
@@ -358,29 +349,26 @@ class World:
         return next((sets for sets in self.sets_named(topic_name) if not sets.deleting), None)
 
     def deleted_sets(self, topic_name: str) -> tuple[TopicSets, ...]:
-        """Return the deleted topics of this name that still wait for their purge, the last to be deleted first."""
+        """Return the deleted topics of this name that await their purge, the most recently deleted first."""
         waiting = [sets for sets in self.sets_named(topic_name) if sets.deleting]
         return tuple(
             sorted(waiting, key=lambda s: (s.deleted_at_ms, s.head.creation_timestamp), reverse=True)
         )
 
     def owner(self, topic_name: str) -> Topic | None:
-        """Return the Topic object that speaks for a Kafka name: the oldest (ResourceConflict names the others)."""
+        """Return the Topic object that manages a Kafka name. It is the oldest, and the others get ResourceConflict."""
         return next(iter(self.inventory.topics_named.get(topic_name, ())), None)
 
 
 def is_paused(meta: ObjectMeta) -> bool:
-    """Say whether a person asked to leave a Cluster or Topic as it is, by an annotation."""
+    """Return whether a Cluster or Topic has the pause annotation."""
     return meta.annotations.get(ANNOTATION_PAUSED, "false").strip().lower() not in ("false", "no", "0", "")
 
 
 def group_sets(
     partition_sets: Iterable[PartitionSet], grace_periods_ms: Mapping[UUID, int]
 ) -> tuple[TopicSets, ...]:
-    """Put the slices of each topic together, ordered by topic name and id.
-
-    `grace_periods_ms` has what `read_grace_period_ms` found for topics that are being deleted.
-    """
+    """Group slices by topic, ordered by name and id. `grace_periods_ms` holds the grace periods of deleted topics."""
     by_id: dict[UUID, list[PartitionSet]] = {}
     for slice_ in partition_sets:
         by_id.setdefault(slice_.topic_id, []).append(slice_)
@@ -396,7 +384,7 @@ def group_sets(
 
 
 def unopened_partitions(leases: Iterable[BrokerLease]) -> dict[str, frozenset[int]]:
-    """Return, by topic, the partitions whose leaders say in these Leases that they cannot open the logs."""
+    """Return, by topic, the partitions whose logs the brokers with these Leases cannot open."""
     found: dict[str, frozenset[int]] = {}
     for lease in leases:
         for topic, numbers in parse_partitions(lease.unopened).items():
@@ -405,9 +393,9 @@ def unopened_partitions(leases: Iterable[BrokerLease]) -> dict[str, frozenset[in
 
 
 def read_grace_period_ms(partition_set: Object) -> int:
-    """Return the grace period that a PartitionSet object carries; the default when it carries none that parses."""
+    """Return the grace period in a PartitionSet's annotation, or the default if it is missing or invalid."""
     text = (partition_set["metadata"].get("annotations") or {}).get(ANNOTATION_GRACE_PERIOD, "")
     try:
         return parse_duration_ms(text)
     except ValueError:
-        return DEFAULT_GRACE_PERIOD_MS  # longer than meant is the safe mistake
+        return DEFAULT_GRACE_PERIOD_MS  # A period that is too long is the safe error.
