@@ -135,6 +135,25 @@ class Fields:
             raise FormatError(f"{self._where}.{name}: {value!r} is not an object")
         return value
 
+    def flag(self, name: str) -> bool:
+        """Consume a boolean."""
+        value = self._take(name)
+        if not isinstance(value, bool):
+            raise FormatError(f"{self._where}.{name}: {value!r} is not a boolean")
+        return value
+
+    def texts(self, name: str) -> tuple[str, ...]:
+        """Consume a list of strings."""
+        value = self._take(name)
+        if not isinstance(value, list) or not all(isinstance(one, str) for one in value):
+            raise FormatError(f"{self._where}.{name}: not a list of strings")
+        return tuple(value)
+
+    def optional_fields(self, name: str) -> Fields | None:
+        """Consume an object with fixed fields, or null."""
+        value = self._take(name)
+        return None if value is None else Fields(value, f"{self._where}.{name}")
+
     def end(self) -> None:
         """Raise FormatError if any field was not consumed."""
         if self._fields:

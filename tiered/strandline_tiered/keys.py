@@ -3,6 +3,7 @@
 A key consists of a prefix, which identifies the topic or partition, and a name. `TopicKeys` and `PartitionKeys` convert
 between typed names and keys. Keys are relative to the object store, which adds the prefix of a shared bucket.
 
+    <cluster id>/cluster/<epoch>-<sequence>.cluster
     <cluster id>/topics/<topic>-<topic id>/topic/<epoch>-<sequence>.topic
     <cluster id>/topics/<topic>-<topic id>/<partition>/<base offset>-<epoch>-<uuid>.seg
     <cluster id>/topics/<topic>-<topic id>/<partition>/manifests/<epoch>-<sequence>.manifest
@@ -44,6 +45,7 @@ _MANIFEST_PATTERN = re.compile(rf"manifests/{_VERSIONED}\.manifest")
 _CLAIM_PATTERN = re.compile(r"manifests/(?P<epoch>[0-9]{10})\.claim")
 _OFFSETS_PATTERN = re.compile(rf"offsets/{_VERSIONED}\.offsets")
 _TOPIC_MANIFEST_PATTERN = re.compile(rf"topic/{_VERSIONED}\.topic")
+_RECORD_PATTERN = re.compile(rf"(?P<cluster>{_UUID})/cluster/{_VERSIONED}\.cluster")
 _PREFIX_PATTERN = re.compile(
     rf"(?P<cluster>{_UUID})/topics/(?P<topic>{_TOPIC})-(?P<id>{_UUID})/(?:(?P<partition>{_PARTITION})/)?"
 )
@@ -108,6 +110,17 @@ class TopicManifestName(NamedTuple):
 
     def __str__(self) -> str:
         return f"topic/{self.leader_epoch:010}-{self.sequence:010}.topic"
+
+
+class RecordName(NamedTuple):
+    """A cluster record. The greatest name is authoritative. See `cluster_record` for the epoch."""
+
+    epoch: int
+    sequence: int
+
+    def key(self, cluster_id: UUID) -> str:
+        """Return the key of this record of a cluster."""
+        return f"{records_prefix(cluster_id)}{self.epoch:010}-{self.sequence:010}.cluster"
 
 
 Name: TypeAlias = SegmentName | PageName | ManifestName | ClaimName | OffsetsName
@@ -205,12 +218,25 @@ class ParsedKey(NamedTuple):
 
 
 def cluster_prefix(cluster_id: UUID) -> str:
-    """Return the prefix of every key of a cluster."""
+    """Return the prefix of the keys of a cluster's topics."""
     return f"{cluster_id}/topics/"
 
 
+def records_prefix(cluster_id: UUID) -> str:
+    """Return the prefix of a cluster's records."""
+    return f"{cluster_id}/cluster/"
+
+
+def parse_record_key(key: str) -> tuple[UUID, RecordName] | None:
+    """Return the cluster id and the name of a cluster record, or None for any other key."""
+    match = _RECORD_PATTERN.fullmatch(key)
+    if match is None or (pair := _versioned(match)) is None:
+        return None
+    return UUID(match["cluster"]), RecordName(*pair)
+
+
 def parse_key(key: str) -> ParsedKey | None:
-    """Parse a key of any cluster. Return None if it is not recognized."""
+    """Parse a key of any topic. Return None if it is not recognized."""
     match = _PREFIX_PATTERN.match(key)
     if match is None:
         return None

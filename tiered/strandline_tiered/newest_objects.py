@@ -1,4 +1,4 @@
-"""Loads and collects versioned objects, namely topic manifests and snapshots of group offsets (design 7.1).
+"""Loads and collects versioned objects, namely cluster records, topic manifests and offset snapshots (design 7.1).
 
 Each object is self-contained, and the one with the greatest (epoch, sequence) is authoritative. After a successful write
 the writer may delete older objects, because an older object can never become the newest again.
@@ -18,16 +18,20 @@ from collections.abc import AsyncIterator, Callable, Collection, Iterable, Seque
 from typing import NamedTuple, TypeVar
 from uuid import UUID
 
+from strandline_tiered.cluster_record import ClusterRecord, decode_record
 from strandline_tiered.envelope import FormatError
 from strandline_tiered.keys import (
     OFFSETS,
     TOPIC_MANIFESTS,
     OffsetsName,
     PartitionKeys,
+    RecordName,
     TopicKeys,
     TopicManifestName,
     cluster_prefix,
     parse_key,
+    parse_record_key,
+    records_prefix,
 )
 from strandline_tiered.object_store import NoSuchObject, ObjectStore, Unavailable
 from strandline_tiered.offsets_snapshot import OffsetsSnapshot, decode_offsets
@@ -45,7 +49,7 @@ KEPT = 2
 MAX_DELETE = 1000
 """S3's limit on the keys in one delete request."""
 _MAX_ATTEMPTS = 5
-NameT = TypeVar("NameT", OffsetsName, TopicManifestName)
+NameT = TypeVar("NameT", OffsetsName, RecordName, TopicManifestName)
 
 KEYS_LISTED_PER_TOPIC = 1000
 """Number of keys listed per topic before the rest are skipped. This is about one page of a listing."""
@@ -166,6 +170,36 @@ async def collect_topic_manifests(store: ObjectStore, topic: TopicKeys, stored: 
     obsolete = superseded([name for name in names if name is not None], stored)
     await delete_all(store, [topic.key(name) for name in obsolete])
     return len(obsolete)
+
+
+async def load_newest_record(store: ObjectStore, cluster_id: UUID) -> ClusterRecord | None:
+    """Return a cluster's newest record, or None if it has none.
+
+    Raises FormatError with the key if it is unreadable. There is no fallback to an older record, because a revoked ACL
+    would come back. Also raises Rejected, Unavailable.
+    """
+    found = await load_newest(store, records_prefix(cluster_id), _record_name)
+    if found is None:
+        return None
+    _, key, data = found
+    try:
+        record = decode_record(data)
+        if record.cluster_id != cluster_id:
+            raise FormatError(f"its content belongs to cluster {record.cluster_id}")
+    except FormatError as error:
+        raise type(error)(f"{key}: {error}") from error
+    return record
+
+
+async def collect_records(store: ObjectStore, cluster_id: UUID, stored: RecordName) -> None:
+    """Delete all records below `stored`, since they may hold revoked credentials. Raises Rejected, Unavailable."""
+    names = [_record_name(info.key) async for info in store.list(records_prefix(cluster_id))]
+    await delete_all(store, [name.key(cluster_id) for name in names if name is not None and name < stored])
+
+
+def _record_name(key: str) -> RecordName | None:
+    parsed = parse_record_key(key)
+    return None if parsed is None else parsed[1]
 
 
 class TopicObjects(NamedTuple):

@@ -405,7 +405,13 @@ class Broker:
             self.tasks.keep(self.tiering.run)
             self.tasks.keep(self._record_bucket)
             self.keeper = BucketKeeper(
-                config, self.tiering, view=self.view, groups=self.groups, clock=self.clock, rng=self.rng
+                config,
+                self.tiering,
+                view=self.view,
+                store=self.store,
+                groups=self.groups,
+                clock=self.clock,
+                rng=self.rng,
             )
             self.keeper.start(self.tasks)
             self.tasks.keep(self.disk_watch.run)

@@ -7,8 +7,8 @@ Only the first archiver of an epoch may write. A broker that leads again in the 
 failure, only reads, because its earlier requests may still land (design 3.3 and 7.3). After a restart the controller
 assigns a new epoch. After a log failure the broker requests one itself.
 
-`BucketKeeper` writes topic manifests and snapshots of group offsets, and sweeps purged topics. These objects, the
-segments and their manifests are all that `strandline tier restore` needs (invariant 6). No client request waits for it.
+`BucketKeeper` writes the cluster record, topic manifests and snapshots of group offsets, and sweeps purged topics. These
+objects, the segments and their manifests are all that a restore needs (invariant 6). No client request waits for it.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from strandline_broker.replica.remote import RemoteCorrupt, RemoteUnavailable
 from strandline_broker.seams.local_disk import LocalDisk
 from strandline_broker.tiering.archiver import Archiver, SegmentUploader
 from strandline_broker.tiering.bucket_log import BucketReader
+from strandline_broker.tiering.cluster_recorder import ClusterRecorder
 from strandline_broker.tiering.offset_snapshots import OffsetSnapshots
 from strandline_broker.tiering.topic_records import TopicRecorder, TopicSweeper
 from strandline_tiered.chunk_cache import DiskCache
@@ -44,6 +45,7 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Collection, Iterator
 
+    from strandline_broker.cluster.store import ClusterStore
     from strandline_broker.cluster.view import ClusterView
     from strandline_broker.config.broker import BrokerConfig
     from strandline_broker.coordinator.groups import GroupCoordinator
@@ -487,7 +489,7 @@ class Tiering:
 
 
 class BucketKeeper:
-    """Maintains topic manifests and offset snapshots, and sweeps purged topics."""
+    """Maintains the cluster record, topic manifests and offset snapshots, and sweeps purged topics."""
 
     def __init__(
         self,
@@ -495,6 +497,7 @@ class BucketKeeper:
         tiering: Tiering,
         *,
         view: ClusterView,
+        store: ClusterStore,
         groups: GroupCoordinator,
         clock: Clock,
         rng: random.Random,
@@ -517,6 +520,16 @@ class BucketKeeper:
             clock=clock,
             rng=rng,
         )
+        self.record = ClusterRecorder(
+            config,
+            tiering.store,
+            tiering.cluster_id,
+            view=view,
+            store=store,
+            incarnation=tiering.incarnation,
+            clock=clock,
+            rng=rng,
+        )
         self.sweeper = TopicSweeper(
             tiering.store,
             tiering.cluster_id,
@@ -530,6 +543,7 @@ class BucketKeeper:
     def start(self, tasks: Tasks) -> None:
         """Start the background work, which runs until `tasks` are cancelled."""
         tasks.keep(self.topics.run)
+        tasks.keep(self.record.run)
         tasks.every(KEEPER_INTERVAL_S, self.snapshots.poll)
         tasks.every(KEEPER_INTERVAL_S, self.sweeper.poll)
 

@@ -1,0 +1,254 @@
+"""Writes the cluster record, from which a restore learns the cluster's name and its access state (design 7.5).
+
+The leader of partition 0 of `__consumer_offsets` writes it, so the order of (epoch, sequence) keeps a late write from
+becoming the newest record. The leader first loads the newest record, because the lineage exists only in the bucket. It
+writes at the start of its epoch, on every change, and at `REFRESH_INTERVAL_MS`.
+
+Deleting a namespace removes AccessRules, Topics and Secrets while brokers still run. The record must survive exactly that
+event, so an object that has vanished stays in the record for `ABSENCE_S`, and for as long as the Cluster is being deleted.
+A revocation by a Kafka client changes an object instead of deleting it, and is recorded immediately.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import logging
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from strandline_broker.cluster.backoff import Backoff
+from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
+from strandline_broker.cluster.model import (
+    ALL_BROKERS,
+    CLIENT_QUOTAS_MANAGER,
+    CREATED_BY_KAFKA_ADMIN,
+    LABEL_CREATED_BY,
+    LEASE,
+    PARTITION_SET,
+    TOPIC,
+    PartitionSet,
+    Topic,
+)
+from strandline_broker.cluster.store import StoreError, Unavailable
+from strandline_broker.cluster.user_credentials import CLIENT_KEY_PREFIX, entries_of, read_credentials
+from strandline_tiered.cluster_record import REFRESH_INTERVAL_MS, ClusterRecord, Contents, encode_record
+from strandline_tiered.envelope import FormatError, UnsupportedVersion
+from strandline_tiered.keys import RecordName
+from strandline_tiered.newest_objects import collect_records, load_newest_record
+from strandline_tiered.object_store import ObjectStoreError
+
+if TYPE_CHECKING:
+    import random
+    from uuid import UUID
+
+    from strandline_broker.cluster.model import Cluster
+    from strandline_broker.cluster.store import ClusterStore
+    from strandline_broker.cluster.view import Change, ClusterView
+    from strandline_broker.config.broker import BrokerConfig
+    from strandline_broker.seams.clock import Clock
+    from strandline_tiered.object_store import ObjectStore
+
+logger = logging.getLogger(__name__)
+
+ABSENCE_S = 120.0
+"""How long a vanished object stays in the record. Brokers of a deleted namespace have exited by then."""
+SETTLE_S = 0.5
+"""Delay before writing, so that a burst of changes causes one write."""
+
+
+class ClusterRecorder:
+    """Keeps the cluster record current. `stored` is the last record that this broker wrote or loaded in its epoch."""
+
+    def __init__(
+        self,
+        config: BrokerConfig,
+        bucket: ObjectStore,
+        cluster_id: UUID,
+        *,
+        view: ClusterView,
+        store: ClusterStore,
+        incarnation: str,
+        clock: Clock,
+        rng: random.Random,
+    ) -> None:
+        self._config = config
+        self._bucket = bucket
+        self._cluster_id = cluster_id
+        self._view = view
+        self._store = store
+        self._incarnation = incarnation
+        self._clock = clock
+        self._backoff = Backoff(rng, first_s=1.0, cap_s=60.0)
+        self._changed = asyncio.Event()
+        self._one_at_a_time = asyncio.Lock()
+        self._sequence = itertools.count(1)
+        self._epoch: int | None = None
+        self._refresh_at = 0.0
+        self._absent_since: float | None = None
+        self.stored: ClusterRecord | None = None
+        self.failures = 0
+
+    async def run(self) -> None:
+        """Write until cancelled."""
+        stop_listening = self._view.on_change(self._on_change)
+        try:
+            while True:
+                self._changed.clear()
+                try:
+                    await self.record()
+                except (ObjectStoreError, StoreError, UnsupportedVersion) as error:
+                    self.failures += 1
+                    logger.warning("cannot write the cluster record to the bucket, retrying: %s", error)
+                    await asyncio.sleep(self._backoff.next_s())
+                    continue
+                self._backoff.reset()
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(self._idle_s()):
+                        await self._changed.wait()
+                await asyncio.sleep(SETTLE_S)
+        finally:
+            stop_listening()
+
+    def _idle_s(self) -> float | None:
+        if self._own_epoch() is None:
+            return None
+        due_at = self._refresh_at
+        if self._absent_since is not None:
+            due_at = min(due_at, self._absent_since + ABSENCE_S)
+        return max(due_at - self._clock.monotonic(), SETTLE_S)
+
+    def _on_change(self, change: Change) -> None:
+        if change.kind == PARTITION_SET:
+            new = change.new
+            matters = change.old is None or (
+                isinstance(new, PartitionSet) and new.topic_name == CONSUMER_OFFSETS
+            )
+        else:
+            matters = change.kind != LEASE and change.substantial
+        if matters:
+            self._changed.set()
+
+    def _own_epoch(self) -> int | None:
+        """Return the epoch of this broker's records, or None if another broker is responsible for them."""
+        state = self._view.partition(CONSUMER_OFFSETS, 0)
+        if state is None or (state.leader, state.leader_incarnation) != (
+            self._config.broker_id,
+            self._incarnation,
+        ):
+            return None
+        return state.leader_epoch + 1
+
+    async def record(self) -> bool:
+        """Bring the record up to date. Return False if this broker is not responsible for it.
+
+        Raises ObjectStoreError, StoreError, or UnsupportedVersion if a newer release wrote the newest record.
+        """
+        async with self._one_at_a_time:
+            epoch, cluster = self._own_epoch(), self._view.last_cluster
+            if epoch is None:
+                return False
+            if cluster is None:
+                raise Unavailable(f"there is no Cluster {self._config.cluster_name}")
+            if epoch != self._epoch:
+                self.stored = await self._load()
+                self._epoch, self._refresh_at, self._absent_since = epoch, 0.0, None
+            wanted = await self._wanted(cluster)
+            if self._clock.monotonic() < self._refresh_at and _is_unchanged(wanted, self.stored):
+                return True
+            # A write with an unknown outcome may land, so the next attempt writes even if the change was undone.
+            self._refresh_at = 0.0
+            name = RecordName(epoch, next(self._sequence))
+            await self._bucket.put(name.key(self._cluster_id), (encode_record(wanted),))
+            self.stored = wanted
+            await collect_records(self._bucket, self._cluster_id, name)
+            self._refresh_at = self._clock.monotonic() + REFRESH_INTERVAL_MS / 1000
+            return True
+
+    async def _load(self) -> ClusterRecord | None:
+        try:
+            return await load_newest_record(self._bucket, self._cluster_id)
+        except UnsupportedVersion:
+            raise
+        except FormatError as error:
+            logger.error("replacing a damaged cluster record, so the cluster's lineage is lost: %s", error)
+            return None
+
+    async def _wanted(self, cluster: Cluster) -> ClusterRecord:
+        """Return the record to store. The lineage, the flush and the deletion mark carry over from the last one."""
+        contents, state = await self._contents(cluster), self._view.state
+        former = self.stored or ClusterRecord(self._cluster_id, "", "", 0)
+        return replace(
+            former,
+            namespace=cluster.meta.namespace,
+            name=cluster.name,
+            written_at_ms=self._clock.now_ms(),
+            contents=contents,
+            next_producer_id_block=max(
+                former.next_producer_id_block, state.next_producer_id_block if state else 0
+            ),
+        )
+
+    async def _contents(self, cluster: Cluster) -> Contents:
+        view = self._view
+        former = (self.stored.contents if self.stored else None) or Contents()
+        secret = await self._read_secret()
+        topics, _ = await self._store.list(TOPIC, (LABEL_CREATED_BY, CREATED_BY_KAFKA_ADMIN))
+        sources, state = view.access_rules(), view.state
+        if sources is None or view.fresh_since is None:
+            raise Unavailable("the cluster's access rules are not known to be current")
+        rules = {
+            one.name: one.spec_object()
+            for one in sources
+            if one.managed_by in (CREATED_BY_KAFKA_ADMIN, CLIENT_QUOTAS_MANAGER)
+        }
+        entries = {key: one for key, one in entries_of(secret).items() if key.startswith(CLIENT_KEY_PREFIX)}
+        users = tuple(sorted(one.name for one in entries.values()))
+        credentials = {key: secret[key] for key in entries}
+        names = {
+            topic.topic_name for topic in map(Topic.from_object, topics) if topic.cluster == cluster.name
+        }
+        # A topic stays listed while it exists, even without its Topic object.
+        names.update(name for name in former.client_topics if state is None or name in view.topics)
+        users_vanished = bool(former.users) and not secret
+        if self._keeps_absent(is_absent=users_vanished or not former.access_rules.keys() <= rules.keys()):
+            rules = {**former.access_rules, **rules}
+            if users_vanished:
+                users, credentials = former.users, dict(former.credentials)
+        opted_in = (cluster.spec.get("tiering") or {}).get("scramCredentials") == "Include"
+        return Contents(
+            authorization=cluster.authorization is not None or self._config.authorization is not None,
+            access_rules=rules,
+            users=users,
+            credentials=credentials if opted_in else {},
+            client_topics=tuple(sorted(names)),
+            broker_defaults=state.broker_configs.get(ALL_BROKERS, {}) if state else former.broker_defaults,
+            group_configs=state.group_configs if state else former.group_configs,
+        )
+
+    async def _read_secret(self) -> dict[str, str]:
+        """Return the credentials Secret's data. Brokers may read it only if a listener uses passwords."""
+        if not self._config.sasl_users_directory and self._config.store == "kubernetes":
+            return {}
+        return await read_credentials(self._store, self._config.cluster_name)
+
+    def _keeps_absent(self, *, is_absent: bool) -> bool:
+        """Track how long an object has been absent from a live Cluster, and return whether the record keeps it."""
+        cluster, now = self._view.cluster, self._clock.monotonic()
+        if not is_absent or cluster is None or cluster.meta.deletion_timestamp is not None:
+            self._absent_since = None
+            return is_absent
+        if self._absent_since is None:
+            self._absent_since = now
+        if now < self._absent_since + ABSENCE_S:
+            return True
+        self._absent_since = None
+        return False
+
+
+def _is_unchanged(wanted: ClusterRecord, stored: ClusterRecord | None) -> bool:
+    """Whether the records differ only in the fields that wait for the next refresh."""
+    return stored is not None and stored == replace(
+        wanted, written_at_ms=stored.written_at_ms, next_producer_id_block=stored.next_producer_id_block
+    )
