@@ -20,7 +20,15 @@ from typing import TYPE_CHECKING, TypeVar
 from tests.harness.doubles.faulty_store import FaultyStore, Kind, RandomFaults
 from tests.simulation.loop import VirtualLoop, current_process
 
-from strandline_tiered.keys import ClaimName, ManifestName, PageName, ParsedKey, SegmentName, parse_key
+from strandline_tiered.keys import (
+    ClaimName,
+    ManifestName,
+    PageName,
+    ParsedKey,
+    SegmentName,
+    parse_key,
+    parse_record_key,
+)
 from strandline_tiered.object_store import (
     Content,
     NoSuchObject,
@@ -152,7 +160,7 @@ class Bucket:
         parsed = parse_key(key)
         if parsed is not None:
             tell(parsed)
-        elif not key.startswith(f"{PROBE_PREFIX}/"):
+        elif parse_record_key(key) is None:
             self.journal.violation("unknown key", key)
 
     def trap_for(self, operation: str, key: str) -> Trap | None:
