@@ -1,6 +1,6 @@
-"""`strandline status`, `brokers` and `clusters`: what kubectl would show, from the embedded store.
+"""`strandline status`, `brokers` and `clusters`: kubectl's view of the embedded store.
 
-Of a cluster elsewhere they show what a Kafka client can see.
+With `--server`, they show what a Kafka client can see.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ def store_options(command: Command) -> Command:
 @output_option
 @cluster_options
 def status(output: str, target: Target) -> None:
-    """Show how the cluster is: brokers, partitions, and what is wrong."""
+    """Show the health of the cluster: brokers, partitions, and objects that are not ready."""
     if target.server:
         _show_remote_status(target, output)
         return
@@ -190,7 +190,7 @@ def brokers() -> None:
 @output_option
 @cluster_options
 def list_brokers(names: Sequence[str], output: str, target: Target) -> None:
-    """List brokers: all, or those with these numbers."""
+    """List all brokers, or those with these ids."""
     found = _find_brokers(names, target)
     shown = listed([one.object for one in found], one=len(names) == 1)
     if not print_object(output, shown, (f"broker/{one.row[0]}" for one in found)):
@@ -203,7 +203,7 @@ def list_brokers(names: Sequence[str], output: str, target: Target) -> None:
 @output_option
 @cluster_options
 def describe_brokers(names: Sequence[str], output: str, target: Target) -> None:
-    """Show everything about brokers."""
+    """Show the details of brokers."""
     found = _find_brokers(names, target)
     shown = listed([one.object for one in found], one=len(names) == 1)
     if print_object(output, shown, (f"broker/{one.row[0]}" for one in found)):
@@ -214,7 +214,7 @@ def describe_brokers(names: Sequence[str], output: str, target: Target) -> None:
 
 
 class _Broker(NamedTuple):
-    """One broker, for programs and for people; a table has the `narrow` first columns."""
+    """One broker as an object and as a table row. The default table has the first `narrow` columns."""
 
     object: dict[str, Any]
     columns: summary.Row
@@ -223,7 +223,7 @@ class _Broker(NamedTuple):
 
 
 def _find_brokers(names: Sequence[str], target: Target) -> list[_Broker]:
-    """Return the brokers with these numbers, or all. Raises ClickException if there is none of a number."""
+    """Return the brokers with these ids, or all brokers. Raises ClickException for an unknown id."""
     found = _remote_brokers(target) if target.server else _stored_brokers(target.folder)
     numbers = [re.sub(r"^.*-(?=\d+$)", "", name) for name in names]
     known = {one.row[0]: one for one in found}
@@ -286,7 +286,7 @@ def clusters() -> None:
 @click.argument("names", nargs=-1, metavar="[NAME]...")
 @store_options
 def list_clusters(names: Sequence[str], output: str, data_dir: Path) -> None:
-    """List the cluster: there is one."""
+    """List the cluster of the data directory."""
 
     async def show(store: SqliteStore) -> None:
         name = names[0] if names else await store.cluster_name(CLUSTER_NAME)
@@ -303,7 +303,7 @@ def list_clusters(names: Sequence[str], output: str, data_dir: Path) -> None:
 @click.argument("name", required=False)
 @store_options
 def describe_cluster(name: str | None, output: str, data_dir: Path) -> None:
-    """Show everything about the cluster."""
+    """Show the details of the cluster."""
 
     async def show(store: SqliteStore) -> None:
         obj = await _get(store, CLUSTER, name or await store.cluster_name(CLUSTER_NAME))
@@ -313,7 +313,7 @@ def describe_cluster(name: str | None, output: str, data_dir: Path) -> None:
 
 
 def describe_objects(found: Sequence[tuple[Object, list[PartitionSet]]], output: str) -> None:
-    """Print everything about objects; those of topics come with their slices."""
+    """Print the details of objects. Each Topic comes with its slices."""
     items = [
         {
             **obj,
@@ -357,7 +357,7 @@ def _describe_object(obj: Object, slices: list[PartitionSet]) -> None:
 
 
 def with_store(data_dir: Path, show: Callable[[SqliteStore], Coroutine[Any, Any, None]]) -> None:
-    """Run a command that needs the store of a cluster. Raises ClickException when there is none."""
+    """Run a function with a cluster's store. Raises ClickException if there is no store."""
 
     async def run() -> None:
         async with open_store(data_dir) as store:
@@ -374,7 +374,7 @@ async def _get(store: SqliteStore, kind: str, name: str) -> Object:
 
 
 async def read_slices(store: SqliteStore) -> list[PartitionSet]:
-    """Read all PartitionSets; one that cannot be read is named and left out."""
+    """Read all PartitionSets. A malformed one is reported and skipped."""
     found = []
     for obj in (await store.list(PARTITION_SET))[0]:
         try:

@@ -1,4 +1,4 @@
-"""A snapshot of a cluster's objects, from which commands tell what a change would do before they make it."""
+"""A snapshot of a cluster's objects, from which commands predict the effect of a change."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Rows about topics, brokers and partitions, from stored objects, for `topics`, `status` and the live table. Pure."""
+"""Formats stored topics, brokers and partitions for `topics`, `status` and the live table. Pure."""
 
 from __future__ import annotations
 
@@ -39,9 +39,9 @@ from strandline_operator.validation.schema import definitions
 BROKER_COLUMNS = ("BROKER", "STATE", "ADDRESS", "HTTP", "RACK", "LEADS")
 PARTITION_COLUMNS = ("PARTITION", "LEADER", "EPOCH", "REPLICAS", "IN-SYNC", "ELIGIBLE", "STATE")
 RETAINED = "its Topic object is gone; apply it again to manage it"
-# The column that is always there, and last.
+# The last column of every table.
 _REASON = "Reason"
-# Conditions that only sum up others.
+# Conditions that only summarize the others.
 _SUMMARIES = ("Ready", "Reconciling", "Stalled")
 Row = tuple[str, ...]
 # The status of a Topic before the controller has written one.
@@ -71,7 +71,7 @@ def topic_name(obj: Object) -> str:
 def topic_table(
     objects: Iterable[Object], slices: Iterable[PartitionSet], now_ms: int, *, wide: bool = False
 ) -> list[Row]:
-    """Return every topic that clients see or wait for, by the name that they use, below a row with the columns' names."""
+    """Return a header row and a row for every existing or pending topic, by Kafka name."""
     listed = list(objects)
     found = [
         (topic_name(obj), {**obj, "status": obj.get("status") or UNSEEN})
@@ -83,7 +83,7 @@ def topic_table(
 def object_table(
     kind: str, named: Iterable[tuple[str, Object]], now_ms: int, *, wide: bool = False
 ) -> list[Row]:
-    """Return the columns' names, then the objects: with what `kubectl get` shows, as `crds/` has it, and what is wrong."""
+    """Return a header row and a row per object, with the CRD's printer columns and the reason if it is not ready."""
     columns = [
         column
         for column in definitions()[kind].columns
@@ -108,13 +108,13 @@ def _cell(obj: Object, column: Mapping[str, Any], now_ms: int) -> str:
 
 
 def reason(status: Mapping[str, Any]) -> str:
-    """Return what the condition Ready says, nothing if all is well."""
+    """Return the message of the Ready condition, or an empty string if nothing is wrong."""
     ready = condition(status, "Ready")
     return "" if ready.get("reason") == Reason.READY else str(ready.get("message", ""))
 
 
 def retained_topics(slices: Iterable[PartitionSet], topic_names: Iterable[str]) -> Iterator[Object]:
-    """Yield what Topic objects would show of the topics that are served without one."""
+    """Yield stand-in Topic objects for the topics that have none."""
     parts = list(slices)
     for name in without_topic_object(parts, topic_names):
         states = [
@@ -134,7 +134,7 @@ def retained_topics(slices: Iterable[PartitionSet], topic_names: Iterable[str]) 
 
 
 def broker_marks(cluster: Cluster | None, state: ClusterState | None) -> dict[int, str]:
-    """Return what is special about brokers that are not to take partitions."""
+    """Return `cordoned`, `drained` or `leaving` for each broker that accepts no new partitions."""
     marks: dict[int, str] = {}
     if cluster is not None:
         marks |= dict.fromkeys(cluster.cordoned, "cordoned") | dict.fromkeys(cluster.drained, "drained")
@@ -144,10 +144,10 @@ def broker_marks(cluster: Cluster | None, state: ClusterState | None) -> dict[in
 
 
 def broker_row(lease: BrokerLease, leads: int, *, supervised: bool, process: bool, mark: str = "") -> Row:
-    """Return one broker.
+    """Return the row of one broker.
 
-    `supervised`: whether a supervisor runs; otherwise Leases say only what was. `process`: whether the broker's runs.
-    `mark`: see `broker_marks`.
+    If the cluster is not `supervised`, its Leases are stale. `process` is whether the broker's process runs, and `mark`
+    comes from `broker_marks`.
     """
     state = lease.state.value if lease.held and supervised else "stopped"
     if state != "stopped" and not process:
@@ -180,7 +180,7 @@ def partition_rows(slices: Iterable[PartitionSet]) -> list[Row]:
 
 
 def partition_objects(slices: Iterable[PartitionSet]) -> list[dict[str, Any]]:
-    """Return the partitions of a topic for programs."""
+    """Return the partitions of a topic for JSON and YAML output."""
     return [
         {"partition": number, **state.to_object(), "state": partition_state(slice_, state)}
         for slice_, number, state in partitions(slices)
@@ -188,7 +188,7 @@ def partition_objects(slices: Iterable[PartitionSet]) -> list[dict[str, Any]]:
 
 
 def partition_state(slice_: PartitionSet, state: PartitionState) -> list[str]:
-    """Say what is out of order with a partition, or on its way, as far as the store shows."""
+    """Describe the problems and the running reassignment of a partition."""
     found = []
     if state.leader == NO_LEADER:
         found.append("offline")
@@ -206,7 +206,7 @@ def partition_state(slice_: PartitionSet, state: PartitionState) -> list[str]:
 
 
 def reassignments(slices: Iterable[PartitionSet]) -> list[str]:
-    """Return one line for each partition that moves, or waits for that."""
+    """Return one line for each running or pending reassignment."""
     return [
         f"{slice_.topic_name}-{number}: {', '.join(partition_state(slice_, state))}"
         for slice_, number, state in partitions(slices)
@@ -215,18 +215,18 @@ def reassignments(slices: Iterable[PartitionSet]) -> list[str]:
 
 
 def is_automatic(one: Rebalance) -> bool:
-    """Say whether the controller made a Rebalance by itself."""
+    """Return whether the operator created a Rebalance."""
     return one.meta.labels.get(LABEL_CREATED_BY) == CREATED_BY_OPERATOR
 
 
 def is_active(one: Rebalance) -> bool:
-    """Say whether a Rebalance moves partitions, or is about to."""
+    """Return whether a Rebalance is moving partitions or is about to."""
     over = one.ended or one.status.get("phase") == "Refused" or one.plan == ()
     return one.mode is not RebalanceMode.DRY_RUN and not over
 
 
 def rebalance_line(one: Rebalance, slices: Iterable[PartitionSet]) -> str:
-    """Say what a Rebalance does and how far it is; its own status tells that later."""
+    """Describe a Rebalance and its progress. This uses the partitions, because the status lags behind them."""
     what = f"emptying {brokers_text(one.leaving)}" if one.leaving else "spreading partitions over all brokers"
     if one.plan is None:
         return f"{what}: a plan is being made"
@@ -246,7 +246,7 @@ def rebalance_line(one: Rebalance, slices: Iterable[PartitionSet]) -> str:
 
 
 def plan_line(one: Rebalance) -> str:
-    """Say what the plan of a Rebalance means."""
+    """Summarize the plan of a Rebalance."""
     if not one.plan:
         return str(one.status.get("message", ""))
     status = one.status
@@ -267,13 +267,13 @@ def _to_copy(one: Rebalance) -> str:
 
 
 def brokers_text(broker_ids: Iterable[int]) -> str:
-    """Return brokers as a sentence names them: broker 3, brokers 3 and 4."""
+    """Return `broker 3` or `brokers 3 and 4`."""
     *others, last = map(str, sorted(broker_ids))
     return f"brokers {', '.join(others)} and {last}" if others else f"broker {last}"
 
 
 def without_topic_object(slices: Iterable[PartitionSet], topic_names: Iterable[str]) -> list[str]:
-    """Return the topics that live without a Topic object, those aside that the cluster makes for itself."""
+    """Return the topics that have no Topic object, except internal topics."""
     served = {slice_.topic_name for slice_ in slices if not slice_.deleting}
     return sorted(served.difference(topic_names, INTERNAL_TOPICS))
 
@@ -300,7 +300,7 @@ def leads(slices: Iterable[PartitionSet]) -> dict[int, int]:
 
 
 def read_leases(objects: Iterable[Object]) -> list[BrokerLease]:
-    """Return the brokers' Leases by id; others are passed over."""
+    """Return the brokers' Leases ordered by id. Other Leases are skipped."""
     found = []
     for obj in objects:
         try:
@@ -311,12 +311,12 @@ def read_leases(objects: Iterable[Object]) -> list[BrokerLease]:
 
 
 def condition(status: Mapping[str, Any], kind: str) -> dict[str, Any]:
-    """Return a condition by type; empty when it is not there."""
+    """Return the condition of a type, or an empty dict."""
     return next((c for c in status.get("conditions") or () if c.get("type") == kind), {})
 
 
 def problems(objects: Iterable[Object]) -> list[str]:
-    """Return what the conditions of objects say: why one is not ready, and what else is not as it should be."""
+    """Return a line for each object that is not ready, and for each other abnormal condition."""
     lines = []
     for obj in objects:
         conditions = (obj.get("status") or {}).get("conditions") or ()
@@ -335,7 +335,7 @@ def problems(objects: Iterable[Object]) -> list[str]:
 
 
 def bucket_line(status: Mapping[str, Any]) -> str:
-    """Say in one short line how a Cluster's bucket is; empty where it has none, or nothing is known yet."""
+    """Summarize the state of a Cluster's bucket. The result is empty if there is no bucket or no report yet."""
     reachable, protected = condition(status, REACHABLE), condition(status, PROTECTED)
     if reachable.get("status") not in ("True", "False"):
         return ""
@@ -352,7 +352,7 @@ def bucket_line(status: Mapping[str, Any]) -> str:
 
 
 def bucket_problems(status: Mapping[str, Any]) -> list[str]:
-    """Return what a Cluster's conditions say of its bucket while that is not as it should be."""
+    """Return the messages of a Cluster's failing bucket conditions."""
     found = [condition(status, kind) for kind in POSITIVE]
     return [f"{one['reason']}: {one['message']}" for one in found if one.get("status") == "False"]
 
@@ -369,7 +369,7 @@ def age(created: str | None, now_ms: int) -> str:
 
 
 def format_table(columns: Sequence[str], rows: Iterable[Row]) -> str:
-    """Return a table as kubectl prints it: columns three spaces apart, nothing at the ends of lines, others' text safe."""
+    """Format a table like kubectl, with three spaces between columns and control characters escaped."""
     lines = [tuple(map(printable, line)) for line in (tuple(columns), *rows)]
     widths = [max(len(line[i]) for line in lines) for i in range(len(columns))]
     return "\n".join(

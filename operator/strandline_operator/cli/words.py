@@ -1,8 +1,8 @@
-"""How the words of a command line find their command, also as kubectl, rpk, kcat and Kafka's scripts have them.
+"""Resolves command names, including the spellings of kubectl, rpk, kcat and Kafka's scripts.
 
-Nothing here knows a whole command of another tool. `Commands` reads each word: letter case and number make no difference,
-`_SAME` has the synonyms, and an option such as `--create` or `-C` names a command, too. `Kinds` turns round what kubectl
-says in the other order: `delete topic x` is `topics delete x`.
+`Commands` resolves each word separately. It ignores letter case and plurals, accepts the synonyms in `_SAME`, and accepts
+options such as `--create` or `-C` as command names. `Kinds` supports kubectl's word order: `delete topic x` runs `topics
+delete x`.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Any
 import click
 from click.shell_completion import CompletionItem
 
-# The first that a group of commands has is meant.
+# Rows of synonyms. A word resolves to the first entry of its row that the group has.
 _SAME = (
     ("list", "get", "ls"),
     ("status", "info", "health"),
@@ -29,21 +29,21 @@ _SAME = (
     ("groups", "consumergroups", "consumer-groups", "lag"),
     ("brokers", "nodes", "pods"),
 )
-# Words that stand for a command with an option.
+# Aliases of `consume --follow`.
 _FOLLOW = ("tail", "logs", "subscribe")
 # `topics.strandline.io/orders`, as `kubectl get -o name` prints it.
 _KIND = re.compile(r"(\w+)(?:\.strandline\.io)?(?:/(.+))?")
 
 
 def files(ctx: click.Context, param: click.Parameter, incomplete: str) -> list[CompletionItem]:
-    """Let a shell complete names of files, for an option that takes `-`, too."""
+    """Complete file names for an option that also accepts `-`."""
     return [CompletionItem(incomplete, type="file")]
 
 
 class Commands(click.Group):
-    """A group of commands that runs `default` when none is named.
+    """A group of commands that runs `default` if no command is named.
 
-    `elsewhere` are commands of `strandline` that people look for here.
+    `elsewhere` lists top-level commands that this group also accepts.
     """
 
     def __init__(self, *args: Any, default: str = "", elsewhere: Sequence[str] = (), **settings: Any) -> None:
@@ -52,11 +52,11 @@ class Commands(click.Group):
         self._elsewhere = elsewhere
 
     def names(self) -> Mapping[str, object]:
-        """Return the names of all commands, also of those that are not loaded yet."""
+        """Return the names of all commands, including those that are not loaded yet."""
         return self.commands
 
     def meant(self, word: str) -> str | None:
-        """Return the name of the command that a word means."""
+        """Resolve a word to the name of a command."""
         known = self.names()
         if word in known:
             return word
@@ -71,7 +71,7 @@ class Commands(click.Group):
         return next((one for one in same if one in known), None)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """Return the command that a word means."""
+        """Resolve a word to a command."""
         name = self.meant(cmd_name)
         if name is not None:
             return self.load(ctx, name)
@@ -85,13 +85,13 @@ class Commands(click.Group):
         return super().get_command(ctx, name)
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Put the name of the command first: people also write it behind its options, or as one of them."""
+        """Move the command's name to the front, because it may follow its options or be written as an option."""
         if args and args[0] in ("help", "version") and args[0] not in self.names():
             args = [*args[1:], f"--{args[0]}"]
         if args and args[0][:1] == "-" and not set(args) & {*ctx.help_option_names, "--version"}:
             found = [at for at, word in enumerate(args) if self.meant(word)]
             if found:
-                # What stands behind an option may be its value.
+                # A word after an option may be that option's value.
                 at = min(found, key=lambda at: (args[at][:1] != "-", args[at - 1][:1] == "-"))
                 args = [str(self.meant(args[at])), *args[:at], *args[at + 1 :]]
             elif self._default:
@@ -103,7 +103,7 @@ class Commands(click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Find the command of the first word. Raises UsageError with the nearest one."""
+        """Resolve the first word. Raises UsageError with the closest match."""
         word, *rest = args
         if word.lower() in _FOLLOW and "consume" in (*self.names(), *self._elsewhere):
             word, rest = "consume", [*rest, "--follow"]
@@ -113,20 +113,20 @@ class Commands(click.Group):
         return self.meant(word) or (command.name if command else None), command, rest
 
     def unknown(self, word: str) -> str:
-        """Return the message for a word that means none of these commands."""
+        """Return the error message for an unknown command."""
         from strandline_operator.validation.schema import did_you_mean
 
         return f"there is no command {word!r}{did_you_mean(word, self.names())}"
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
-        """Offer also the options of the command that runs when none is named."""
+        """Also complete the options of the default command."""
         found = super().shell_complete(ctx, incomplete)
         command = self.get_command(ctx, self._default) if self._default and incomplete[:1] == "-" else None
         return found + command.shell_complete(ctx, incomplete) if command else found
 
 
 class LazyCommands(Commands):
-    """Commands of which a table has the names and what they do, so that none is loaded to list them."""
+    """A group whose names and help texts come from a table, so that listing the commands imports none of them."""
 
     def __init__(self, *args: Any, table: Mapping[str, str], **settings: Any) -> None:
         super().__init__(*args, **settings)
@@ -141,12 +141,12 @@ class LazyCommands(Commands):
         return [name for name, text in self.names().items() if text]
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the table."""
+        """Write the table of commands for `--help`."""
         with formatter.section("Commands"):
             formatter.write_dl([(name, self.names()[name]) for name in self.list_commands(ctx)])
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
-        """Offer names, or options."""
+        """Complete command names or options."""
         if incomplete[:1] == "-":
             return super().shell_complete(ctx, incomplete)
         shown = self.list_commands(ctx)
@@ -156,23 +156,23 @@ class LazyCommands(Commands):
 
 
 class Kinds(LazyCommands):
-    """A verb in front of a kind of object, as kubectl has it: `get topics`, `delete topic x`, `describe topic/x`.
+    """A verb followed by a kind, as in kubectl: `get topics`, `delete topic x`, `describe topic/x`.
 
-    Each kind is a group of commands, one of which is the verb.
+    Each kind is a group of commands that includes the verb.
     """
 
     def load(self, ctx: click.Context, name: str) -> click.Command | None:
-        """Return the verb of a kind."""
+        """Return the kind's command for this verb."""
         root = ctx.find_root().command
         kind = root.get_command(ctx, name) if isinstance(root, click.Group) else None
         return kind.get_command(ctx, str(self.name)) if isinstance(kind, click.Group) else None
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Put the kind first, and a name that it is written with behind it. Raises UsageError for files."""
+        """Move the kind to the front and split `kind/name`. Raises UsageError for `-f`."""
         if {"-f", "--filename"} & set(args) and not ctx.resilient_parsing:
             right = "apply -f FILE" if self.name == "create" else f"{self.name} KIND NAME"
             raise click.UsageError(f"{self.name} takes no files; use: strandline {right}", ctx)
-        # Only options stand before the kind.
+        # Only options may precede the kind.
         for at, word in enumerate(args if args and args[0][:1] == "-" else args[:1]):
             found = _KIND.fullmatch(word)
             if found and self._is_kind(found[1], alone=len(args) == 1 and not found[2]):
@@ -186,7 +186,7 @@ class Kinds(LazyCommands):
         return super().parse_args(ctx, args)
 
     def _is_kind(self, word: str, *, alone: bool) -> bool:
-        """Say whether a word is a kind. One that stands alone may also be a name: there are topics called `nodes`."""
+        """Return whether a word is a kind. A single word may be a name instead, because a topic may be called `nodes`."""
         name = self.meant(word)
         return name is not None and not (self._default and alone and name[:-1] not in word.lower())
 
@@ -198,7 +198,7 @@ class Kinds(LazyCommands):
             return parsed.params
 
     def unknown(self, word: str) -> str:
-        """Say which kinds there are."""
+        """Return the error message for an unknown kind."""
         from strandline_operator.validation.schema import did_you_mean
 
         return f"there is no kind {word!r}{did_you_mean(word, self.names())}; kinds are {', '.join(self.names())}"
@@ -216,4 +216,4 @@ def alter() -> None:
 
 @click.group(cls=Kinds, table={"topics": "Topics."})
 def undelete() -> None:
-    """Bring deleted topics back, as `topics undelete` does."""
+    """Restore deleted topics, as `topics undelete` does."""

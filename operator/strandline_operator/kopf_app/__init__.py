@@ -1,5 +1,5 @@
-"""The operator as a process in Kubernetes: what Kopf starts, and what runs for each Cluster.
+"""The operator process in Kubernetes.
 
-`handlers` is all that knows Kopf. `application` runs, for each Cluster, the controller, the loop that keeps the
-Cluster's Kubernetes objects (`resources`), and the watch of its pods.
+Only `handlers` imports Kopf. For each Cluster, `application` runs the controllers, the loop that reconciles the Cluster's
+Kubernetes objects (`resources`), and the watch of its pods.
 """

@@ -1,9 +1,8 @@
-"""The operator's process from its start to its end: clients, the lock, the poster of Events, and one daemon per Cluster.
+"""The lifecycle of the operator process: API clients, leader election, Events, and one daemon per Cluster.
 
-It knows nothing of Kopf, but has to live with it: Kopf pauses a daemon that raises, by default for a minute in which
-nobody would watch for failures, and never starts again one that returns. So `ClusterOperation` has an outer loop of
-its own: whatever fails or ends inside ends all of it (otherwise a task that ended would go unnoticed) and begins anew
-after a moment, until Kopf says stop.
+Kopf pauses a daemon that raises, by default for a minute in which no failure would be detected, and never restarts a daemon
+that returns. `ClusterOperation` therefore supervises its own tasks: if one task fails or ends, it cancels the others and
+restarts them all after a short delay, until Kopf stops the daemon.
 """
 
 from __future__ import annotations
@@ -42,16 +41,16 @@ from strandline_operator.kubernetes.passwords import SecretPasswords, login_conn
 
 logger = logging.getLogger(__name__)
 
-# Delays before what failed for one Cluster begins anew.
+# The first delay before a Cluster's failed tasks restart.
 _FIRST_RETRY_S: Final = 0.5
-# Longer than a broker's Lease lasts, nobody may look away.
+# The longest delay. It must be shorter than a broker's Lease, or failures would be detected late.
 _LAST_RETRY_S: Final = 5.0
-# Of one Cluster; `allowedNamespaces` has at most a hundred entries.
+# The watches of one Cluster. `allowedNamespaces` has at most 100 entries.
 _WATCHES: Final = 132
 
 
 class Application:
-    """`start`, then operate Clusters as they come, in the end `stop`."""
+    """The operator process. Call `start`, then `operate` for each Cluster, and finally `stop`."""
 
     def __init__(self, access: Access, settings: OperatorSettings) -> None:
         self.settings = settings
@@ -72,9 +71,9 @@ class Application:
         self._active = asyncio.Event()
         self._stopping = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
-        # Set when the daemon of a Cluster has ended; there is none for Clusters that have no daemon.
+        # For each Cluster with a daemon, an event that is set when the daemon has ended.
         self._ended: dict[ClusterKey, asyncio.Event] = {}
-        # UIDs of Clusters whose deletion was carried out and that are not gone yet.
+        # The UIDs of Clusters whose deletion policy was applied and that still exist.
         self._deleted: set[str] = set()
         self._turns = Turns(settings.clusters_at_once)
 
@@ -98,7 +97,7 @@ class Application:
         self._spawn(self._patiently(self.orphans.run, "the look at Topics without a Cluster"))
 
     async def stop(self) -> None:
-        """End the tasks, let the lock go, close the connections."""
+        """Cancel the tasks, release the lock, and close the connections."""
         self._stopping.set()
         for task in self._tasks:
             task.cancel()
@@ -111,8 +110,7 @@ class Application:
     async def operate(self, namespace: str, name: str, stopped: Callable[[], Awaitable[object]]) -> None:
         """Run one Cluster until `stopped()` returns."""
         ended = self._ended[namespace, name] = asyncio.Event()
-        # Connections of its own: many watches of many Clusters must not use up one another's. Each of the Cluster's
-        # allowedNamespaces takes one.
+        # Each Cluster has its own connections, so that its watches cannot exhaust those of other Clusters.
         api = KubernetesApi(self._access, ApiLimits(watches=_WATCHES))
         self.metrics.add_cluster(namespace, name)
         try:
@@ -135,9 +133,9 @@ class Application:
                 self.metrics.remove_cluster(namespace, name)
 
     async def delete(self, cluster: Object) -> None:
-        """Do what a deleted Cluster's deletionPolicy says, once, after its daemon has ended.
+        """Apply a deleted Cluster's deletionPolicy once, after its daemon has ended.
 
-        Kopf asks again in every look at the object until the daemon has been gone for a moment.
+        Kopf calls this again for every event of the object until shortly after the daemon has ended.
         """
         if cluster["metadata"]["uid"] in self._deleted:
             return
@@ -148,16 +146,13 @@ class Application:
         self._deleted.add(cluster["metadata"]["uid"])
 
     def gone(self, namespace: str, name: str, uid: str, allowed_namespaces: Iterable[str]) -> None:
-        """Note that a Cluster is gone: somebody must look after its Topics and Users."""
+        """Hand the Topics and Users of a deleted Cluster to `Orphans`."""
         self._deleted.discard(uid)
         for place in {namespace, *allowed_namespaces}:
             self.orphans.look_at(place, namespace, name)
 
     def member_seen(self, namespace: str, cluster_namespace: str, cluster_name: str) -> None:
-        """Note a Topic or User of a Cluster, which may be missing; those of all others are their controllers'.
-
-        A Cluster in another namespace may also not want it.
-        """
+        """Hand a Topic or User to `Orphans` if its Cluster may be missing, or is in a namespace that may not allow it."""
         if namespace != cluster_namespace or (namespace, cluster_name) not in self._ended:
             self.orphans.look_at(namespace, cluster_namespace, cluster_name)
 
@@ -172,11 +167,11 @@ class Application:
                 await self._lock.hold()
                 break
             except Exception:
-                # A lock that nobody renews makes another process the active one beside this one.
+                # If the lock is not renewed, a second process becomes active.
                 logger.exception("holding the lock failed, it begins again")
                 await asyncio.sleep(RENEW_INTERVAL_S)
         logger.error("another process has become the active operator; this one ends")
-        os.kill(os.getpid(), signal.SIGTERM)  # Kopf stops everything in order
+        os.kill(os.getpid(), signal.SIGTERM)  # Kopf shuts down cleanly.
 
     async def _patiently(self, work: Callable[[], Awaitable[None]], name: str) -> None:
         await run_with_restarts(work, self._stopping.wait, name=name, backoff=Backoff(self._rng, first_s=0.5))
@@ -201,7 +196,7 @@ class ClusterOperation:
         metrics: OperatorMetrics,
         observed: Observation | None,
     ) -> None:
-        """`look_at`: see `Orphans`. `observed`: see `Standby`; only the first controller resumes from it."""
+        """`look_at` enqueues in `Orphans`. Only the first controller resumes from `observed` (see `Standby`)."""
         self._metrics = metrics
         self._observed = observed
         self._enqueue_orphans = look_at
@@ -263,7 +258,7 @@ class ClusterOperation:
 
 
 def _uid_of_subject(controller: Controller, notice: Notice) -> str:
-    """Return the UID of what a notice is about, without which `kubectl describe` does not show its Event."""
+    """Return the UID of a notice's object. Without the UID, `kubectl describe` does not show the Event."""
     cluster = controller.view.cluster
     if notice.kind == CLUSTER and cluster is not None and cluster.name == notice.name:
         return cluster.uid
@@ -279,7 +274,7 @@ async def run_with_restarts(
     name: str,
     backoff: Backoff,
 ) -> None:
-    """Run `work` again and again, whatever it raises, until `stopped()` returns; then cancel it and wait for its end."""
+    """Restart `work` whenever it fails or ends, until `stopped()` returns. Then cancel it and wait for it."""
     stopping = asyncio.ensure_future(stopped())
     try:
         while not stopping.done():
@@ -301,10 +296,10 @@ async def run_with_restarts(
 
 
 async def run_together(works: Mapping[str, Coroutine[Any, Any, None]]) -> None:
-    """Run works that never end, until cancelled; when one ends nevertheless, end all.
+    """Run endless tasks until cancelled. If one task ends, cancel the others.
 
-    Raises what that one raised, RuntimeError if it raised nothing or CancelledError: a TaskGroup would say nothing of the
-    latter, and the others would go on without it.
+    Raises that task's exception, or RuntimeError if it returned or was cancelled. A TaskGroup would ignore those two cases
+    and let the other tasks continue.
     """
     tasks = [asyncio.create_task(work, name=name) for name, work in works.items()]
     try:

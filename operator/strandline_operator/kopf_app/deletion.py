@@ -1,8 +1,8 @@
-"""What happens to a Cluster's records when the Cluster object is deleted.
+"""Applies a Cluster's deletion policy.
 
-Kubernetes itself removes what the Cluster owns: pods, Services, configuration. Volumes and cluster state are owned by
-nobody: `deletionPolicy: Retain` leaves them, so that a Cluster that is applied again finds them; `Delete` removes them
-here. Nothing waits for ever: after `DEADLINE_S` the object is let go, and an Event says what may be left.
+Kubernetes deletes the objects that the Cluster owns: pods, Services and configuration. Volumes and cluster state have no
+owner. `Retain` leaves them for a later Cluster of the same name, and `Delete` removes them here. After `DEADLINE_S` the
+finalizer is released regardless, and an Event says what may be left.
 """
 
 from __future__ import annotations
@@ -32,12 +32,12 @@ logger = logging.getLogger(__name__)
 
 DEADLINE_S: Final = 25.0
 _LOOK_INTERVAL_S: Final = 0.5
-# In this order: without the StatefulSet nothing makes volumes anew.
+# The StatefulSet comes first, because it would recreate the volume claims.
 _REMOVED: Final = ("StatefulSet", PARTITION_SET, CLUSTER_STATE, "PersistentVolumeClaim", ACCESS_RULES)
 
 
 async def delete_cluster(client: KubernetesClient, cluster: Object, events: EventPoster) -> None:
-    """Do what the Cluster's deletionPolicy says, once its daemon has ended. Raises nothing because of the API server."""
+    """Apply the Cluster's deletionPolicy after its daemon has ended. Never raises because of the API server."""
     metadata = cluster["metadata"]
     namespace, name, uid = metadata["namespace"], metadata["name"], metadata["uid"]
     if cluster["spec"].get("deletionPolicy", "Retain") != "Delete":
@@ -74,7 +74,7 @@ async def _erase(client: KubernetesClient, namespace: str, name: str, uid: str) 
             for kind in _REMOVED:
                 await _remove(client, kind, namespace, name)
             await _disown_credentials(client, namespace, name, uid)
-            # A broker that still runs would make its Lease again.
+            # A running broker would recreate its Lease.
             pods, _ = await client.list("Pod", namespace, {LABEL_CLUSTER: name})
             if not pods:
                 await _remove(client, LEASE, namespace, name)
@@ -85,7 +85,7 @@ async def _erase(client: KubernetesClient, namespace: str, name: str, uid: str) 
 
 
 async def _disown_credentials(client: KubernetesClient, namespace: str, name: str, uid: str) -> None:
-    """Let Kubernetes remove the credentials of users with the Cluster: the operator may not delete Secrets."""
+    """Make the Cluster the owner of the credentials Secret, because the operator may not delete Secrets itself."""
     owner = {"apiVersion": API_VERSION, "kind": CLUSTER, "name": name, "uid": uid}
     patch = {"metadata": {"ownerReferences": [owner]}}
     try:
@@ -96,7 +96,7 @@ async def _disown_credentials(client: KubernetesClient, namespace: str, name: st
 
 
 async def _is_being_deleted(client: KubernetesClient, namespace: str, name: str, uid: str) -> bool:
-    """Ask again before anything is destroyed: what was observed may be long ago."""
+    """Confirm the deletion with a fresh read, because the event may be old."""
     current = await client.get(CLUSTER, namespace, name)
     return (
         current is not None

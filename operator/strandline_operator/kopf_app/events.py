@@ -1,6 +1,6 @@
-"""Notices for people as Kubernetes Events.
+"""Posts notices as Kubernetes Events.
 
-Kopf could post them, but keeps what waits in a queue without a bound; here a burst beyond the bound is logged and left out.
+Kopf could post them, but its queue has no limit. Here, notices beyond the limit are only logged.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class _Waiting(NamedTuple):
 
 
 def event_object(namespace: str, notice: Notice, uid: str, now: datetime) -> Object:
-    """Return the Event that tells of a notice about one of our own objects."""
+    """Return the Event for a notice about one of Strandline's objects."""
     time = now.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
     involved: dict[str, Any] = {
         "apiVersion": API_VERSION,
@@ -61,7 +61,7 @@ def event_object(namespace: str, notice: Notice, uid: str, now: datetime) -> Obj
 
 
 class EventPoster:
-    """Posts notices in their order. `post` never blocks; `run` belongs into a task."""
+    """Posts notices in order. `post` never blocks, and `run` needs a task."""
 
     def __init__(self, client: KubernetesClient, now: Callable[[], datetime]) -> None:
         self._client = client
@@ -69,7 +69,7 @@ class EventPoster:
         self._queue: asyncio.Queue[_Waiting] = asyncio.Queue(MAX_WAITING)
 
     def post(self, namespace: str, notice: Notice, uid: str = "") -> None:
-        """Have an Event made; what does not fit any more is only logged."""
+        """Log a notice and enqueue its Event. If the queue is full, the Event is dropped."""
         level = logging.WARNING if notice.warning else logging.INFO
         logger.log(
             level, "%s %s/%s: %s: %s", notice.kind, namespace, notice.name, notice.reason, notice.message
@@ -80,7 +80,7 @@ class EventPoster:
             logger.warning("too many Events wait already, this one is not posted")
 
     async def run(self) -> None:
-        """Post until cancelled. An Event that cannot be posted is logged: nothing depends on it."""
+        """Post until cancelled. A failure is only logged, because nothing depends on Events."""
         while True:
             waiting = await self._queue.get()
             event = event_object(waiting.namespace, waiting.notice, waiting.uid, self._now())

@@ -1,13 +1,11 @@
-"""Everything that Kopf calls: the operator's life, one daemon per Cluster, and what it hears of Topics.
+"""The handlers that Kopf calls: startup and cleanup, one daemon per Cluster, and events of Topics and Users.
 
-Importing this registers the handlers; only Kopf's process does it. Measured, and why it is as it is (design section
-4):
+Importing this module registers the handlers, so only the operator process imports it. Design section 4 has the context.
 
-- `on.event` for Topics writes nothing to them; update handlers would put annotations on every one.
-- No `worker_limit`: with it a thousand Topics come in at a crawl.
-- The handler of deletions applies only to what is being deleted, so that Kopf stores nothing in Clusters either.
-- The daemon neither raises nor returns by itself (`application.ClusterOperation`); `cancellation_backoff` gives it
-  time to end in order.
+- Topics use `on.event`, because update handlers would annotate every Topic.
+- There is no `worker_limit`, because it makes a thousand new Topics arrive very slowly.
+- The deletion handler is filtered to deleted objects, so that Kopf stores nothing in Clusters either.
+- The daemon never raises or returns by itself (see `application`). `cancellation_backoff` lets it stop cleanly.
 """
 
 from __future__ import annotations
@@ -32,15 +30,15 @@ VERSION = "v1alpha1"
 FINALIZER = "strandline.io/cluster"
 _GRACEFUL_S = 10.0
 _FORCED_S = 5.0
-# After an error: a second, not Kopf's minute.
+# The delay after a handler's error. Kopf's default is a minute.
 _RETRY_S = 1.0
 
 
 class Backoffs:
-    """Pauses in seconds between attempts at a request, without an end.
+    """An endless sequence of retry delays in seconds.
 
-    After the last of its own, Kopf gives up, and the whole operator with it: an API server that is away for minutes would
-    end it again and again. Just after the CRDs were made it answers 429, too.
+    Kopf exits when its delays run out, so a long API server outage would crash the operator repeatedly. The API server also
+    responds with 429 just after the CRDs are installed.
     """
 
     def __iter__(self) -> Iterator[float]:
@@ -50,17 +48,15 @@ class Backoffs:
 
 
 def configure(settings: kopf.OperatorSettings, namespace: str) -> None:
-    """Set what differs from Kopf's defaults. `namespace` is the only one that is served, empty for all."""
-    settings.peering.standalone = True  # the lock is ours: Kopf's peering pauses, it elects nobody
+    """Override Kopf's defaults. `namespace` is the only watched namespace, or empty for all."""
+    settings.peering.standalone = True  # Kopf's peering pauses operators but elects none; see `lock`.
     settings.persistence.finalizer = FINALIZER
     settings.persistence.progress_storage = kopf.AnnotationsProgressStorage(prefix=GROUP)
     settings.persistence.diffbase_storage = kopf.AnnotationsDiffBaseStorage(prefix=GROUP, key="last-handled")
     settings.background.cancellation_polling = 1.0
-    settings.scanning.disabled = bool(namespace)  # needs rights beyond the namespace
-    settings.posting.enabled = (
-        False  # what people should learn is posted by `events`; Kopf's own is for the log
-    )
-    # Streams that end while the API server restarts are opened again at once.
+    settings.scanning.disabled = bool(namespace)  # Scanning needs permissions outside the namespace.
+    settings.posting.enabled = False  # `events` posts the Events; Kopf would post its log.
+    # Watches that end during an API server restart reconnect quickly.
     settings.watching.reconnect_backoff = 0.5
     settings.watching.connect_timeout = 5.0
     settings.watching.server_timeout = 300
@@ -72,7 +68,7 @@ def configure(settings: kopf.OperatorSettings, namespace: str) -> None:
 
 @kopf.on.login()
 def login(**kwargs: Any) -> kopf.ConnectionInfo | None:
-    """Log in as the pod's ServiceAccount, or by a kubeconfig; without the libraries that Kopf would look for first."""
+    """Authenticate with the pod's ServiceAccount or a kubeconfig, without Kopf's optional client libraries."""
     return kopf.login_with_service_account(**kwargs) or kopf.login_with_kubeconfig(**kwargs)
 
 
@@ -86,7 +82,7 @@ async def start(settings: kopf.OperatorSettings, memo: kopf.Memo, **_: Any) -> N
 
 @kopf.on.cleanup()
 async def stop(memo: kopf.Memo, **_: Any) -> None:
-    """Let the lock go."""
+    """Stop the application and release the lock."""
     application: Application = memo.application
     await application.stop()
 
@@ -102,7 +98,7 @@ async def stop(memo: kopf.Memo, **_: Any) -> None:
 async def operate(
     namespace: str | None, name: str, memo: kopf.Memo, stopped: kopf.DaemonStopped, **_: Any
 ) -> None:
-    """Run one Cluster as long as it is there."""
+    """Run one Cluster for as long as it exists."""
     assert namespace is not None, "Clusters are namespaced"
     application: Application = memo.application
     await application.operate(namespace, name, stopped.wait)
@@ -116,7 +112,7 @@ def _is_deleted(meta: kopf.Meta, **_: Any) -> bool:
     GROUP, VERSION, "clusters", when=_is_deleted, timeout=DEADLINE_S + _GRACEFUL_S, backoff=_RETRY_S
 )
 async def delete(body: kopf.Body, memo: kopf.Memo, **_: Any) -> None:
-    """Do what the deletionPolicy says; the finalizer is released afterwards, whatever came of it."""
+    """Apply the deletionPolicy. Kopf releases the finalizer afterwards, whatever the outcome."""
     application: Application = memo.application
     await application.delete({"metadata": dict(body.metadata), "spec": dict(body.spec)})
 
@@ -131,7 +127,7 @@ def cluster_event(
     memo: kopf.Memo,
     **_: Any,
 ) -> None:
-    """Notice the end of Clusters."""
+    """Report deleted Clusters to the application."""
     if event["type"] == "DELETED":
         application: Application = memo.application
         application.gone(str(namespace), name, str(uid), body.spec.get("allowedNamespaces") or ())
@@ -142,7 +138,7 @@ def cluster_event(
 def member_event(
     event: kopf.RawEvent, namespace: str | None, body: kopf.Body, memo: kopf.Memo, **_: Any
 ) -> None:
-    """Notice Topics and Users whose Cluster may be missing."""
+    """Report Topics and Users to the application, because their Cluster may be missing."""
     cluster = body.spec.get("clusterRef") or {}
     if event["type"] != "DELETED" and cluster.get("name"):
         application: Application = memo.application
@@ -167,7 +163,7 @@ def demote_retries(record: logging.LogRecord) -> bool:
 
 def run_operator(access: Access, settings: OperatorSettings, liveness_url: str | None) -> None:
     """Run until SIGTERM. Called by `strandline operator`."""
-    # A line for every event of every Topic is too much.
+    # Kopf would log a line for every event of every Topic.
     logging.getLogger("kopf.objects").setLevel(logging.WARNING)
     # A filter on the logger "kopf" would not see the records of its children.
     for handler in logging.getLogger().handlers:
@@ -186,6 +182,6 @@ async def _run(application: Application, liveness_url: str | None) -> None:
             clusterwide=not settings.namespace,
             namespaces=[settings.namespace] if settings.namespace else [],
             memo=kopf.Memo(application=application),
-            # Kopf would ask for the name of this process's user, and pods may run as one that has none.
+            # Kopf's default identity needs a user name, which a pod's UID may not have.
             identity=cast(Any, settings.identity),
         )

@@ -1,8 +1,8 @@
-"""One active operator: a Lease that this process holds, or waits for.
+"""Leader election among operator processes, by a Lease.
 
-It saves work and confusion, nothing more: two controllers at once are safe (invariant 2). Whoever holds it is judged by
-whether the Lease *changes*, on this process's own monotonic clock; its timestamps are not read. A holder that finds
-another name in it stops. While the API server is away nobody can tell, and the holder goes on.
+The Lease only avoids duplicate work, because two controllers can safely run at once (invariant 2). A waiting process judges
+the holder by whether the Lease *changes*, on its own monotonic clock, and never reads the timestamps. A holder that finds
+another identity in the Lease stops. While the API server is unavailable, the holder continues.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _LOOK_INTERVAL_S: Final = 1.0
 
 
 class Waiter:
-    """Decides whether the Lease may be taken; pure. Times are seconds of one monotonic clock."""
+    """Decides whether the Lease may be taken. Pure; times are monotonic seconds."""
 
     def __init__(self, identity: str) -> None:
         self._identity = identity
@@ -39,7 +39,7 @@ class Waiter:
         self._changed_at = 0.0
 
     def may_take(self, lease: Object | None, now: float) -> bool:
-        """Say whether the Lease is free, ours (a former life of this pod held it), or has stood still for long enough."""
+        """Return whether the Lease is free, is held by an earlier process of this pod, or has expired."""
         if lease is None:
             return True
         holder = lease["spec"].get("holderIdentity") or ""
@@ -53,7 +53,7 @@ class Waiter:
 
 
 class OperatorLock:
-    """`acquire`, then `hold` in a task, in the end `release`."""
+    """The operator's Lease. Call `acquire`, run `hold` in a task, and finally call `release`."""
 
     def __init__(
         self, client: KubernetesClient, namespace: str, identity: str, monotonic: Callable[[], float]
@@ -86,7 +86,7 @@ class OperatorLock:
             await asyncio.sleep(_LOOK_INTERVAL_S)
 
     async def hold(self) -> None:
-        """Renew until cancelled; returns when another process holds the Lease."""
+        """Renew the Lease until cancelled. Return if another process holds it."""
         while True:
             await asyncio.sleep(RENEW_INTERVAL_S)
             try:
@@ -102,7 +102,7 @@ class OperatorLock:
                 logger.warning("the operator's Lease was not renewed: %s", error)
 
     async def release(self) -> None:
-        """Let go, so that a successor need not wait. One attempt."""
+        """Try once to release the Lease, so that a successor need not wait."""
         try:
             lease = await self._client.get("Lease", self._namespace, LEASE_NAME)
             if lease is not None and lease["spec"].get("holderIdentity") == self._identity:

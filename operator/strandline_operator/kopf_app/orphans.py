@@ -1,8 +1,7 @@
-"""Topics and Users whose Cluster does not exist, or does not want them: no controller looks after them.
+"""Reconciles Topics and Users whose Cluster does not exist or does not allow their namespace.
 
-Of Topics, the finalizer must not hold them for ever: the same pure decision as the controller's, over a world without a
-Cluster, lets go with an Event what is being deleted. All others say in their status what is wrong. Deleted
-Users lose their credentials and ACLs.
+A deleted Topic must not keep its finalizer forever, so the controller's decision runs over a world without a Cluster and
+releases it with an Event. Deleted Users lose their credentials and ACLs. All other objects get a condition.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ ClusterKey = tuple[str, str]
 
 
 class Orphans:
-    """`look_at` notes a Cluster that may be missing; `run`, in a task, looks and decides."""
+    """A controller with one key per namespace and referenced Cluster. The key's task is the Cluster's namespace."""
 
     def __init__(
         self,
@@ -69,9 +68,9 @@ class Orphans:
             return Result(retry=True)
 
     async def _reconcile_local(self, namespace: str, cluster_name: str) -> bool:
-        """Return whether there is nothing more to do."""
+        """Reconcile the objects in a missing Cluster's own namespace. Return whether all writes succeeded."""
         if await self._client.get(CLUSTER, namespace, cluster_name) is not None:
-            return True  # its own controller looks after them
+            return True  # The Cluster's controller reconciles them.
         store = self._open_store(namespace)
         objects, _ = await store.list(TOPIC)
         topics = []
@@ -95,11 +94,11 @@ class Orphans:
         return clean
 
     async def _reconcile_foreign(self, namespace: str, key: ClusterKey) -> bool:
-        """Tell Users that belong to a Cluster in another namespace, if it does not take them. See `_reconcile_local`."""
+        """Reconcile the Users that refer to a Cluster in another namespace. Return whether all revocations succeeded."""
         found = await self._client.get(CLUSTER, *key)
         clean = found is not None or await self._revoke_deleted_users(namespace, key)
         if found is None or namespace not in Cluster.from_object(found).allowed_namespaces:
-            # Who may write Users here need not know what there is elsewhere.
+            # The message does not reveal whether the Cluster exists.
             message = (
                 f"namespace {key[0]} has no Cluster {key[1]} that takes Users of this one: there, add {namespace} to "
                 "spec.allowedNamespaces"
@@ -133,7 +132,7 @@ class Orphans:
 async def _report_to_users(
     store: ClusterStore, namespace: str, cluster: ClusterKey, problem: Problem
 ) -> None:
-    """Write what is wrong into the Users of `namespace` that belong to a Cluster."""
+    """Write a problem into the status of the Users in `namespace` that refer to a Cluster."""
     for obj in (await store.list(USER))[0]:
         with contextlib.suppress(*MALFORMED):
             user = User.from_object(obj)

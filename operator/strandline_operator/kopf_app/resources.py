@@ -1,7 +1,7 @@
-"""The loop that keeps one Cluster's Kubernetes objects as they should be: observe, plan, write what differs.
+"""Reconciles one Cluster's Kubernetes objects: it observes them, plans, and writes the differences.
 
-Level-triggered: it looks when the Cluster or a pod changed, and every half minute for good measure. A pass may be
-interrupted anywhere and the next one goes on; what it cannot do becomes part of the Cluster's status.
+The loop is level-triggered. It runs when the Cluster or a pod changes, and every 30 s. A pass may be interrupted at any
+point, and the next pass continues. Anything that a pass cannot do is reported in the Cluster's status.
 """
 
 from __future__ import annotations
@@ -58,14 +58,14 @@ from strandline_operator.validation.quantity import parse_time_ms
 
 logger = logging.getLogger(__name__)
 
-# Characters of a pod's own reason that the status passes on.
+# The length limit for a pod's reason in the status.
 _MAX_REASON = 300
 # A pod that still exists this long after its grace period is on a node that does not respond.
 _OVERDUE_MS: Final = 30_000
-# Fields of `spec.pod` that a condition names.
+# The number of `spec.pod` fields that a condition names.
 _MAX_FIELDS: Final = 12
 T = TypeVar("T")
-# Kinds of a Cluster's objects that are listed by its label. Secrets are not among them: the operator may not list them.
+# The kinds that are listed by the Cluster's label. The operator may not list Secrets.
 LISTED_KINDS: Final = (
     "ServiceAccount",
     "Role",
@@ -77,15 +77,15 @@ LISTED_KINDS: Final = (
     "StatefulSet",
 )
 RESYNC_S: Final = 30.0
-# While something is awaited that no watch tells of: an address of a load balancer, the end of a former Cluster's objects.
+# The poll interval for changes that no watch reports, such as a load balancer's address.
 _IMPATIENT_S: Final = 1.0
-# While a person or another program is awaited: a Secret, room for a pod, a volume.
+# The poll interval while waiting for a user or another controller: a Secret, a node or a volume.
 _AWAITING_S: Final = 5.0
-# What was refused is not tried again sooner, whatever changes meanwhile.
+# The minimum delay before a rejected request is retried, regardless of changes.
 _REFUSED_FLOOR_S: Final = 1.0
-# Events are read of so many brokers that do not start.
+# The number of brokers that fail to start whose Events are read.
 _MAX_EXPLAINED_PODS: Final = 3
-# No object has this version yet: applied with it, an object is made where there is none, and none is changed.
+# No object has this resourceVersion, so an apply with it creates a missing object but changes no existing one.
 NO_VERSION: Final = "1"
 # Without these a new pod does not start, lacks permissions, or uses an object of another owner.
 _NEEDED_BY_PODS: Final = ("ServiceAccount", "Role", "RoleBinding", "ConfigMap")
@@ -99,7 +99,7 @@ _PAUSED: Final = Problem(
 
 
 class ResourceLoop:
-    """One per Cluster; `run` belongs into a task beside the controller's."""
+    """Reconciles the Kubernetes objects of one Cluster. `run` needs a task beside the controller's."""
 
     def __init__(
         self,
@@ -126,9 +126,9 @@ class ResourceLoop:
         self._wake = asyncio.Event()
         self._token_tried = False
         self._credentials_tried = False
-        # The namespace is being deleted, which nothing takes back: all that is left is to wait for the Cluster's end.
+        # The namespace is being deleted. That cannot be undone, so the loop only waits for the Cluster's deletion.
         self._namespace_terminating = False
-        # What the API server refused in this pass.
+        # The requests that the API server rejected in this pass.
         self._rejected: list[Problem] = []
         turns = turns if turns is not None else Turns(settings.clusters_at_once)
         self._rolling = RollingUpdate(client, controller, namespace, cluster_name, notify, turns)
@@ -142,15 +142,15 @@ class ResourceLoop:
         )
 
     async def run(self) -> None:
-        """Keep the objects until cancelled. Never raises because of the API server."""
+        """Reconcile until cancelled. Never raises because of the API server."""
         stop_listening = self._controller.view.on_change(self._on_change)
         self._controller.mark_platform_outdated()
         backoff = Backoff(self._rng)
         try:
             while True:
-                # Without knowing the partitions, a pass would restart brokers that they need.
+                # Without the partitions, a pass could restart a broker that they need.
                 await self._controller.view.wait_fresh()
-                # Without knowing the pods, it would forget brokers whose StatefulSet is gone.
+                # Without the pods, a pass would overlook brokers whose StatefulSet is gone.
                 await self.pods.listed.wait()
                 self._wake.clear()
                 delay_s = await self._try_pass(backoff)
@@ -162,18 +162,18 @@ class ResourceLoop:
             self._rolling.close()
 
     def _on_change(self, change: Change) -> None:
-        # A status says nothing new.
+        # Changes of the status are ignored.
         if change.kind == CLUSTER and (
             change.old is None or _spec_version(change.old) != _spec_version(change.new)
         ):
             self._wake.set()
-            # Or the status would say that all is done, of a spec at which nobody has looked yet.
+            # Otherwise the status would report a spec as applied that no pass has seen.
             self._controller.mark_platform_outdated()
         if isinstance(change.new, ClusterState) and change.substantial:
-            self._wake.set()  # a broker may have to go, or to come back
+            self._wake.set()  # A broker may have to be removed or restored.
 
     async def _try_pass(self, backoff: Backoff) -> float:
-        """Look and write once; return how long to wait for the next pass."""
+        """Run one pass, and return the delay until the next."""
         clock = asyncio.get_running_loop().time
         started_at, delay_s, failed = clock(), 0.0, True
         try:
@@ -190,14 +190,14 @@ class ResourceLoop:
         if not failed:
             backoff.reset()
             return delay_s
-        # Also a floor: changes that arrive all the time must not turn a failure into a busy loop.
+        # The minimum delay keeps constant changes from turning a failure into a busy loop.
         delay_s = backoff.next_s()
         floor_s = _REFUSED_FLOOR_S if self._rejected else min(delay_s, _REFUSED_FLOOR_S)
         await asyncio.sleep(floor_s)
         return max(0.0, delay_s - floor_s)
 
     async def _pass(self) -> float:
-        """Return after how many seconds to look again, if no watch tells of anything before."""
+        """Reconcile once, and return the seconds until the next pass unless a watch reports a change."""
         self._rejected = []
         cluster = self._controller.view.cluster
         if cluster is None or cluster.meta.deletion_timestamp is not None or self._namespace_terminating:
@@ -257,7 +257,7 @@ class ResourceLoop:
         return _AWAITING_S if awaited else RESYNC_S
 
     async def _attempt(self, what: str, work: Awaitable[T], *, default: T) -> T:
-        """Do one part of a pass. What the API server refuses of it becomes a trouble, and the parts after it go on."""
+        """Run one step of a pass. A rejection by the API server becomes a problem, and later steps still run."""
         try:
             return await work
         except (ApiRejection, Denied) as error:
@@ -268,7 +268,7 @@ class ResourceLoop:
             return default
 
     async def _execute_all(self, steps: Sequence[Step], observed: dict[Key, Object], *, hold: bool) -> str:
-        """Carry out a plan. Return the first object that pods need and that could not be applied, or an empty string.
+        """Execute a plan. Return the first object that pods need and that could not be applied, or an empty string.
 
         The ConfigMap and the StatefulSet stay unchanged if there is such an object, and with `hold`.
         """
@@ -284,14 +284,14 @@ class ResourceLoop:
         return unapplied
 
     async def _missing_secrets(self, blueprint: Blueprint, steps: Sequence[Step]) -> list[str]:
-        """Return the Secrets that new pods would wait for in vain; nobody looks while no new pods are due."""
+        """Return the missing Secrets that new pods would need. This is checked only if the StatefulSet is to change."""
         if not any(isinstance(step, Apply) and step.object["kind"] == "StatefulSet" for step in steps):
             return []
         names = dict.fromkeys(name for one in blueprint.listeners for name in one.secrets)
         return [name for name in names if await self._client.is_missing("Secret", self._namespace, name)]
 
     async def _warnings(self, blueprint: Blueprint) -> dict[str, str]:
-        """Return what Events say, by pod, of the first brokers whose pods are missing or do not start."""
+        """Return the newest warning Event, by pod, for the first brokers whose pods are missing or do not start."""
         found: dict[str, str] = {}
         looked = 0
         for name in map(blueprint.pod_name, range(blueprint.replicas)):
@@ -323,10 +323,10 @@ class ResourceLoop:
         )[1]
 
     async def _read_state(self) -> ClusterState | None:
-        """Return the ClusterState, as it is now wherever brokers may have to go.
+        """Return the ClusterState. It is read from the store again if brokers are being removed.
 
-        The StatefulSet was read before. Whoever lets a broker come back changes it afterwards, so the write of this pass
-        fails.
+        The StatefulSet was read first. An operator that restores a broker changes the StatefulSet after the ClusterState,
+        so this pass's write of a stale StatefulSet fails.
         """
         view = self._controller.view
         if removing(view.state) and not await view.refresh(CLUSTER_STATE):
@@ -334,9 +334,10 @@ class ResourceLoop:
         return view.state
 
     async def _report_present(self, stateful_set: Object | None, state: ClusterState | None) -> bool:
-        """Tell the controller which brokers have a place or a pod; return whether nobody's end is awaited.
+        """Report the brokers that have an ordinal or a pod. Return whether no broker is being removed.
 
-        While a broker is to be removed, all is asked anew: what is newer than `state` shows whether it has ended since.
+        During a removal the StatefulSet and the pods are read again, because only data newer than `state` proves that the
+        broker has ended.
         """
         pods, awaited = list(self.pods.pods.values()), removing(state)
         if awaited and stateful_set is not None:
@@ -347,7 +348,7 @@ class ResourceLoop:
         if stateful_set is None:
             return not awaited
         status, now = stateful_set.get("status") or {}, self._controller.view.state
-        # Pods may still be made of what the StatefulSet was.
+        # Until then, pods may still be created from the previous spec.
         settled = (status.get("observedGeneration") or 0) >= stateful_set["metadata"].get("generation", 0)
         if not awaited or (
             settled and now is not None and state is not None and now.leaving == state.leaving
@@ -359,8 +360,8 @@ class ResourceLoop:
 
     async def _observe(self, owner_uid: str) -> dict[Key, Object]:
         labels = {LABEL_CLUSTER: self._cluster_name}
-        # No TaskGroup: one that fails leaves its task marked as being cancelled, and then Python before 3.11.3 takes a
-        # timeout of `run` for the cancellation of all (CPython issue 102780).
+        # A failed TaskGroup leaves its task marked as cancelling. Python before 3.11.3 then treats a timeout in `run` as a
+        # cancellation (CPython issue 102780), so this uses `gather`.
         lists = await asyncio.gather(
             *(self._client.list(kind, self._namespace, labels) for kind in LISTED_KINDS),
             return_exceptions=True,
@@ -368,9 +369,9 @@ class ResourceLoop:
         found: dict[Key, Object] = {}
         for outcome in lists:
             if isinstance(outcome, BaseException):
-                raise outcome  # they mostly failed for one reason
+                raise outcome  # The failures usually have one cause.
             found |= {key_of(obj): obj for obj in outcome[0]}
-        # Somebody may have taken its label off, and it says how many brokers there are.
+        # The StatefulSet holds the number of brokers, so it must be found even if its label was removed.
         name = f"{self._cluster_name}-broker"
         if ("StatefulSet", name) not in found:
             unlabelled = await self._client.get("StatefulSet", self._namespace, name)
@@ -379,7 +380,7 @@ class ResourceLoop:
         return found
 
     async def _find_unlabelled(self, desired: list[Object], observed: dict[Key, Object]) -> None:
-        """Look up what the label did not show: objects of others that stand where ours should be."""
+        """Read the desired objects that the label did not select. They may exist and belong to another owner."""
         for obj in desired:
             if key_of(obj) not in observed:
                 kind, name = key_of(obj)
@@ -388,9 +389,9 @@ class ResourceLoop:
                     observed[key_of(obj)] = {**found, "kind": kind}
 
     async def _ensure_token(self, blueprint: Blueprint) -> None:
-        """Make the secret between brokers where there is none; it is never changed or logged.
+        """Create the inter-broker Secret if it is missing. It is never changed or logged.
 
-        The operator may create Secrets and not read them, so it tries: at first, and while a pod may be waiting for it.
+        The operator may create this Secret but not read it, so it tries at its start and while a pod may be waiting for it.
         """
         pods = self.pods.pods.values()
         if self._token_tried and len(pods) >= blueprint.replicas and all(is_ready(pod) for pod in pods):
@@ -401,7 +402,7 @@ class ResourceLoop:
             logger.info("made the Secret %s", blueprint.token_secret)
 
     async def _ensure_credentials(self, blueprint: Blueprint) -> None:
-        """Make the Secret for the credentials of users where there is none: brokers may only change it."""
+        """Create the Secret for user credentials if it is missing, because brokers may only update it."""
         if await self._client.create(credentials_secret(blueprint)) is not None:
             logger.info("made the Secret for the credentials of users of %s", blueprint.name)
         self._credentials_tried = True
@@ -421,10 +422,10 @@ class ResourceLoop:
                 observed.pop((kind, name), None)
                 logger.info("removed %s %s/%s, no longer needed", kind, self._namespace, name)
             case Blocked():
-                pass  # becomes part of the status
+                pass  # The status reports it.
 
     async def _apply_stateful_set(self, obj: Object, observed: dict[Key, Object], reason: str) -> None:
-        """Make the StatefulSet so, unless somebody changed it since this pass read it: it might remove brokers."""
+        """Apply the StatefulSet unless it changed after this pass read it. A stale write could remove brokers."""
         key = key_of(obj)
         before = observed.get(key)
         version = before["metadata"]["resourceVersion"] if before is not None else NO_VERSION
@@ -450,7 +451,7 @@ class ResourceLoop:
             self._notify(Notice(CLUSTER, self._cluster_name, "BrokersRemoved", message))
 
     async def _place(self, blueprint: Blueprint, observed: dict[Key, Object]) -> bool:
-        """Tell brokers what only the operator knows of their place; return whether all of it is known."""
+        """Annotate each pod with its rack and external addresses. Return whether all of them are known."""
         services = {name: obj for (kind, name), obj in observed.items() if kind == "Service"}
         nodes: dict[str, Object | None] = {}
         complete = True
@@ -474,7 +475,7 @@ class ResourceLoop:
         try:
             await self._client.merge("Pod", self._namespace, metadata["name"], patch)
         except ApiRejection as rejection:
-            if rejection.code not in (404, 409):  # it is another pod by now
+            if rejection.code not in (404, 409):  # The pod was replaced.
                 raise
         else:
             logger.info("the place of pod %s/%s: %s", self._namespace, metadata["name"], wanted)
@@ -485,11 +486,11 @@ class ResourceLoop:
         self._controller.report_platform(cluster_bootstrap(blueprint), problems, listeners, blueprint.image)
         newest = self._controller.view.cluster
         if newest is not None and _spec_version(newest) != _spec_version(blueprint.cluster):
-            self._controller.mark_platform_outdated()  # the spec changed during this pass
+            self._controller.mark_platform_outdated()  # The spec changed during this pass.
 
 
 def _time_of(event: Object) -> str:
-    """Return when an Event was seen last, as the API server writes times."""
+    """Return the time of an Event's last occurrence, in the API server's format."""
     return str(
         event.get("lastTimestamp") or event.get("eventTime") or event["metadata"].get("creationTimestamp", "")
     )
@@ -500,7 +501,7 @@ def _spec_version(obj: object) -> tuple[int, bool] | None:
 
 
 def outside_problems(blueprint: Blueprint, blocked: Sequence[Blocked]) -> Iterator[Problem]:
-    """Yield what of a Cluster's spec cannot be carried out, and what stands where its objects should be."""
+    """Yield the parts of the spec that cannot be applied, and foreign objects that block the Cluster's own."""
     rack_key = disallowed_rack_key(blueprint)
     if rack_key:
         message = (
@@ -539,7 +540,7 @@ def template_problems(template: MergedTemplate, *, serving: bool) -> Iterator[Pr
 
 
 def removing(state: ClusterState | None) -> list[int]:
-    """Return the brokers that are to end for good, or have ended."""
+    """Return the brokers that are being removed or are already gone."""
     return (
         [broker_id for broker_id in state.leaving if may_remove(state, broker_id)]
         if state is not None
@@ -574,9 +575,9 @@ def removals(
 def pod_problems(
     pods: Iterable[Object], warnings: Mapping[str, str], state: ClusterState | None = None
 ) -> Iterator[Problem]:
-    """Yield why brokers do not run; `warnings` are the newest Events by pod, also of pods that cannot be made.
+    """Yield why brokers are not running. `warnings` are the newest Events by pod, including pods that do not exist.
 
-    A broker that leaves keeps no Cluster from being ready, and one that ends for good is not worth a word.
+    A leaving broker does not make the Cluster unready, and a broker that is being removed is not reported.
     """
     leaving = state.leaving if state is not None else {}
     reasons = {name: (False, reason) for name, reason in warnings.items()}
@@ -592,7 +593,7 @@ def pod_problems(
 
 
 def missing_secrets(blueprint: Blueprint, names: Sequence[str], *, serving: bool) -> Problem:
-    """Return that Secrets are not there; until they are, `serving` brokers keep what they have."""
+    """Return the problem for missing Secrets. `serving` brokers keep their current spec until the Secrets exist."""
     wanted = {name: f"listener {one.name}" for one in blueprint.listeners for name in one.secrets}
     named = ", ".join(f"{name} ({wanted[name]})" for name in names)
     then = "brokers go on as they are until then" if serving else "brokers start then"

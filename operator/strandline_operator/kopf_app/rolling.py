@@ -1,19 +1,18 @@
-"""Restarts brokers one by one until all run what their Cluster asks for.
+"""Restarts brokers one at a time until all run the Cluster's current spec.
 
-A StatefulSet replaces pods without looking at what they hold, so it is told not to (`OnDelete`). `next_restart`,
-which is pure, takes one broker at a time, and only while every other one is ready, which means in sync in all its
-partitions: then each partition keeps as many in-sync replicas as it can do without this broker, `min.insync.replicas`
-wherever it has a replica to spare. A broker that starts or recovers its logs is waited for, however long it takes.
+A StatefulSet replaces pods without regard to their partitions, so it uses `OnDelete`. The pure `next_restart` picks a
+broker only while all others are ready, which means in sync in all their partitions. Each partition then keeps
+`min.insync.replicas` if it has a replica to spare. There is no time limit for a broker to start or recover its logs.
 
-An outdated pod that does not serve is replaced at once, because nobody misses it: one in which no broker runs, and
-one whose broker has not come up (its Lease is not `running`). One that serves and is not ready goes first. So a
-change that brokers cannot run with stops at the first of them, and taking it back heals that one.
+An outdated pod that does not serve is replaced at once: either no broker runs in it, or its Lease is not `running`. An
+outdated pod that serves but is not ready goes first. A bad change therefore stops at the first broker, and reverting the
+change repairs that broker.
 
 A failing sidecar stops the update at the first updated pod. In an outdated pod only the broker's readiness matters, because
 the update may be the fix for the sidecar.
 
-Nobody waits for brokers that are to leave the Cluster, nor for those that have never run, because no node has room for
-them. Leaving brokers are restarted last.
+The update does not wait for leaving brokers, or for brokers that have never run because no node has room for them. Leaving
+brokers are restarted last.
 """
 
 from __future__ import annotations
@@ -47,7 +46,7 @@ RESTART_ALLOWANCE_S: Final = 300.0
 
 
 class RollingUpdate:
-    """One per Cluster; `step` in every pass over its objects."""
+    """The rolling update of one Cluster. Call `step` in every pass over its objects."""
 
     def __init__(
         self,
@@ -64,7 +63,7 @@ class RollingUpdate:
         self._namespace = namespace
         self._cluster_name = cluster_name
         self._notify = notify
-        # UID of the pod that was replaced last: until the watch shows that it goes, nothing more is decided.
+        # The UID of the last replaced pod. Nothing more is decided until the watch shows its deletion.
         self._replaced = ""
         self._problems: tuple[Problem, ...] = ()
         # The broker that was restarted last, until it is ready again or the deadline passes.
@@ -142,7 +141,7 @@ class RollingUpdate:
                 return Progress(done=True)
 
     def close(self) -> None:
-        """Let others restart their brokers."""
+        """Release this Cluster's turn."""
         self._turns.give_back(f"{self._namespace}/{self._cluster_name}")
 
     async def _restart(self, restart: Restart) -> Progress:
@@ -164,22 +163,22 @@ class RollingUpdate:
 
 
 def _problem(message: str) -> Problem:
-    # The Cluster serves all the while.
+    # The Cluster keeps serving during the update.
     return Problem(Reason.ROLLING_UPDATE, message, ready=True)
 
 
 @dataclass(frozen=True, slots=True)
 class Progress:
-    """What came of one look. `done`: no more looks are needed until something changes."""
+    """The result of one step. If `done`, no further step is needed until something changes."""
 
     done: bool
     problems: tuple[Problem, ...] = ()
 
 
 class Turns:
-    """Which Clusters may restart brokers because the operator or its values changed: a few at a time.
+    """Limits how many Clusters restart brokers at once after a change of the operator or its values.
 
-    A change that brokers cannot run with so stops at the first Clusters. Those that changed themselves need no turn.
+    A bad change therefore stops at the first Clusters. A change to a Cluster's own spec needs no turn.
     """
 
     def __init__(self, limit: int) -> None:
@@ -187,20 +186,20 @@ class Turns:
         self._holders: set[str] = set()
 
     def take(self, cluster: str) -> str:
-        """Return the name of a Cluster that has to be done first; empty if this one has its turn."""
+        """Take a turn. Return the name of a Cluster that must finish first, or an empty string on success."""
         if cluster not in self._holders and len(self._holders) >= self._limit:
             return min(self._holders)
         self._holders.add(cluster)
         return ""
 
     def give_back(self, cluster: str) -> None:
-        """Note that a Cluster is done, or gone."""
+        """Release the turn of a Cluster that is finished or deleted."""
         self._holders.discard(cluster)
 
 
 @dataclass(frozen=True, slots=True)
 class Restart:
-    """Replace this pod now. `reason` is for people; `gentle`: by an eviction, which the disruption budget may refuse."""
+    """Replace this pod now. If `gentle`, use an eviction, which the disruption budget may reject."""
 
     broker_id: int
     pod: Object
@@ -210,14 +209,14 @@ class Restart:
 
 @dataclass(frozen=True, slots=True)
 class Wait:
-    """Brokers are to be restarted, and now is not the time."""
+    """Brokers must be restarted, but not yet."""
 
     reason: str
 
 
 @dataclass(frozen=True, slots=True)
 class BrokerPod:
-    """One pod and what is known of it. `idle`: no broker runs in it."""
+    """The state of one pod. `idle` means that no broker runs in it."""
 
     broker_id: int
     pod: Object
@@ -226,7 +225,7 @@ class BrokerPod:
 
     @property
     def ending(self) -> bool:
-        """Whether it is being deleted."""
+        """Whether the pod is being deleted."""
         return bool(self.pod["metadata"].get("deletionTimestamp"))
 
 
@@ -244,14 +243,14 @@ def next_restart(
     live: Mapping[int, BrokerIdentity],
     expected: Collection[int],
 ) -> Restart | Wait | None:
-    """Return what to do; None if every pod is as it should be, or that cannot be told yet.
+    """Return the next action, or None if all pods are current or the StatefulSet's status is outdated.
 
-    Only `expected` brokers are waited for (`elections.expected_brokers`).
+    The update waits only for `expected` brokers (see `elections.expected_brokers`).
     """
     if not is_settled(stateful_set):
         return None
     revision, replicas = stateful_set["status"]["updateRevision"], stateful_set["spec"]["replicas"]
-    pods = [one for one in pods if one.broker_id < replicas]  # the others end anyway
+    pods = [one for one in pods if one.broker_id < replicas]  # The others are being removed.
     outdated = [one for one in pods if _revision(one.pod) != revision]
     outdated.sort(key=lambda one: (one.broker_id not in expected, one.broker_id))
     if not outdated:
@@ -262,7 +261,7 @@ def next_restart(
     missing = {*range(replicas)} - {one.broker_id for one in pods if one.ready and not one.ending}
     unready = sorted(missing.intersection(expected))
     if unready:
-        # What it runs may be why it does not become ready.
+        # The outdated spec may be the reason that the broker is not ready.
         outdated = [one for one in outdated if [one.broker_id] == unready and not one.ending]
         if not outdated:
             return Wait(f"waiting for broker {', '.join(map(str, unready[:_NAMED]))} to be ready")
@@ -273,7 +272,7 @@ def next_restart(
             name for name, state, least in states if not _can_spare(state, least, one.broker_id, live)
         ]
         if not blocking:
-            # The budget counts every pod, and would refuse this one for as long as one is not ready that nobody expects.
+            # The budget counts every pod, so it would reject the eviction while any other pod is unready.
             failing_sidecars = {other.broker_id for other in pods if only_sidecar_is_unready(other.pod)}
             gentle = missing | failing_sidecars <= {one.broker_id}
             return Restart(one.broker_id, one.pod, why(one.pod, stateful_set), gentle=gentle)
@@ -285,7 +284,7 @@ def next_restart(
 
 
 def is_settled(stateful_set: Object) -> bool:
-    """Say whether the StatefulSet's status speaks of its newest template."""
+    """Return whether the StatefulSet's status reflects its current template."""
     status = stateful_set.get("status") or {}
     generation = stateful_set["metadata"].get("generation") or 0
     return bool(status.get("updateRevision")) and (status.get("observedGeneration") or 0) >= generation
@@ -307,7 +306,7 @@ def _states(sets: Iterable[PartitionSet]) -> Iterable[tuple[str, PartitionState,
 def _can_spare(
     state: PartitionState, minimum: int, broker_id: int, live: Mapping[int, BrokerIdentity]
 ) -> bool:
-    """Say whether the partition keeps its minimum without the broker, or as near to it as it ever can."""
+    """Return whether a partition keeps `min.insync.replicas`, or all its other replicas, without the broker."""
     if broker_id not in state.replicas:
         return True
     others = [
@@ -317,12 +316,12 @@ def _can_spare(
         and ref.broker_id in live
         and live[ref.broker_id].generation == ref.generation
     ]
-    # With as many replicas as must be in sync no broker could ever be restarted.
+    # If every replica were required, no broker could ever be restarted.
     return len(others) >= min(effective_min_isr(minimum, state), len(state.replicas) - 1)
 
 
 def why(pod: Object, stateful_set: Object) -> str:
-    """Return what differs between a pod and what it should be made from."""
+    """Describe the differences between a pod and the current template."""
     template = stateful_set["spec"]["template"]
     before, after = _container(pod["spec"]), _container(template["spec"])
     reasons = []

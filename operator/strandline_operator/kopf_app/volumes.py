@@ -1,7 +1,7 @@
-"""Volumes that grow with their Cluster, and claims that can get none, which are replaced.
+"""Expands a Cluster's volumes, and replaces claims that cannot get a volume.
 
-The claims in a StatefulSet's template cannot change, so each broker's claim is enlarged by itself, those included
-that are made from the old template later. Volumes never shrink; the CRD refuses that already.
+A StatefulSet's claim template is immutable, so each claim is expanded individually, including claims created later from the
+old template. The CRD rejects a smaller size.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _NAMED: Final = 3
 async def grow_volumes(
     client: KubernetesClient, blueprint: Blueprint, notify: Callable[[Notice], None]
 ) -> tuple[Problem, ...]:
-    """Enlarge what may be enlarged; return what is in the way. Raises ApiRejection, Unavailable."""
+    """Expand the claims that allow it, and return the problems. Raises ApiRejection, Unavailable."""
     labels = {LABEL_CLUSTER: blueprint.name}
     claims, _ = await client.list("PersistentVolumeClaim", blueprint.namespace, labels)
     names = {claim["spec"].get("storageClassName") or "" for claim in claims} - {""}
@@ -66,12 +66,12 @@ async def _look_at_unbound(
     claims: Sequence[Object],
     classes: Mapping[str, Object | None],
 ) -> list[Problem]:
-    """Remove claims of a class that is no longer wanted: the StatefulSet makes them anew. Name a class that is missing."""
+    """Delete unbound claims of an outdated class, which the StatefulSet recreates, and report missing classes."""
     lacking = set()
     for claim in claims:
         metadata, asked = claim["metadata"], claim["spec"].get("storageClassName") or ""
         if is_misplaced(blueprint, claim, classes):
-            # Not if it has got a volume meanwhile: another version.
+            # The version test protects a claim that was bound in the meantime.
             version = metadata["resourceVersion"]
             await client.delete(
                 "PersistentVolumeClaim", blueprint.namespace, metadata["name"], metadata["uid"], version
@@ -93,10 +93,10 @@ async def _look_at_unbound(
 
 @dataclass(frozen=True, slots=True)
 class Growth:
-    """What to do about a Cluster's claims.
+    """The changes that a Cluster's claims need.
 
-    `enlarge`: claims whose request is to become `size`. `fixed`: those whose class does not let them grow. `pending`: those
-    that asked for more than they have yet. `unbound`: those that never got a volume, so that nothing can be in them.
+    `enlarge` claims must request `size`. The class of `fixed` claims does not allow expansion. `pending` claims are being
+    expanded. `unbound` claims never had a volume, so they hold no data.
     """
 
     size: str
@@ -107,23 +107,23 @@ class Growth:
 
 
 def wanted_size(blueprint: Blueprint) -> str:
-    """Return how large volumes are to be, as a Kubernetes quantity."""
+    """Return the desired volume size as a Kubernetes quantity."""
     size: str = (blueprint.cluster.spec.get("storage") or {}).get("size", DEFAULT_SIZE)
     return size
 
 
 def growth(blueprint: Blueprint, claims: Iterable[Object], classes: Mapping[str, Object | None]) -> Growth:
-    """Return what differs from the wanted size; `classes` are the StorageClasses that the claims name."""
+    """Compare the claims with the desired size. `classes` are their StorageClasses by name."""
     size = wanted_size(blueprint)
     wanted = parse_quantity(size)
     enlarge, fixed, pending, unbound = [], [], [], []
-    # Claims of removed brokers stay as they are: a volume only grows while a pod has it.
+    # The claims of removed brokers are skipped, because a volume expands only while a pod uses it.
     names = {f"{DATA_VOLUME}-{blueprint.pod_name(broker_id)}" for broker_id in blueprint.broker_ids}
     for claim in claims:
         if claim["metadata"]["name"] not in names or claim["metadata"].get("deletionTimestamp"):
             continue
         if not claim["spec"].get("volumeName") and (claim.get("status") or {}).get("phase") == "Pending":
-            unbound.append(claim)  # it gets what it asks for, and grows afterwards
+            unbound.append(claim)  # It is expanded after it is bound.
             continue
         requested = parse_quantity(claim["spec"]["resources"]["requests"]["storage"])
         if requested >= wanted:
@@ -138,7 +138,7 @@ def growth(blueprint: Blueprint, claims: Iterable[Object], classes: Mapping[str,
 
 
 def is_misplaced(blueprint: Blueprint, claim: Object, classes: Mapping[str, Object | None]) -> bool:
-    """Say whether an unbound claim waits for a class that the Cluster does not ask for: a former one of its name did."""
+    """Return whether an unbound claim has a class that the Cluster does not want, left by an earlier Cluster."""
     wanted = (blueprint.cluster.spec.get("storage") or {}).get("className")
     asked = claim["spec"].get("storageClassName") or ""
     return asked != wanted if wanted else bool(asked) and classes.get(asked) is None

@@ -1,10 +1,10 @@
-"""The supervisor of `strandline dev` while it runs: controller, manifests folder, broker processes, signals, live table.
+"""The running `strandline dev`: controllers, the manifests directory, broker processes, signals and the live table.
 
 `dev` starts the broker processes first and imports this module while they recover their logs.
 
-The number of processes follows `Cluster.spec.replicas`, as that of a StatefulSet's pods does: a new broker is started at
-once, and one that is to go runs until `may_remove` allows its end. Its folder stays: no partition is in it, a person may
-delete it, and the broker finds what it needs there if it comes back.
+The processes follow `Cluster.spec.replicas` like the pods of a StatefulSet. A new broker starts at once, and a leaving
+broker runs until `may_remove` allows it to stop. Its directory stays. It holds no partition and may be deleted, and the
+broker reuses it if it returns.
 """
 
 from __future__ import annotations
@@ -67,11 +67,11 @@ _TOPIC_COLUMNS = ("TOPIC", "READY", "PARTITIONS", "UNDER-REPLICATED", "OFFLINE",
 
 # The supervisor.
 STOP_DEADLINE_S = 20.0
-# A store on this machine takes more writes than an API server.
+# A local store handles more writes than an API server, so sizes are polled more often.
 TIERS_INTERVAL_S = 10.0
-# When a new broker could not be started, most likely because somebody else has its port.
+# The delay after a new broker could not be started, most likely because its port is in use.
 START_RETRY_S = 5.0
-# Before everything was ready once: so many quick ends in a row mean that starting again will not help.
+# Before the cluster is first ready, this many quick exits in a row mean that a restart will not help.
 MAX_FAILED_STARTS = 3
 RESERVE_INTERVAL_S = 60.0
 _USAGE_ERROR = 2
@@ -89,9 +89,9 @@ class DevSession:
         self._end = asyncio.Event()
         self._failure: str | None = None
         self._ready = False
-        # The brokers that ran when that was said last.
+        # The brokers that were running at the last `ready` line.
         self._announced: list[int] = []
-        # Why a new broker could not be started the last time.
+        # Why the last start of a new broker failed.
         self._start_error = ""
         # Set when the number of brokers may have to change.
         self._scale = asyncio.Event()
@@ -110,10 +110,8 @@ class DevSession:
         )
         self.controller, self._controller_tasks = build_controllers(options.cluster, environment)
         self.supervisor = Supervisor(processes, self._loop, self._broker_ended, self._broker_gone)
-        # Replaced while a live table is shown, which has its own way of printing lines above itself.
+        # The live table replaces this function, so that lines appear above the table.
         self.note: Callable[[str], None] = _to_standard_error
-
-    # -- life ----------------------------------------------------------------------------------------------------------
 
     async def run(self) -> int:
         """Run until a signal or a failure; return the exit code."""
@@ -132,7 +130,7 @@ class DevSession:
         except StoreError as error:
             self._failure = f"the cluster store {self._options.data_dir.store_file} cannot be used: {error}"
         finally:
-            # Nobody moves leaderships while everything stops: there is nowhere to move them to.
+            # The controllers stop first, because no broker could take over leaderships during the shutdown.
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
@@ -168,10 +166,8 @@ class DevSession:
             self._failure = reason
         self._end.set()
 
-    # -- start ---------------------------------------------------------------------------------------------------------
-
     async def _ensure_cluster(self) -> None:
-        """Create or change the Cluster object: what the command line says wins."""
+        """Create or update the Cluster object. Command-line options take precedence."""
         name = self._options.cluster
         brokers = self._options.brokers
         given = {"flush": self._options.flush, **({"replicas": brokers} if brokers is not None else {})}
@@ -216,10 +212,10 @@ class DevSession:
                 return
 
     async def _get_ready(self) -> None:
-        """Apply the manifests, wait for brokers and partitions, say so, then follow the manifests and show the table."""
+        """Apply the manifests, print `ready` when brokers and partitions are, then watch them and show the table."""
         view = self.controller.view
         if self._options.manifests is not None:
-            # Here, because validation takes a while to import, and without manifests nobody needs it.
+            # Validation is slow to import and is only needed for manifests.
             from strandline_operator.cli.apply import FolderSync
 
             folder = FolderSync(
@@ -261,7 +257,7 @@ class DevSession:
         self._announced = self._numbers()
 
     async def _keep_reserves(self) -> None:
-        """Keep space for the store: a full disk is emptied by what is written there."""
+        """Keep disk space in reserve, because freeing a full disk requires writes to the store."""
         while True:
             try:
                 await self.store.reserve_space()
@@ -271,7 +267,7 @@ class DevSession:
             await asyncio.sleep(RESERVE_INTERVAL_S)
 
     def _all_brokers_run(self, view: ClusterView) -> bool:
-        """Say whether every broker serves that is to stay, and, once everything was ready, whether the others are gone."""
+        """Return whether all desired brokers serve and, after the first `ready`, all surplus brokers are gone."""
         if view.cluster is None or (self._ready and len(self.supervisor.processes) > view.cluster.replicas):
             return False
         leases = view.leases
@@ -280,15 +276,13 @@ class DevSession:
             and lease.held
             and lease.state is BrokerPhase.RUNNING
             and lease.incarnation != self._former.get(broker_id)
-            and lease.http is not None  # it answers there, too
+            and lease.http is not None  # Its HTTP port is open too.
             for broker_id in range(view.cluster.replicas)
         )
 
-    # -- the number of brokers -----------------------------------------------------------------------------------------
-
     @property
     def bootstrap(self) -> str:
-        """What Kafka clients connect to: the brokers that are to stay."""
+        """The bootstrap addresses of the brokers that are not leaving."""
         return ",".join(process.address for process in self.supervisor.processes if self._is_to_stay(process))
 
     def _is_to_stay(self, process: BrokerProcess) -> bool:
@@ -299,7 +293,7 @@ class DevSession:
         return [process.broker_id for process in self.supervisor.processes]
 
     async def _follow_replicas(self) -> None:
-        """Start and end brokers as the Cluster and its state say, until cancelled."""
+        """Start and stop brokers according to the Cluster and the ClusterState, until cancelled."""
         view = self.controller.view
 
         def changed(change: Change) -> None:
@@ -309,7 +303,7 @@ class DevSession:
         stop_listening = view.on_change(changed)
         try:
             while True:
-                # Without the state nobody could tell that a broker is on its way out.
+                # Only the ClusterState shows which brokers are leaving.
                 await view.wait_fresh()
                 self._scale.clear()
                 wait_s = self._scale_processes(view)
@@ -320,7 +314,7 @@ class DevSession:
             stop_listening()
 
     def _scale_processes(self, view: ClusterView) -> float | None:
-        """Start and end what has to be now; return the seconds until it is worth another try, None if nothing failed."""
+        """Start and stop brokers as needed. Return the seconds until a retry, or None if nothing failed."""
         if view.cluster is None or self._end.is_set():
             return None
         processes = self.supervisor.processes
@@ -353,10 +347,8 @@ class DevSession:
         )
         self._scale.set()
 
-    # -- what happens --------------------------------------------------------------------------------------------------
-
     def _broker_ended(self, process: BrokerProcess, code: int, ran_s: float) -> bool:
-        """Note the end of a broker; returns whether to start it again."""
+        """Handle the exit of a broker, and return whether to restart it."""
         how = f"exit code {code}" if code >= 0 else signal.Signals(-code).name
         if self._end.is_set():
             if code not in (0, -signal.SIGTERM, -signal.SIGKILL):
@@ -385,7 +377,7 @@ class DevSession:
 
 
 def _protocols_of(assignments: Iterable[str]) -> dict[str, str]:
-    """Return the security protocol of each listener that has one, by what `--config` says; brokers judge it."""
+    """Return the listeners' security protocols from `--config`. The brokers report an invalid value."""
     key = "listener_security_protocol_map"
     texts = [
         text for name, _, text in (one.partition("=") for one in assignments) if normalize_key(name) == key
@@ -405,7 +397,7 @@ def _to_standard_error(text: str) -> None:
 
 
 def run_session(options: DevOptions, processes: Sequence[BrokerProcess], former: Mapping[int, str]) -> int:
-    """Run the supervisor over processes that were started; return the exit code. `former`: see `dev`."""
+    """Supervise started processes and return the exit code. `former` holds the brokers' previous incarnations."""
     logging.basicConfig(
         level=logging.WARNING, format="%(levelname)s %(name)s: %(message)s", stream=sys.stderr
     )
@@ -421,8 +413,8 @@ def run_session(options: DevOptions, processes: Sequence[BrokerProcess], former:
 
 
 async def show(session: DevSession) -> None:
-    """Show the table until cancelled; lines that the session prints meanwhile appear above it."""
-    # Here, because `strandline dev --plain` does without it.
+    """Show the table until cancelled. Lines that the session prints appear above it."""
+    # `strandline dev --plain` does not need this import.
     from rich.console import Console
     from rich.live import Live
 
@@ -439,7 +431,7 @@ async def show(session: DevSession) -> None:
 
 
 def render(controller: Controller) -> RenderableType:
-    """Return the tables for what the controller knows now."""
+    """Return the tables for the controller's current view."""
     from rich.console import Group
     from rich.text import Text
 
@@ -497,6 +489,6 @@ def _table(columns: summary.Row, rows: Iterable[summary.Row]) -> Table:
     for column in columns:
         table.add_column(column)
     for row in rows:
-        # As text: the brackets of `spec.config[retention.ms]` are no markup.
+        # Text prevents the brackets in `spec.config[retention.ms]` from being read as markup.
         table.add_row(*(Text(printable(cell)) for cell in row))
     return table
