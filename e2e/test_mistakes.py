@@ -226,7 +226,7 @@ def test_a_paused_cluster_stays_as_it_is(shop: Shop) -> None:
     annotate = ("annotate", "clusters.strandline.io", "shop", "--namespace", NAMESPACE, "--overwrite")
     before = shop.pods()
     shop.kube.kubectl(*annotate, "strandline.io/paused=true")
-    shop.says("left as they are", "Paused")
+    shop.says("are not updated", "Paused")
     shop.apply("Cluster", "shop", {**SPEC, "flush": "Replicated"})
     time.sleep(10.0)
     assert shop.pods() == before

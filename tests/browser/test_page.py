@@ -82,7 +82,7 @@ def test_moves_say_how_far_they_are_and_what_they_wait_for(page: Page) -> None:
         "moved": 2,
         "toCopy": "5 MiB",
         "estimatedSeconds": 40,
-        "message": "1 of 8 partitions are where they should be; waiting for broker 0 on orders-2",
+        "message": "1 of 8 partitions are in place; waiting for broker 0 on orders-2",
     }
     refused = {
         **running,

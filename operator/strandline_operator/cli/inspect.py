@@ -133,7 +133,7 @@ def _print_status(found: dict[str, Any], brokers: list[summary.Row]) -> None:
     shown = found["cluster"].get("status") or {}
     ready = summary.condition(shown, "Ready").get("status", "Unknown")
     if not found["running"]:
-        click.echo("the cluster is not running; this is how it was. Start it with: strandline dev")
+        click.echo("the cluster is not running; this is its last state. Start it with: strandline dev")
     click.echo(
         f"cluster {found['cluster']['metadata']['name']}: ready {ready}, {plural(found['topics'], 'topic')}, "
         f"{plural(shown.get('partitions', 0), 'partition')}, "

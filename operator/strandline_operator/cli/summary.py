@@ -45,13 +45,13 @@ _REASON = "Reason"
 _SUMMARIES = ("Ready", "Reconciling", "Stalled")
 Row = tuple[str, ...]
 # The status of a Topic before the controller has written one.
-UNSEEN = {"conditions": [{"type": "Ready", "status": "Unknown", "message": "not looked at yet"}]}
+UNSEEN = {"conditions": [{"type": "Ready", "status": "Unknown", "message": "not reconciled yet"}]}
 # A step of a column's jsonPath: `.status`, or `.conditions[?(@.type=="Ready")]`.
 _STEP = re.compile(r'\.(\w+)(?:\[\?\(@\.(\w+)=="(\w+)"\)\])?')
 
 _PROTECTION = {
-    "UploadsInTime": "records are in it in time",
-    UPLOADS_PENDING: "nothing is in it yet: segments go there when they are full, or ten minutes old",
+    "UploadsInTime": "uploads up to date",
+    UPLOADS_PENDING: "empty so far: segments are uploaded when they are full or ten minutes old",
     "RecordsLost": "records are lost",
     "PartitionsStuck": "partitions are stuck",
 }
@@ -229,7 +229,7 @@ def rebalance_line(one: Rebalance, slices: Iterable[PartitionSet]) -> str:
     """Describe a Rebalance and its progress. This uses the partitions, because the status lags behind them."""
     what = f"emptying {brokers_text(one.leaving)}" if one.leaving else "spreading partitions over all brokers"
     if one.plan is None:
-        return f"{what}: a plan is being made"
+        return f"{what}: a plan is being computed"
     found = {
         (slice_.topic_name, number): state
         for slice_, number, state in partitions(slices)
@@ -250,8 +250,9 @@ def plan_line(one: Rebalance) -> str:
     if not one.plan:
         return str(one.status.get("message", ""))
     status = one.status
+    moves = "1 partition moves" if len(one.plan) == 1 else f"{len(one.plan)} partitions move"
     line = (
-        f"{len(one.plan)} partitions move, {_to_copy(one)}; the fullest broker is {status.get('spreadBefore')} % off the "
+        f"{moves}, {_to_copy(one)}; the fullest broker is {status.get('spreadBefore')} % off the "
         f"average, and {status.get('spreadAfter')} % afterwards"
     )
     later = status.get("later")
@@ -339,14 +340,14 @@ def bucket_line(status: Mapping[str, Any]) -> str:
     reachable, protected = condition(status, REACHABLE), condition(status, PROTECTED)
     if reachable.get("status") not in ("True", "False"):
         return ""
-    parts = ["answers" if reachable["status"] == "True" else f"cannot be used ({reachable['reason']})"]
-    parts.append(_PROTECTION.get(protected.get("reason", ""), "records are late"))
+    parts = ["reachable" if reachable["status"] == "True" else f"cannot be used ({reachable['reason']})"]
+    parts.append(_PROTECTION.get(protected.get("reason", ""), "uploads are late"))
     pressure = condition(status, DISK_PRESSURE)
     if pressure:
         parts.append(
-            "producers are refused"
+            "producers are rejected"
             if pressure["reason"] == Reason.PRODUCERS_REFUSED
-            else "producers are slowed down"
+            else "producers are throttled"
         )
     return f"bucket: {', '.join(parts)}"
 

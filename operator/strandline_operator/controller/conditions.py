@@ -95,6 +95,8 @@ def plural(count: int, noun: str) -> str:
 def name_brokers(ids: Iterable[int], limit: int = 5) -> str:
     """Return `broker 1`, `brokers 0 and 2`, or `brokers 0, 1, 2, 3, 4 and 7 more`."""
     names = list(map(str, ids))
+    if not names:
+        return "no broker"
     *others, last = [*names[:limit], f"{len(names) - limit} more"] if len(names) > limit else names
     return f"brokers {', '.join(others)} and {last}" if others else f"broker {last}"
 
@@ -107,16 +109,16 @@ def is_namespace_terminating(response: str) -> bool:
 def rejection(what: str, response: str, *, ready: bool = False) -> Problem:
     """Return the problem for a request that the API server rejected, with advice that fits the response."""
     if is_namespace_terminating(response):
-        message = "the namespace is being deleted, so nothing new can be made in it"
+        message = "the namespace is being deleted, so nothing can be created in it"
         return Problem(Reason.REQUEST_REFUSED, message, ready=ready)
     if "exceeded quota" in response:
-        advice = "raise the ResourceQuota, or ask for less"
+        advice = "raise the ResourceQuota, or request less"
     elif "webhook" in response or "ValidatingAdmissionPolicy" in response:
-        advice = "change what it objects to, or exempt this object from it"
+        advice = "change the field that the policy rejects, or exempt this object"
     elif "forbidden" in response:
-        advice = "give the operator the rights of its chart (helm upgrade), or ask who forbids it"
+        advice = "grant the operator the permissions of its chart (helm upgrade), or check admission policies"
     else:
-        advice = "correct the field that it names, in the spec or in the operator's values"
+        advice = "correct that field in the spec or in the operator's values"
     message = f"the API server refuses {what}: {response.rstrip('.')}; {advice}"
     return Problem(Reason.REQUEST_REFUSED, message, stalled=True, ready=ready)
 

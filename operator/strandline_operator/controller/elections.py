@@ -207,7 +207,7 @@ def _notices(slice_: PartitionSet, elections: Mapping[int, transitions.Election]
         if len(numbers) > 1:
             named = f"partitions {', '.join(map(str, numbers))} of {slice_.topic_name}"
         text = {
-            transitions.ElectionResult.OFFLINE: f"no leader for {named}: no in-sync replica lives",
+            transitions.ElectionResult.OFFLINE: f"no leader for {named}: no in-sync replica is alive",
             transitions.ElectionResult.ELIGIBLE: f"broker {leader} leads {named}: an eligible former in-sync replica",
             transitions.ElectionResult.POSSIBLE_LOSS: (
                 f"broker {leader} leads {named} with a log that may have lost acknowledged records (flush Replicated, "

@@ -130,6 +130,6 @@ def _lost(name: str, recorded: int, there: int) -> Problem:
     return Problem(
         Reason.PARTITIONS_LOST,
         f"{recorded - there} of {recorded} partitions of {name} are no longer in the store; brokers keep their records. "
-        f"Restore the PartitionSet objects from a backup: until then {users} cannot be served",
+        f"Restore the PartitionSet objects from a backup; until then {users} cannot be served",
         stalled=True,
     )

@@ -104,7 +104,7 @@ class LeaseMonitor:
         self._clock_checked_at = now
         if gap_s > 2 * CLOCK_INTERVAL_S:
             level = logging.WARNING if gap_s > LONG_PAUSE_S else logging.INFO
-            logger.log(level, "the controller was held up for %.1f s", gap_s)
+            logger.log(level, "the controller was paused for %.1f s", gap_s)
             self.liveness.discount_gap(gap_s, self._monotonic())
 
     def wake(self) -> None:

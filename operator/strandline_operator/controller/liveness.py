@@ -79,7 +79,7 @@ class LivenessTracker:
     def list_succeeded(self, now: float) -> None:
         """Expire the Leases whose deadlines passed before the list started. Call `observe` with the list first."""
         started_at = self._list_started_at
-        assert started_at is not None, "nobody asked"
+        assert started_at is not None, "no list was started"
         self._record_response(now)
         self._list_started_at = None
         for seen in self._seen.values():

@@ -30,6 +30,7 @@ from strandline_broker.cluster.placement import (
     with_factor,
     with_successor,
 )
+from strandline_operator.controller.conditions import name_brokers, plural
 from strandline_operator.validation.quantity import size
 
 MOVES_MAX: Final = 2000
@@ -158,19 +159,13 @@ def _remark(wish: Wish, moves: int, later: int, before: int, after: int) -> str:
     if later:
         return f"the first {moves} of {moves + later} moves; the next plan has more of them"
     if not wish.spread:
-        return f"{moves} moves" if moves else f"0 moves: nothing is on {_brokers(wish.emptied)}"
+        return (
+            plural(moves, "move") if moves else f"0 moves: nothing is on {name_brokers(sorted(wish.emptied))}"
+        )
     if moves:
-        return f"{moves} moves; imbalance is {before} % before and {after} % after them"
+        return f"{plural(moves, 'move')}; imbalance is {before} % before and {after} % after them"
     text = f"0 moves: imbalance is {after} %, limit {LIMIT_PERCENT} %"
     return text if after <= LIMIT_PERCENT else f"{text}, but no move would lower it"
-
-
-def _brokers(broker_ids: Iterable[int]) -> str:
-    """Return brokers as text: "broker 4", "brokers 3 and 4"."""
-    names = [str(broker_id) for broker_id in sorted(broker_ids)]
-    if len(names) < 2:
-        return f"broker {names[0]}" if names else "no broker"
-    return f"brokers {', '.join(names[:-1])} and {names[-1]}"
 
 
 @dataclass(slots=True, eq=False)
@@ -288,7 +283,7 @@ class _Draft:
                     "keep more brokers"
                 )
             else:
-                cordoned = _brokers(set(self._remaining).difference(self._takers))
+                cordoned = name_brokers(b for b in self._remaining if b not in self._takers)
                 yield (
                     f"topic {topic} has a replica that no broker may take while {cordoned} take no new ones: remove them "
                     "from spec.cordonedBrokers, or keep more brokers"
@@ -300,7 +295,7 @@ class _Draft:
             where = ", ".join(f"broker {b} lacks {size(missing)}" for b, missing in sorted(lacking.items()))
             yield (
                 f"the volumes of the brokers that remain lack {size(sum(lacking.values()))} for what is on "
-                f"{_brokers(self._emptied)} ({where}): enlarge them, shorten retention, or keep more brokers"
+                f"{name_brokers(sorted(self._emptied))} ({where}): enlarge them, shorten retention, or keep more brokers"
             )
 
     def separate(self) -> None:

@@ -31,7 +31,7 @@ from strandline_broker.cluster.model import (
 )
 from strandline_operator.controller import planner
 from strandline_operator.controller.actions import Action, Create, Delete, Patch, Priority, StatusWrite
-from strandline_operator.controller.conditions import Problem, Reason, conditions, internal_error
+from strandline_operator.controller.conditions import Problem, Reason, conditions, internal_error, plural
 from strandline_operator.controller.reassignments import blocker, can_begin, is_copied, max_moving
 from strandline_operator.controller.world import TopicSets, World
 from strandline_operator.validation.quantity import format_time, parse_time_ms, size
@@ -188,7 +188,7 @@ class Rebalances:
         self._decision.goals = goals
         moved = len(one.plan) - len(unfinished)
         if unfinished:
-            message = f"{moved} of {len(one.plan)} partitions are where they should be"
+            message = f"{moved} of {len(one.plan)} partitions are in place"
             if waiting is not None:
                 _, what = blocker(self._world, f"{waiting[0].topic}-{waiting[0].partition}", waiting[1])
                 message += f"; waiting for {what}" if what else ""
@@ -196,7 +196,7 @@ class Rebalances:
             self._report(one, phase="Running", message=message, begun=begun, moved=moved)
         elif self._may_end(one):
             # An empty plan keeps its message, which explains why nothing had to move.
-            message = f"{moved} partitions are where they should be" if one.plan else one.status["message"]
+            message = f"{plural(moved, 'partition')} in place" if one.plan else one.status["message"]
             self._end(one, "Done", message, begun=begun, moved=moved)
 
     def _pace(self, one: Rebalance) -> int:
@@ -269,7 +269,7 @@ class Rebalances:
                 goals[move.topic, move.partition] = move.before
         self._decision.goals = {**self._decision.goals, **goals}
         if not goals and self._may_end(one):
-            self._end(one, "Cancelled", "cancelled; what had been copied stays where it is")
+            self._end(one, "Cancelled", "cancelled; completed moves are not reverted")
 
     def _report(self, one: Rebalance, **columns: Any) -> None:
         self._decision.statuses += _status_writes(one, columns, self._world.now_ms)

@@ -282,7 +282,7 @@ def _progress(current: Rebalance) -> Problem:
             told=True,
         )
     if current.plan is None:
-        return Problem(Reason.REBALANCING, f"{what}: a plan is being made", ready=True)
+        return Problem(Reason.REBALANCING, f"{what}: a plan is being computed", ready=True)
     message = f"{what}: {status.get('message', '')}"
     if status.get("phase") == "Planned" and status.get("estimatedSeconds"):
         message += f"; {status['toCopy']} to copy, about {status['estimatedSeconds']} s"

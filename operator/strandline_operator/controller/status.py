@@ -29,7 +29,14 @@ from strandline_broker.cluster.model import (
 from strandline_broker.cluster.transitions import Live, effective_min_isr, is_reassigning, required_factor
 from strandline_operator.controller.actions import Notice, Patch, Priority
 from strandline_operator.controller.adoption import current_replicas
-from strandline_operator.controller.conditions import Finding, Problem, Reason, conditions, name_brokers
+from strandline_operator.controller.conditions import (
+    Finding,
+    Problem,
+    Reason,
+    conditions,
+    name_brokers,
+    plural,
+)
 from strandline_operator.controller.reassignments import factor_overrides, progress
 from strandline_operator.controller.slices import replication_factor
 from strandline_operator.controller.topic_sizes import (
@@ -49,8 +56,8 @@ POSITIVE: Final = (REACHABLE, PROTECTED)
 """The conditions for which True is the healthy status."""
 UPLOADS_PENDING: Final = "UploadsPending"
 _PENDING: Final = (
-    "nothing is in the bucket yet: a segment goes there when it is full, or as old as segment.ms or "
-    "tiering_max_unuploaded_age_ms (ten minutes) say"
+    "nothing is in the bucket yet: a segment is uploaded when it is full, or reaches segment.ms or "
+    "tiering_max_unuploaded_age_ms (ten minutes)"
 )
 _THROTTLED: Final = "ProducersThrottled"
 _NAMED_BROKERS: Final = 5
@@ -233,18 +240,18 @@ def partition_problems(counts: Counts) -> list[Problem]:
     if counts.replaced.number:
         sentences.append(
             f"The volumes of all in-sync replicas of {counts.replaced} were replaced: set "
-            "unclean.leader.election.enable to true on the topic to go on without the records"
+            "unclean.leader.election.enable to true on the topic to continue without the records"
         )
     if counts.unopened.number:
         sentences.append(
             f"{counts.unopened.number} of {counts.partitions} partitions have a leader that cannot open them, and tries "
-            f"again: {counts.unopened}; /readyz of that broker says why"
+            f"again: {counts.unopened}; /readyz of that broker has the cause"
         )
     if sentences:
         problems.append(Problem(Reason.PARTITIONS_OFFLINE, ". ".join(sentences)))
     if counts.under_min_isr.number > counts.offline.number:
         message = (
-            f"{counts.under_min_isr.number} of {counts.partitions} partitions refuse acks=all, because fewer replicas are "
+            f"{counts.under_min_isr.number} of {counts.partitions} partitions reject acks=all, because fewer replicas are "
             f"in sync than min.insync.replicas: {counts.under_min_isr}"
         )
         problems.append(Problem(Reason.PARTITIONS_UNDER_MIN_ISR, message))
@@ -284,7 +291,7 @@ def topic_status(
         }
         status |= topic_columns(world.tiers, sets.topic_id, topic.status, tiering=_has_tiering(world))
     elif not found:
-        found.append(Problem(Reason.CREATING, "partitions are being made", own_condition=False))
+        found.append(Problem(Reason.CREATING, "partitions are being created", own_condition=False))
     status["conditions"] = conditions(
         found,
         ready_message="every partition has a leader",
@@ -310,7 +317,7 @@ def cluster_status(world: World, tally: Tally, others: Sequence[Problem]) -> dic
     ]
     problems += [*partition_problems(counts), *bucket_problems(world), *_access_problems(world)]
     problems += _stuck_transactions(world)
-    headcount = f"{running} brokers run"
+    headcount = "1 broker runs" if running == 1 else f"{running} brokers run"
     if missing:
         headcount = f"{cluster.replicas - len(missing)} of {cluster.replicas} brokers run"
         ready = missing <= planned
@@ -381,7 +388,7 @@ def _access_problems(world: World) -> Iterator[Problem]:
     ignoring = [broker_id for broker_id, lease in leases if lease is not None and not lease.obeys_rules]
     if ignoring:
         message = (
-            f"{name_brokers(ignoring)}: an older version runs there, which ignores spec.authorization, so everybody may do "
+            f"{name_brokers(ignoring)}: an older version ignores spec.authorization, so every client may do "
             "everything; set spec.image to a newer one"
         )
         yield Problem(Reason.ACCESS_RULES_IGNORED, message, ready=True, note=True, told=True)
@@ -465,7 +472,7 @@ def _reachable(world: World) -> Finding:
     if not failing:
         guarded = all(report.conditional_writes for report in reports.values())
         message = (
-            f"the bucket answers {name_brokers(reports)}; it {'honours' if guarded else 'ignores'} conditional writes"
+            f"the bucket responds to {name_brokers(reports)}; it {'honours' if guarded else 'ignores'} conditional writes"
             f"{'' if guarded else ' (which safety does not need)'}"
         )
         return Finding(REACHABLE, "BucketAnswers", message, holds=True)
@@ -473,7 +480,7 @@ def _reachable(world: World) -> Finding:
     since = min((reports[one].away_since for one in failing if reports[one].away_since), default="")
     message = (
         f"{name_brokers(failing)} cannot use the bucket{f' since {since}' if since else ''} ({first.message}). "
-        "Records stay on the volumes until it answers: look after the bucket, spec.tiering, its credentials and the network"
+        "Records stay on the volumes until it responds: check the bucket, spec.tiering, its credentials and the network"
     )
     reason = first.bucket if _REASON.fullmatch(first.bucket) else "Refused"
     return Finding(REACHABLE, reason, message, holds=False)
@@ -489,7 +496,7 @@ def _protected(world: World, tiered: TopicBytes) -> Finding:
     if stuck:
         count = sum(reports[one].stuck for one in stuck)
         sentences.append(
-            f"{count} partitions led by {name_brokers(stuck)} are not tiered any more, because log and bucket "
+            f"tiering has stopped for {plural(count, 'partition')} led by {name_brokers(stuck)}, because log and bucket "
             "contradict each other: the conditions of their Topics say how, and what to do"
         )
     lost = [
@@ -502,13 +509,13 @@ def _protected(world: World, tiered: TopicBytes) -> Finding:
         named = ", ".join(sorted(lost)[:_NAMED_TOPICS])
         more = f" and {len(lost) - _NAMED_TOPICS} more" if len(lost) > _NAMED_TOPICS else ""
         sentences.append(
-            f"objects of {named}{more} are gone from the bucket, and nobody here deleted them: the conditions of these "
+            f"objects of {named}{more} are missing from the bucket, and no broker deleted them: the conditions of these "
             "Topics name them; look for a lifecycle rule"
         )
     if late:
         since = min(reports[one].unprotected_since for one in late)
         sentences.append(
-            f"{name_brokers(late)} should have put records of {since} into the bucket by now: if it answers, raise "
+            f"{name_brokers(late)} should have put records of {since} into the bucket by now: if it is reachable, raise "
             "tiering_uploads_max or tiering_upload_max_bytes_per_second (spec.brokerConfig), and look at the problems in "
             "/v1/partitions"
         )
@@ -517,7 +524,7 @@ def _protected(world: World, tiered: TopicBytes) -> Finding:
         return Finding(PROTECTED, reason, "; ".join(sentences), holds=False)
     if tiered.unprotected and not tiered.stored:
         return Finding(PROTECTED, UPLOADS_PENDING, _PENDING, holds=True)
-    return Finding(PROTECTED, "UploadsInTime", "what is sealed is in the bucket in time", holds=True)
+    return Finding(PROTECTED, "UploadsInTime", "uploads of sealed segments are up to date", holds=True)
 
 
 def _not_known(kind: str) -> Finding:
@@ -531,13 +538,13 @@ def _disk_pressure(world: World) -> Iterator[Finding]:
     }
     sentences = [
         f"producers are {words} by {name_brokers(levels[level])}"
-        for level, words in ((PRODUCERS_REFUSED, "refused"), (PRODUCERS_THROTTLED, "slowed down"))
+        for level, words in ((PRODUCERS_REFUSED, "rejected"), (PRODUCERS_THROTTLED, "throttled"))
         if levels[level]
     ]
     if sentences:
         message = (
-            f"{' and '.join(sentences)}, because volumes fill with what is not in the bucket: bring the bucket back, let "
-            "uploads be faster, or enlarge spec.storage.size"
+            f"{' and '.join(sentences)}, because volumes are filling with records that are not uploaded: "
+            "restore the bucket, speed up uploads, or increase spec.storage.size"
         )
         reason = Reason.PRODUCERS_REFUSED if levels[PRODUCERS_REFUSED] else _THROTTLED
         yield Finding(DISK_PRESSURE, reason, message, holds=True)
@@ -568,7 +575,7 @@ def bucket_notices(
                 Notice(CLUSTER, cluster_name, _event(finding.kind, bad=bad), finding.message, warning=bad)
             )
     if DISK_PRESSURE in before and all(finding.kind != DISK_PRESSURE for finding in findings):
-        message = "there is room on the volumes again, producers write as they like"
+        message = "the volumes have free space again, and producers are no longer limited"
         notices.append(Notice(CLUSTER, cluster_name, _event(DISK_PRESSURE, bad=False), message))
     return tuple(notices)
 

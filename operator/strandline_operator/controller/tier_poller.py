@@ -125,16 +125,14 @@ class TierPoller:
                 async for piece in response.content.iter_chunked(_PIECE_BYTES):
                     body += piece
                     if len(body) > MAX_ANSWER_BYTES:
-                        raise ValueError("the answer is too long")
+                        raise ValueError("the response is too long")
             document = orjson.loads(body)
             shares = parse_size_reports(document)
             self._room[lease.broker_id] = int(document.get("roomBytes", _UNLIMITED_BYTES))
         except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:
             if lease.broker_id not in self._unresponsive:
                 self._unresponsive.add(lease.broker_id)
-                logger.info(
-                    "broker %d does not say how many bytes its topics have: %r", lease.broker_id, error
-                )
+                logger.info("broker %d did not report the sizes of its topics: %r", lease.broker_id, error)
             return None
         self._unresponsive.discard(lease.broker_id)
         return shares

@@ -78,7 +78,7 @@ def parse_size_reports(document: Any) -> SizeReports:
             raise ValueError(f"{len(entries)} topics")
         return {UUID(entry["topicId"]): _share(entry) for entry in entries}
     except (AttributeError, KeyError, TypeError) as error:
-        raise ValueError(f"not what a broker says of its tiers: {error!r}") from error
+        raise ValueError(f"malformed size report: {error!r}") from error
 
 
 def _share(entry: Mapping[str, Any]) -> SizeReport:
@@ -86,7 +86,7 @@ def _share(entry: Mapping[str, Any]) -> SizeReport:
     counts = TopicBytes(*(entry.get(f"{name}Bytes") for name in TopicBytes._fields))
     told = (partitions, *(count for count in counts if count is not None))
     if any(type(number) is not int or number < 0 for number in told):
-        raise ValueError(f"not counts of topic {entry['topicId']}")
+        raise ValueError(f"invalid sizes for topic {entry['topicId']}")
     problems = tuple(_problem(row) for row in (entry.get("troubles") or ())[:MAX_PROBLEMS])
     return SizeReport(partitions, counts, problems)
 
@@ -94,7 +94,7 @@ def _share(entry: Mapping[str, Any]) -> SizeReport:
 def _problem(row: Mapping[str, Any]) -> TierProblem:
     partition, start, end = (row[key] for key in ("partition", "startOffset", "endOffset"))
     if any(type(number) is not int or number < 0 for number in (partition, start, end)):
-        raise ValueError("not numbers of a partition and its offsets")
+        raise ValueError("invalid partition or offsets")
     return TierProblem(partition, str(row["kind"]), start, end, str(row["message"])[:MAX_MESSAGE])
 
 
@@ -166,7 +166,7 @@ def two_digits(byte_count: int) -> str:
         if rounded < 1000 or unit == _UNITS[-1]:
             return f"{rounded:.1f}{unit}" if rounded < 10 else f"{rounded:.0f}{unit}"
         value /= 1024
-    raise AssertionError("the last unit takes everything")
+    raise AssertionError("the last unit has no upper limit")
 
 
 def next_power(byte_count: int) -> str:

@@ -37,7 +37,7 @@ from strandline_broker.cluster.model import (
 from strandline_broker.cluster.placement import ANNOTATION_REPLICA_ASSIGNMENT, parse_assignment
 from strandline_operator.controller.actions import Action, Delete, Notice, Patch, Priority
 from strandline_operator.controller.adoption import adoption_patch, current_replicas
-from strandline_operator.controller.conditions import Problem, Reason
+from strandline_operator.controller.conditions import Problem, Reason, plural
 from strandline_operator.controller.losses import config_losses
 from strandline_operator.controller.slices import Placer, patch_slice, place, replication_factor
 from strandline_operator.controller.world import (
@@ -91,7 +91,7 @@ def decide_topic(world: World, topic: Topic, placer: Placer) -> Outcome:
         )
         return outcome
     if world.cluster is None:
-        message = f"there is no Cluster {topic.cluster} in this namespace; make it, or delete this Topic"
+        message = f"there is no Cluster {topic.cluster} in this namespace; create it, or delete this Topic"
         outcome.problems.append(Problem(Reason.CLUSTER_NOT_FOUND, message, stalled=True))
         return outcome
     sets = world.live_sets(topic.topic_name)
@@ -139,9 +139,7 @@ def _reject_internal(topic: Topic, outcome: Outcome) -> None:
         outcome.actions += release_only(topic)
         outcome.problems.append(Problem(Reason.DELETING, "being deleted", own_condition=False))
         return
-    message = (
-        f"{topic.topic_name} is internal and made with the Cluster; delete this Topic, which changes nothing"
-    )
+    message = f"{topic.topic_name} is internal and created with the Cluster; delete this Topic, which changes nothing"
     outcome.problems.append(Problem(Reason.RESOURCE_CONFLICT, message, stalled=True))
 
 
@@ -218,9 +216,9 @@ def _lost_partitions(topic: Topic, sets: TopicSets | None) -> Problem | None:
         return None
     return Problem(
         Reason.PARTITIONS_LOST,
-        f"{recorded - present} of {recorded} partitions are no longer in the store, though nobody deleted the topic; "
+        f"{recorded - present} of {recorded} partitions are no longer in the store, but the topic was not deleted; "
         "brokers keep their records. Restore the PartitionSet objects from a backup; or, to give the records up, set "
-        "deletionPolicy Delete, delete this Topic and apply it again, which makes an empty topic",
+        "deletionPolicy Delete, delete this Topic and apply it again, which creates an empty topic",
         stalled=True,
     )
 
@@ -328,12 +326,12 @@ def _enough_brokers(world: World, factor: int, problems: list[Problem]) -> bool:
     configured = world.cluster.replicas if world.cluster else 0
     if factor > configured:
         message = (
-            f"{factor} replicas are asked for, and the Cluster has {configured} brokers; lower spec.replicas or add "
-            "brokers"
+            f"{factor} replicas are requested, but the Cluster has {plural(configured, 'broker')}; lower spec.replicas "
+            "or add brokers"
         )
         problems.append(Problem(Reason.NOT_ENOUGH_BROKERS, message, stalled=True))
     else:
-        message = f"{factor} brokers are needed for new partitions, and {len(usable)} of {configured} run"
+        message = f"new partitions need {plural(factor, 'broker')}, and {len(usable)} of {configured} run"
         problems.append(Problem(Reason.NOT_ENOUGH_BROKERS, message))
     return False
 
@@ -357,7 +355,7 @@ def _has_room_for_replicas(placer: Placer, sets: TopicSets, factor: int, problem
 
 
 def _creating() -> Problem:
-    return Problem(Reason.CREATING, "partitions are being made", own_condition=False)
+    return Problem(Reason.CREATING, "partitions are being created", own_condition=False)
 
 
 def _waiting_for_brokers(world: World) -> Problem:
@@ -386,7 +384,7 @@ def decide_deletion(world: World, topic: Topic, *, is_owner: bool) -> Iterator[A
     else:
         message = (
             f"topic {topic.topic_name} stays, with its records (deletionPolicy Retain); re-apply the Topic to manage it "
-            "again, or re-apply it with deletionPolicy Delete and delete it to erase it"
+            "again, or re-apply it with deletionPolicy Delete and delete it to purge it"
         )
         yield _release(topic, Notice(TOPIC, topic.name, "Retained", message))
 
@@ -409,7 +407,7 @@ def _mark_deleted(world: World, topic: Topic, sets: TopicSets) -> Iterator[Actio
     }
     until = format_time(world.now_ms + grace_ms)
     message = (
-        f"topic {topic.topic_name} is hidden now and erased after {until}; until then, re-apply the Topic with the "
+        f"topic {topic.topic_name} is hidden now and purged after {until}; until then, re-apply the Topic with the "
         f"annotation {ANNOTATION_UNDELETE} to bring it back"
     )
     for slice_ in sets.slices:
@@ -470,7 +468,7 @@ def undelete_problems(world: World, topic: Topic, served: TopicSets | None) -> l
             return []  # There is no deleted topic, so a new one is created.
         message = (
             f'no deleted topic {topic.topic_name} has the id "{request}"; {offer}. Without {ANNOTATION_UNDELETE} a new, '
-            "empty topic is made"
+            "empty topic is created"
         )
         return [Problem(Reason.NOT_UNDELETED, message, stalled=True)]
     if request in _YES:
@@ -482,8 +480,8 @@ def undelete_problems(world: World, topic: Topic, served: TopicSets | None) -> l
     if obeyed:
         return []
     message = (
-        f"the name belongs to the topic {served.topic_id}, made at {served.head.creation_timestamp}; {offer}. To have one "
-        f"of them instead, delete this topic (deletionPolicy Delete), then apply it with that id in {ANNOTATION_UNDELETE}. "
+        f"the name belongs to the topic {served.topic_id}, created at {served.head.creation_timestamp}; {offer}. To "
+        f"restore one of them, delete this topic (deletionPolicy Delete), then apply it with that id in {ANNOTATION_UNDELETE}. "
         "The records of this topic are then purged after its grace period, so copy the ones that you need first"
     )
     return [Problem(Reason.NOT_UNDELETED, message, ready=True, note=True)]
@@ -528,7 +526,7 @@ def decide_purges(world: World, examined: Iterable[TopicSets]) -> tuple[list[Act
     for sets in examined:
         if sets.topic_id in world.purged:
             for slice_ in sets.slices:
-                message = f"topic {sets.topic_name} ({sets.topic_id}) is erased"
+                message = f"topic {sets.topic_name} ({sets.topic_id}) is purged"
                 notices = (
                     (Notice(PARTITION_SET, slice_.name, "Purged", message),) if slice_ is sets.head else ()
                 )
@@ -546,7 +544,7 @@ def decide_purges(world: World, examined: Iterable[TopicSets]) -> tuple[list[Act
         due = [(early.topic_name, early.topic_id)]
         message = (
             f"disks of brokers {sorted(world.full_brokers)} are full: topic {early.topic_name} ({early.topic_id}), deleted "
-            f"{format_time(early.deleted_at_ms)}, is erased now instead of after {format_time(early.purge_at_ms)}"
+            f"{format_time(early.deleted_at_ms)}, is purged now instead of after {format_time(early.purge_at_ms)}"
         )
         reasons = (Notice(CLUSTER, world.cluster_name, "ErasedToMakeRoom", message, warning=True),)
     if due and world.state is not None:

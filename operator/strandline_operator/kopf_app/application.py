@@ -93,8 +93,8 @@ class Application:
         self._active.set()
         self.metrics.leader.set(1)
         self._spawn(self._hold_lock())
-        self._spawn(self._patiently(self.events.run, "the poster of Events"))
-        self._spawn(self._patiently(self.orphans.run, "the look at Topics without a Cluster"))
+        self._spawn(self._patiently(self.events.run, "the Event poster"))
+        self._spawn(self._patiently(self.orphans.run, "the reconciler of objects without a Cluster"))
 
     async def stop(self) -> None:
         """Cancel the tasks, release the lock, and close the connections."""
@@ -168,9 +168,9 @@ class Application:
                 break
             except Exception:
                 # If the lock is not renewed, a second process becomes active.
-                logger.exception("holding the lock failed, it begins again")
+                logger.exception("renewing the operator's Lease failed; retrying")
                 await asyncio.sleep(RENEW_INTERVAL_S)
-        logger.error("another process has become the active operator; this one ends")
+        logger.error("another process has become the active operator; this one exits")
         os.kill(os.getpid(), signal.SIGTERM)  # Kopf shuts down cleanly.
 
     async def _patiently(self, work: Callable[[], Awaitable[None]], name: str) -> None:
@@ -287,9 +287,9 @@ async def run_with_restarts(
             if stopping.done():
                 return
             if isinstance(outcome, BaseException):
-                logger.error("%s failed and begins anew", name, exc_info=outcome)
+                logger.error("%s failed and is restarted", name, exc_info=outcome)
             else:
-                logger.error("%s ended by itself and begins anew", name)
+                logger.error("%s ended unexpectedly and is restarted", name)
             await asyncio.wait((stopping,), timeout=backoff.next_s())
     finally:
         stopping.cancel()
@@ -311,6 +311,4 @@ async def run_together(works: Mapping[str, Coroutine[Any, Any, None]]) -> None:
     for task in ended:
         if not task.cancelled():
             task.result()
-    raise RuntimeError(
-        f"{', '.join(sorted(task.get_name() for task in ended))} ended, which nobody asked for"
-    )
+    raise RuntimeError(f"{', '.join(sorted(task.get_name() for task in ended))} ended unexpectedly")

@@ -42,10 +42,10 @@ async def delete_cluster(client: KubernetesClient, cluster: Object, events: Even
     namespace, name, uid = metadata["namespace"], metadata["name"], metadata["uid"]
     if cluster["spec"].get("deletionPolicy", "Retain") != "Delete":
         message = (
-            "volumes, partitions and their records stay (deletionPolicy Retain); apply a Cluster of this name again to go "
-            "on with them, or delete the PersistentVolumeClaims, PartitionSets, ClusterState, AccessRules and Secret "
+            "volumes, partitions and their records stay (deletionPolicy Retain); apply a Cluster of this name again to "
+            "adopt them, or delete the PersistentVolumeClaims, PartitionSets, ClusterState, AccessRules and Secret "
             "labelled "
-            f"{LABEL_CLUSTER}={name} to erase them"
+            f"{LABEL_CLUSTER}={name} to purge them"
         )
         events.post(namespace, Notice(CLUSTER, name, "Retained", message), uid)
         return
@@ -59,7 +59,7 @@ async def delete_cluster(client: KubernetesClient, cluster: Object, events: Even
         )
         events.post(namespace, Notice(CLUSTER, name, "ErasedInPart", message, warning=True), uid)
     else:
-        message = "volumes, partitions and their records are erased (deletionPolicy Delete)"
+        message = "volumes, partitions and their records are deleted (deletionPolicy Delete)"
         events.post(namespace, Notice(CLUSTER, name, "Erased", message), uid)
 
 
@@ -68,7 +68,7 @@ async def _erase(client: KubernetesClient, namespace: str, name: str, uid: str) 
         try:
             if not await _is_being_deleted(client, namespace, name, uid):
                 logger.warning(
-                    "Cluster %s/%s is not the one that was deleted; nothing is erased", namespace, name
+                    "Cluster %s/%s is not the one that was deleted; nothing is purged", namespace, name
                 )
                 return
             for kind in _REMOVED:
@@ -80,7 +80,7 @@ async def _erase(client: KubernetesClient, namespace: str, name: str, uid: str) 
                 await _remove(client, LEASE, namespace, name)
                 return
         except (ApiRejection, Unavailable) as error:
-            logger.warning("erasing Cluster %s/%s, trying again: %s", namespace, name, error)
+            logger.warning("purging Cluster %s/%s failed; retrying: %s", namespace, name, error)
         await asyncio.sleep(_LOOK_INTERVAL_S)
 
 
@@ -111,5 +111,5 @@ async def _remove(client: KubernetesClient, kind: str, namespace: str, cluster_n
     for obj in objects:
         metadata = obj["metadata"]
         if not metadata.get("deletionTimestamp"):
-            logger.info("erasing %s %s/%s", kind, namespace, metadata["name"])
+            logger.info("deleting %s %s/%s", kind, namespace, metadata["name"])
             await client.delete(kind, namespace, metadata["name"], metadata["uid"])

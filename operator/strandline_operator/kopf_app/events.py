@@ -77,7 +77,7 @@ class EventPoster:
         try:
             self._queue.put_nowait(_Waiting(namespace, notice, uid))
         except asyncio.QueueFull:
-            logger.warning("too many Events wait already, this one is not posted")
+            logger.warning("the Event queue is full, so this Event is not posted")
 
     async def run(self) -> None:
         """Post until cancelled. A failure is only logged, because nothing depends on Events."""

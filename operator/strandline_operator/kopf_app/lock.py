@@ -108,7 +108,7 @@ class OperatorLock:
             if lease is not None and lease["spec"].get("holderIdentity") == self._identity:
                 await self._write(lease, holder="")
         except (ApiRejection, Unavailable) as error:
-            logger.warning("the operator's Lease was not let go: %s", error)
+            logger.warning("the operator's Lease was not released: %s", error)
 
     async def _take(self, lease: Object | None) -> bool:
         if lease is None:

@@ -83,7 +83,7 @@ class Orphans:
             if topic.cluster == cluster_name:
                 topics.append(topic)
         decision = decide(World(cluster_name, now_ms=time.time_ns() // 1_000_000, topics=tuple(topics)))
-        message = f"there is no Cluster {cluster_name} in this namespace; make it, or another User for the right one"
+        message = f"there is no Cluster {cluster_name} in this namespace; create it, or recreate this User"
         problem = Problem(Reason.CLUSTER_NOT_FOUND, message, stalled=True)
         clean = await self._revoke_deleted_users(namespace, (namespace, cluster_name))
         await _report_to_users(store, namespace, (namespace, cluster_name), problem)
@@ -121,7 +121,7 @@ class Orphans:
             await write(store, patch)
         except StoreError as error:
             logger.info(
-                "%s %s/%s changed meanwhile, looking again: %s", patch.kind, namespace, patch.name, error
+                "%s %s/%s changed concurrently; retrying: %s", patch.kind, namespace, patch.name, error
             )
             return False
         for notice in patch.notices:

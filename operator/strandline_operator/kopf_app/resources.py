@@ -27,7 +27,13 @@ from strandline_broker.cluster.model import (
 from strandline_broker.cluster.store import Unavailable
 from strandline_broker.cluster.view import Change
 from strandline_operator.controller.actions import Notice
-from strandline_operator.controller.conditions import Problem, Reason, is_namespace_terminating, rejection
+from strandline_operator.controller.conditions import (
+    Problem,
+    Reason,
+    is_namespace_terminating,
+    plural,
+    rejection,
+)
 from strandline_operator.controller.loop import Controller
 from strandline_operator.controller.scaling import may_remove
 from strandline_operator.controller.world import ANNOTATION_PAUSED, is_paused
@@ -91,8 +97,8 @@ NO_VERSION: Final = "1"
 _NEEDED_BY_PODS: Final = ("ServiceAccount", "Role", "RoleBinding", "ConfigMap")
 _PAUSED: Final = Problem(
     Reason.PAUSED,
-    "the objects of this Cluster are left as they are, and its brokers are not restarted; elections go on. Remove the "
-    f"annotation {ANNOTATION_PAUSED} to go on",
+    "the objects of this Cluster are not updated, and its brokers are not restarted; elections continue. Remove the "
+    f"annotation {ANNOTATION_PAUSED} to resume",
     ready=True,
     note=True,
 )
@@ -180,12 +186,12 @@ class ResourceLoop:
             delay_s = await self._pass()
             failed = bool(self._rejected)
         except (ApiRejection, Denied) as error:
-            logger.warning("the objects of Cluster %s cannot be looked at: %s", self._cluster_name, error)
-            self._controller.report_platform_error(rejection("a look at the Cluster's objects", str(error)))
+            logger.warning("cannot read the objects of Cluster %s: %s", self._cluster_name, error)
+            self._controller.report_platform_error(rejection("a read of the Cluster's objects", str(error)))
         except Unavailable as error:
-            logger.warning("the objects of Cluster %s are not in order yet: %s", self._cluster_name, error)
+            logger.warning("the objects of Cluster %s are not reconciled yet: %s", self._cluster_name, error)
         except Exception:
-            logger.exception("a look at the objects of Cluster %s failed", self._cluster_name)
+            logger.exception("reconciling the objects of Cluster %s failed", self._cluster_name)
         self._on_pass(clock() - started_at, failed)
         if not failed:
             backoff.reset()
@@ -208,7 +214,9 @@ class ResourceLoop:
             cluster, self._namespace, self._settings, observed, self.pods.pods.values(), state
         )
         if is_paused(cluster.meta):
-            placed = await self._attempt("the place of a pod", self._place(blueprint, observed), default=True)
+            placed = await self._attempt(
+                "the placement annotation of a pod", self._place(blueprint, observed), default=True
+            )
             self._show(blueprint, observed, (_PAUSED, *self._rejected))
             return RESYNC_S if placed else _IMPATIENT_S
         await self._attempt(f"Secret {blueprint.token_secret}", self._ensure_token(blueprint), default=None)
@@ -226,13 +234,15 @@ class ResourceLoop:
         missing = await self._missing_secrets(blueprint, steps)
         unapplied = await self._execute_all(steps, observed, hold=bool(missing or template.rejected))
         unapplied = "spec.pod" if template.rejected else unapplied
-        placed = await self._attempt("the place of a pod", self._place(blueprint, observed), default=True)
+        placed = await self._attempt(
+            "the placement annotation of a pod", self._place(blueprint, observed), default=True
+        )
         stateful_set = observed.get(("StatefulSet", blueprint.set_name))
         ended = await self._attempt(
-            "the end of brokers", self._report_present(stateful_set, state), default=False
+            "a read of the removed brokers' pods", self._report_present(stateful_set, state), default=False
         )
         growing = await self._attempt(
-            "larger volumes", grow_volumes(self._client, blueprint, self._notify), default=()
+            "the expansion of volumes", grow_volumes(self._client, blueprint, self._notify), default=()
         )
         restart = self._rolling.step(stateful_set, self.pods.pods.values(), unapplied=unapplied)
         rolling = await self._attempt("the restart of a broker", restart, default=Progress(done=True))
@@ -330,7 +340,7 @@ class ResourceLoop:
         """
         view = self._controller.view
         if removing(view.state) and not await view.refresh(CLUSTER_STATE):
-            raise Unavailable("who leaves the Cluster cannot be read")
+            raise Unavailable("the ClusterState cannot be read")
         return view.state
 
     async def _report_present(self, stateful_set: Object | None, state: ClusterState | None) -> bool:
@@ -399,12 +409,12 @@ class ResourceLoop:
         self._token_tried = True
         created = await self._client.create(token_secret(blueprint, new_token()))
         if created is not None:
-            logger.info("made the Secret %s", blueprint.token_secret)
+            logger.info("created the Secret %s", blueprint.token_secret)
 
     async def _ensure_credentials(self, blueprint: Blueprint) -> None:
         """Create the Secret for user credentials if it is missing, because brokers may only update it."""
         if await self._client.create(credentials_secret(blueprint)) is not None:
-            logger.info("made the Secret for the credentials of users of %s", blueprint.name)
+            logger.info("created the Secret for the credentials of users of %s", blueprint.name)
         self._credentials_tried = True
 
     async def _carry_out(self, step: Step, observed: dict[Key, Object]) -> None:
@@ -436,18 +446,18 @@ class ResourceLoop:
         except ApiRejection as rejection:
             if rejection.code != 409:
                 raise
-            logger.info("StatefulSet %s/%s changed meanwhile, looking again", self._namespace, key[1])
+            logger.info("StatefulSet %s/%s changed concurrently; retrying", self._namespace, key[1])
             self._wake.set()
             return
         observed[key] = {**stored, "kind": "StatefulSet"}
         logger.info("applied StatefulSet %s/%s (%s)", self._namespace, key[1], reason)
         number, former = obj["spec"]["replicas"], before["spec"]["replicas"] if before is not None else 0
         if before is None:
-            message = f"started {number} brokers as StatefulSet {key[1]}"
+            message = f"started {plural(number, 'broker')} as StatefulSet {key[1]}"
             self._notify(Notice(CLUSTER, self._cluster_name, "BrokersStarted", message))
         elif number < former:
             brokers = f"broker {number}" if former == number + 1 else f"brokers {number} to {former - 1}"
-            message = f"removing {brokers}: nothing needs them any more; their PersistentVolumeClaims stay"
+            message = f"removing {brokers}: they hold no partitions; their PersistentVolumeClaims stay"
             self._notify(Notice(CLUSTER, self._cluster_name, "BrokersRemoved", message))
 
     async def _place(self, blueprint: Blueprint, observed: dict[Key, Object]) -> bool:
@@ -478,7 +488,7 @@ class ResourceLoop:
             if rejection.code not in (404, 409):  # The pod was replaced.
                 raise
         else:
-            logger.info("the place of pod %s/%s: %s", self._namespace, metadata["name"], wanted)
+            logger.info("the placement of pod %s/%s: %s", self._namespace, metadata["name"], wanted)
 
     def _show(self, blueprint: Blueprint, observed: dict[Key, Object], problems: tuple[Problem, ...]) -> None:
         services = {name: obj for (kind, name), obj in observed.items() if kind == "Service"}
@@ -566,9 +576,9 @@ def removals(
             )
             yield Problem(Reason.REBALANCING, message, stalled=True, ready=True, told=True)
     names = ", ".join(map(blueprint.pod_name, sorted(ids)))
-    message = f"waiting for pods to end that nothing needs any more: {names}"
+    message = f"waiting for the pods of removed brokers to terminate: {names}"
     if ids.intersection(range(blueprint.cluster.replicas)):
-        message += "; they start anew, because spec.replicas was raised again"
+        message += "; they will be recreated, because spec.replicas was raised again"
     yield Problem(Reason.REBALANCING, message, ready=True)
 
 
@@ -596,7 +606,7 @@ def missing_secrets(blueprint: Blueprint, names: Sequence[str], *, serving: bool
     """Return the problem for missing Secrets. `serving` brokers keep their current spec until the Secrets exist."""
     wanted = {name: f"listener {one.name}" for one in blueprint.listeners for name in one.secrets}
     named = ", ".join(f"{name} ({wanted[name]})" for name in names)
-    then = "brokers go on as they are until then" if serving else "brokers start then"
+    then = "brokers keep their current spec until then" if serving else "brokers start then"
     message = (
         f"there is no Secret {named}: create it in this namespace, or name another one in the spec; {then}"
     )

@@ -129,9 +129,7 @@ class RollingUpdate:
             case Restart():
                 first = self._turns.take(cluster) if changed_by_operator(stateful_set) else ""
                 if first:
-                    reason = (
-                        f"brokers restart when Cluster {first} runs what the operator's last change asks for"
-                    )
+                    reason = f"brokers restart when Cluster {first} has applied the operator's last change"
                     return Progress(done=False, problems=(_problem(reason),))
                 return await self._restart(outcome)
             case Wait(reason):
@@ -151,7 +149,7 @@ class RollingUpdate:
         else:
             going = await self._client.delete("Pod", self._namespace, metadata["name"], metadata["uid"])
         if not going:
-            reason = f"the disruption budget does not let broker {restart.broker_id} go now"
+            reason = f"the disruption budget blocks the eviction of broker {restart.broker_id}"
             return Progress(done=False, problems=(_problem(reason),))
         self._replaced = metadata["uid"]
         self._restarting = restart.broker_id
@@ -332,7 +330,7 @@ def why(pod: Object, stateful_set: Object) -> str:
         reasons.append("its configuration changed")
     restarted = "kubectl.kubernetes.io/restartedAt"
     if old.get(restarted) != new.get(restarted):
-        reasons.append("a restart was asked for")
+        reasons.append("a restart was requested")
     return "; ".join(reasons) or "its pod template changed"
 
 

@@ -247,7 +247,7 @@ CASES = [
     ),
     Case("smaller volumes", CLUSTER, lambda c: c["spec"]["storage"].update(size="10G"), "cannot shrink", True),
     Case("as large volumes", CLUSTER, lambda c: c["spec"]["storage"].update(size="10240Mi"), None, True),
-    Case("larger volumes", CLUSTER, lambda c: c["spec"]["storage"].update(size="1Ti"), None, True),
+    Case("the expansion of volumes", CLUSTER, lambda c: c["spec"]["storage"].update(size="1Ti"), None, True),
     Case("another class", CLUSTER, lambda c: c["spec"]["storage"].update(className="x"), "className is immutable", True),
     Case("no class any more", CLUSTER, lambda c: c["spec"]["storage"].pop("className"), "added or removed later", True),
     Case("a class later", PLAIN, lambda c: c["spec"]["storage"].update(className="x"), "added or removed later", True),

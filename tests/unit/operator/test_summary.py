@@ -141,11 +141,11 @@ def test_problems_are_named_once() -> None:
         ({"TieringReachable": ("Unknown", "WaitingForBrokers")}, ""),
         (
             {"TieringReachable": ("True", "BucketAnswers"), "TieringProtected": ("True", "UploadsInTime")},
-            "bucket: answers, records are in it in time",
+            "bucket: reachable, uploads up to date",
         ),
         (
             {"TieringReachable": ("True", "BucketAnswers"), "TieringProtected": ("False", "RecordsLost")},
-            "bucket: answers, records are lost",
+            "bucket: reachable, records are lost",
         ),
         (
             {
@@ -153,7 +153,7 @@ def test_problems_are_named_once() -> None:
                 "TieringProtected": ("False", "UploadsLate"),
                 "DiskPressure": ("True", "ProducersThrottled"),
             },
-            "bucket: cannot be used (AccessDenied), records are late, producers are slowed down",
+            "bucket: cannot be used (AccessDenied), uploads are late, producers are throttled",
         ),
     ],
 )
@@ -185,7 +185,7 @@ def test_topics_are_shown_in_the_columns_that_the_definition_declares() -> None:
         "NAME", "READY", "PARTITIONS", "UNDER-REPLICATED", "OFFLINE", "UNPROTECTED", "STORED", "AGE", "SIZE", "REASON",
     )  # fmt: skip
     assert rows == [
-        ("New_one", "Unknown", "", "", "", "", "", "", "", "not looked at yet"),
+        ("New_one", "Unknown", "", "", "", "", "", "", "", "not reconciled yet"),
         ("a", "True", "2", "0", "0", "", "", "60s", "0", ""),
         ("b", "True", "2", "0", "0", "8Mi", "1.1Gi", "60s", "1.2Gi", ""),
         ("c", "False", "2", "0", "1", "", "", "60s", "", "why c"),

@@ -149,7 +149,7 @@ class DevSession:
 
     def _on_signal(self) -> None:
         if self._end.is_set():
-            self.note("stopping at once")
+            self.note("stopping immediately")
             self.supervisor.kill()
         self._end.set()
 
@@ -328,7 +328,7 @@ class DevSession:
             try:
                 process = make_next_process(self._options, broker_id)
             except LayoutError as error:
-                problem = f"broker {broker_id} cannot be started, and is tried again: {error}"
+                problem = f"broker {broker_id} cannot be started and will be retried: {error}"
                 break
             self._say(f"starting broker {broker_id} on {process.address}")
             self.supervisor.add(process)

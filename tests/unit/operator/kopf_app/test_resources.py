@@ -128,7 +128,7 @@ def test_an_api_server_that_is_away_is_waited_for(caplog: pytest.LogCaptureFixtu
             await asyncio.sleep(0.05)
             b.api.away = False
             await b.until(lambda: ROOT in b.api.objects)
-            assert "not in order yet: away" in caplog.text
+            assert "not reconciled yet: away" in caplog.text
             assert tasks[1].cancelling() == 0, "Python 3.11.2 would end it at its next timeout"
             assert "Traceback" not in caplog.text, "it is nothing unexpected"
             for task in tasks:

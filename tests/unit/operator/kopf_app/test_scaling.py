@@ -72,11 +72,13 @@ def test_people_learn_which_pods_are_waited_for() -> None:
     pods = [running_pod(broker_id) for broker_id in range(5)]
     (problem,) = resources.removals(blueprint_of_spec({"replicas": 2}), state, pods, now_ms=0)
     assert problem.message == (
-        "waiting for pods to end that nothing needs any more: demo-broker-3, demo-broker-4"
+        "waiting for the pods of removed brokers to terminate: demo-broker-3, demo-broker-4"
     )
     assert problem.ready
     (problem,) = resources.removals(blueprint_of_spec({"replicas": 5}), state, pods[:4], now_ms=0)
-    assert problem.message.endswith("demo-broker-3; they start anew, because spec.replicas was raised again")
+    assert problem.message.endswith(
+        "demo-broker-3; they will be recreated, because spec.replicas was raised again"
+    )
     assert not list(resources.removals(blueprint_of_spec({"replicas": 2}), state, pods[:3], now_ms=0))
 
 
