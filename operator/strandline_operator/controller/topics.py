@@ -481,8 +481,9 @@ def undelete_problems(world: World, topic: Topic, served: TopicSets | None) -> l
         return []
     message = (
         f"the name belongs to the topic {served.topic_id}, created at {served.head.creation_timestamp}; {offer}. To "
-        f"restore one of them, delete this topic (deletionPolicy Delete), then apply it with that id in {ANNOTATION_UNDELETE}. "
-        "The records of this topic are then purged after its grace period, so copy the ones that you need first"
+        f"restore one of them, delete this topic (deletionPolicy Delete), then apply it with that id in "
+        f"{ANNOTATION_UNDELETE}. The records of this topic are then purged after its grace period, so copy the ones that "
+        "you need first"
     )
     return [Problem(Reason.NOT_UNDELETED, message, ready=True, note=True)]
 
