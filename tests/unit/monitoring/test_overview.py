@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from strandline_broker.monitoring.http import _load_page
-from strandline_broker.monitoring.overview import NEXT_STEPS, POSITIVE, SizeReport, TopicShare, problems
+from strandline_broker.monitoring.overview import NEXT_STEPS, POSITIVE, Share, TopicShare, problems
 from strandline_operator.controller import status
 from strandline_operator.controller.conditions import Reason
 
@@ -49,12 +49,12 @@ def test_a_problem_is_told_once() -> None:
 
 
 def test_another_broker_may_say_more_than_this_version_knows() -> None:
-    share = SizeReport((100, 40), {'<b>"t': TopicShare(1, 2, 3, 4, 5)}, [("g", "t", 7)], 2)
+    share = Share((100, 40), {'<b>"t': TopicShare(1, 2, 3, 4, 5)}, [("g", "t", 7)], 2)
     told = share.to_json()
-    assert SizeReport.from_json(told) == share
+    assert Share.from_json(told) == share
     newer = told.replace(b"[1,2,3,4,5]", b"[1,2,3,4,5,6]").replace(b'"t",7]', b'"t",7,"new"]')
     assert newer != told
-    assert SizeReport.from_json(newer.replace(b'{"disk"', b'{"new":1,"disk"')) == share
+    assert Share.from_json(newer.replace(b'{"disk"', b'{"new":1,"disk"')) == share
 
 
 @pytest.mark.parametrize(
@@ -62,7 +62,7 @@ def test_another_broker_may_say_more_than_this_version_knows() -> None:
 )
 def test_what_is_no_share_is_refused(body: bytes) -> None:
     with pytest.raises(ValueError, match=r"."):
-        SizeReport.from_json(body)
+        Share.from_json(body)
 
 
 def test_the_page_needs_nothing_from_elsewhere_and_takes_names_for_text() -> None:

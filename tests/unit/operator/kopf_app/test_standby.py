@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
+import sys
 import time
 from types import SimpleNamespace
 from typing import Any
@@ -18,16 +19,19 @@ from strandline_broker.cluster.lease_keeper import LeaseKeeper
 from strandline_broker.cluster.model import (
     API_VERSION,
     CLUSTER,
+    KINDS,
     PARTITION_SET,
     TOPIC,
     BrokerLease,
     BrokerPhase,
+    KindInfo,
     PartitionSet,
     new_object,
 )
 from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_broker.cluster.store import Unavailable
 from strandline_operator.controller.loop import Controller
+from strandline_operator.controller.objects import Outcome
 from strandline_operator.kopf_app import application, standby
 from strandline_operator.kopf_app.application import Application
 from strandline_operator.kopf_app.lock import DURATION_S, OperatorLock, Waiter
@@ -262,3 +266,22 @@ def test_a_standby_waits_as_long_as_the_holder_announces(announced_s, waits_s):
     spec = {"holderIdentity": "first", "leaseDurationSeconds": announced_s}
     lease, waiter = {"metadata": {"resourceVersion": "1"}, "spec": spec}, Waiter("second")
     assert [waiter.may_take(lease, at) for at in (0, waits_s - 0.1, waits_s)] == [False, False, True]
+
+
+def test_the_operator_runs_the_reconciler_of_a_kind_in_the_table(monkeypatch):
+    async def reconcile(widget, view, store):
+        return Outcome({"brokers": view.cluster.replicas})
+
+    monkeypatch.setitem(KINDS, "Widget", KindInfo(API_VERSION, "widgets", True, True, True, "widgets"))
+    monkeypatch.setitem(
+        sys.modules, "strandline_operator.controller.widgets", SimpleNamespace(reconcile=reconcile)
+    )
+
+    async def scenario():
+        async with staged(monkeypatch) as stage:
+            await stage.store.create("Widget", new_object("Widget", "one", {"clusterRef": {"name": "demo"}}))
+            stage.lose()
+            await asyncio.sleep(15)
+            assert (await stage.store.get("Widget", "one"))["status"]["brokers"] == 3
+
+    virtual_run.run(scenario())
