@@ -30,10 +30,17 @@ class Lineage(NamedTuple):
 
 
 class Flush(NamedTuple):
-    """A completed flush. The bucket has every record and offset that was committed before `requested_at_ms`."""
+    """A completed flush. The bucket has every record and offset that was committed before the request.
+
+    `contents` is the digest of that data (`flush_digest`). `quiescent` means that nothing was written during the flush, and
+    `written_after` that a broker saw a write after it. The times are informational.
+    """
 
     requested_at_ms: int
     completed_at_ms: int
+    contents: str = ""
+    quiescent: bool = False
+    written_after: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,7 +89,14 @@ def encode_record(record: ClusterRecord) -> bytes:
         "writtenAtMs": record.written_at_ms,
         "deletedAtMs": record.deleted_at_ms,
         "nextProducerIdBlock": record.next_producer_id_block,
-        "flush": flush and {"requestedAtMs": flush.requested_at_ms, "completedAtMs": flush.completed_at_ms},
+        "flush": flush
+        and {
+            "requestedAtMs": flush.requested_at_ms,
+            "completedAtMs": flush.completed_at_ms,
+            "contents": flush.contents,
+            "quiescent": flush.quiescent,
+            "writtenAfter": flush.written_after,
+        },
         "lineage": lineage
         and {
             "restoredFrom": str(lineage.restored_from),
@@ -114,7 +128,15 @@ def decode_record(data: bytes) -> ClusterRecord:
         written_at_ms=fields.number("writtenAtMs"),
         contents=_contents(contents) if contents else None,
         lineage=_lineage(lineage) if lineage else None,
-        flush=Flush(flush.number("requestedAtMs"), flush.number("completedAtMs")) if flush else None,
+        flush=Flush(
+            flush.number("requestedAtMs"),
+            flush.number("completedAtMs"),
+            flush.text("contents"),
+            flush.flag("quiescent"),
+            flush.flag("writtenAfter"),
+        )
+        if flush
+        else None,
         deleted_at_ms=fields.optional_number("deletedAtMs"),
         next_producer_id_block=fields.number("nextProducerIdBlock"),
     )

@@ -72,6 +72,7 @@ _MAX_NAME_LENGTH: Final = 253
 ALL_BROKERS: Final = "default"
 ANNOTATION_AUTO_CREATE_TOPICS = "strandline.io/auto-create-topics"
 ANNOTATION_USERS_VERSION: Final = f"{GROUP}/users-version"
+ANNOTATION_FLUSH_STATE: Final = f"{GROUP}/flush-state"
 ANNOTATION_USES_TRANSACTIONS: Final = f"{GROUP}/uses-transactions"
 
 # Measured: patching a PartitionSet of 100 partitions costs an API server 14 to 30 ms, one of 1,000 over 100 ms.
@@ -95,9 +96,10 @@ ANNOTATION_TRANSACTIONS: Final = f"{GROUP}/transaction-version"
 ANNOTATION_CERTIFICATE: Final = f"{GROUP}/certificate"
 ANNOTATION_INCARNATION: Final = f"{GROUP}/incarnation"
 ANNOTATION_STUCK_TRANSACTIONS: Final = f"{GROUP}/stuck-transactions"
+ANNOTATION_FLUSH_REPORT: Final = f"{GROUP}/flush-report"
 ANNOTATION_FORMAT_VERSION: Final = f"{GROUP}/format-version"
 
-FORMAT_VERSION: Final = 3
+FORMAT_VERSION: Final = 4
 """The version of stored and inter-broker formats that this broker announces (docs/formats.md, "Format versions")."""
 UNANNOUNCED_FORMAT_VERSION: Final = 2
 """Assumed for a broker whose Lease announces no format version."""
@@ -954,6 +956,8 @@ class BrokerLease:
     lead but whose logs it cannot open (`format_partitions`). `stuck_transactions` describes the transactions that it
     coordinates and cannot complete.
 
+    `flush` is the broker's progress in the last flush (`cluster.flush`).
+
     `retired` is the round (`Leaving`) in which the broker found that no partition lists it, or 0. Until that round ends,
     the broker takes no role, even after a restart or if a partition lists it again.
 
@@ -985,6 +989,7 @@ class BrokerLease:
     obeys_rules: bool = False
     transaction_version: int = 0
     stuck_transactions: str = ""
+    flush: str = ""
     format_version: int = UNANNOUNCED_FORMAT_VERSION
     certificate: str = ""
     cluster: str = ""
@@ -1048,6 +1053,7 @@ class BrokerLease:
             stuck_transactions=annotations.get(ANNOTATION_STUCK_TRANSACTIONS, "")
             if format_version > UNANNOUNCED_FORMAT_VERSION
             else "",
+            flush=annotations.get(ANNOTATION_FLUSH_REPORT, ""),
             certificate=(annotations.get(ANNOTATION_CERTIFICATE) or "") if up_to_date else "",
             cluster=(metadata.get("labels") or {}).get(LABEL_CLUSTER, ""),
             lease_duration_ms=1000 * spec.get("leaseDurationSeconds", 10),
@@ -1078,6 +1084,7 @@ class BrokerLease:
             ANNOTATION_TRANSACTIONS: str(self.transaction_version) if self.transaction_version else "",
             ANNOTATION_FORMAT_VERSION: f"{self.format_version}/{self.transitions}",
             ANNOTATION_STUCK_TRANSACTIONS: self.stuck_transactions,
+            ANNOTATION_FLUSH_REPORT: self.flush,
             ANNOTATION_CERTIFICATE: self.certificate,
             ANNOTATION_INCARNATION: self.incarnation,
         }
@@ -1214,9 +1221,10 @@ class ClusterState:
     decimal broker id or `ALL_BROKERS`, and `group_configs` by group id. Brokers delete a topic's data only if its id is in
     `purged_topic_ids`, never because a PartitionSet is absent.
 
-    Three fields are stored as annotations. `auto_create_topics` applies if `auto.create.topics.enable` is not set. Only new
+    Some fields are stored as annotations. `auto_create_topics` applies if `auto.create.topics.enable` is not set. Only new
     clusters on Kubernetes get that annotation, so older ones keep their behavior. `users_version` changes whenever user
     credentials do (`cluster.user_credentials`). `uses_transactions` is set once a producer needs `__transaction_state`.
+    `flush` is the state of the newest flush (`cluster.flush`).
 
     `leaving` holds the brokers that are being emptied for removal, by id. `spread_over` holds the brokers over which
     partitions were last spread, so any other broker is new. It is None if an older version ran the cluster.
@@ -1233,6 +1241,7 @@ class ClusterState:
     spread_over: frozenset[int] | None = None
     users_version: str = ""
     uses_transactions: bool = False
+    flush: str = ""
     generation: int = 0
     uid: str = ""
     resource_version: str = ""
@@ -1261,6 +1270,7 @@ class ClusterState:
             },
             spread_over=frozenset(spec["spreadOver"]) if spec.get("spreadOver") is not None else None,
             users_version=annotations.get(ANNOTATION_USERS_VERSION, ""),
+            flush=annotations.get(ANNOTATION_FLUSH_STATE, ""),
             uses_transactions=annotations.get(ANNOTATION_USES_TRANSACTIONS) == "true",
             generation=metadata.get("generation", 0),
             uid=metadata.get("uid", ""),
@@ -1287,6 +1297,8 @@ class ClusterState:
         annotations = {} if self.auto_create_topics else {ANNOTATION_AUTO_CREATE_TOPICS: "false"}
         if self.users_version:
             annotations[ANNOTATION_USERS_VERSION] = self.users_version
+        if self.flush:
+            annotations[ANNOTATION_FLUSH_STATE] = self.flush
         if self.uses_transactions:
             annotations[ANNOTATION_USES_TRANSACTIONS] = "true"
         return new_object(

@@ -11,7 +11,13 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 
 from strandline_broker.cluster.json_patch import pointer
-from strandline_broker.cluster.model import CLUSTER_STATE, PartitionSet, PartitionState, cluster_state_name
+from strandline_broker.cluster.model import (
+    CLUSTER_STATE,
+    Object,
+    PartitionSet,
+    PartitionState,
+    cluster_state_name,
+)
 from strandline_broker.cluster.store import ClusterStore, Operation, Test, retry_on_conflict
 
 
@@ -96,3 +102,16 @@ async def annotate_state(store: ClusterStore, cluster: str, annotation: str, val
         await store.patch_if(CLUSTER_STATE, name, uid=metadata["uid"], tests=tests, operations=[operation])
 
     await retry_on_conflict(attempt)
+
+
+async def swap_annotation(store: ClusterStore, kind: str, obj: Object, annotation: str, value: str) -> None:
+    """Set one annotation if it still has the value that it has in `obj`. Raises Conflict, or another StoreError."""
+    metadata = obj["metadata"]
+    annotations = metadata.get("annotations")
+    path = pointer("metadata", "annotations")
+    test: tuple[str, Any] = (path, annotations)
+    operation: Operation = {"op": "add", "path": path, "value": {annotation: value}}
+    if annotations:
+        path = pointer("metadata", "annotations", annotation)
+        test, operation = (path, annotations.get(annotation)), {"op": "add", "path": path, "value": value}
+    await store.patch_if(kind, metadata["name"], uid=metadata["uid"], tests=[test], operations=[operation])

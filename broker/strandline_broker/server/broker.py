@@ -70,6 +70,7 @@ from strandline_broker.server.volume import Volume, write_incarnation
 from strandline_broker.tasks import OPENINGS_AT_ONCE, DiskThreads, Tasks
 from strandline_broker.tiering.bucket import BucketKeeper, Tiering
 from strandline_broker.tiering.bucket_watch import BucketWatch
+from strandline_broker.tiering.flush import FlushService
 from strandline_broker.wire.apis import ApiKey
 
 if TYPE_CHECKING:
@@ -423,6 +424,17 @@ class Broker:
                 clock=self.clock,
             )
             self.tasks.keep(watch.run)
+            flushes = FlushService(
+                self.tiering,
+                self.keeper,
+                replicas=self.replicas,
+                view=self.view,
+                store=self.store,
+                lease_keeper=self._registration.keeper,
+                clock=self.clock,
+                rng=self.rng,
+            )
+            self.tasks.keep(flushes.run)
         upkeep = Upkeep(
             config,
             logs=self.logs,

@@ -172,6 +172,11 @@ class Archiver:
         config = self.partition.log.config
         return config.tierable and not config.remote_log_copy_disable
 
+    @property
+    def is_failing(self) -> bool:
+        """Whether a request to the bucket has failed and waits for its retry."""
+        return bool(self._backoffs)
+
     def begin(self) -> None:
         """Start the protocol by claiming the epoch, even if it is a resumed one."""
         assert self.keys.partition == self.partition.index, "these are its keys"

@@ -274,6 +274,10 @@ class Tiering:
         """Yield the archivers of visible partitions, which metrics and conditions report on."""
         return (archiver for archiver in self._archivers.values() if not archiver.partition.hidden)
 
+    def archiver(self, key: TopicIdPartition) -> Archiver | None:
+        """Return a partition's archiver, or None if the partition is not tiered or this broker does not lead it."""
+        return self._archivers.get(key)
+
     # -- roles ---------------------------------------------------------------------------------------------------------
 
     def roles_changed(

@@ -19,6 +19,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from strandline_broker.cluster.backoff import Backoff
+from strandline_broker.cluster.flush import FlushPhase, FlushState, flush_of, is_being_purged
 from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_broker.cluster.model import (
     ALL_BROKERS,
@@ -33,7 +34,13 @@ from strandline_broker.cluster.model import (
 )
 from strandline_broker.cluster.store import StoreError, Unavailable
 from strandline_broker.cluster.user_credentials import CLIENT_KEY_PREFIX, entries_of, read_credentials
-from strandline_tiered.cluster_record import REFRESH_INTERVAL_MS, ClusterRecord, Contents, encode_record
+from strandline_tiered.cluster_record import (
+    REFRESH_INTERVAL_MS,
+    ClusterRecord,
+    Contents,
+    Flush,
+    encode_record,
+)
 from strandline_tiered.envelope import FormatError, UnsupportedVersion
 from strandline_tiered.keys import RecordName
 from strandline_tiered.newest_objects import collect_records, load_newest_record
@@ -112,7 +119,7 @@ class ClusterRecorder:
             stop_listening()
 
     def _idle_s(self) -> float | None:
-        if self._own_epoch() is None:
+        if self.epoch is None:
             return None
         due_at = self._refresh_at
         if self._absent_since is not None:
@@ -130,8 +137,9 @@ class ClusterRecorder:
         if matters:
             self._changed.set()
 
-    def _own_epoch(self) -> int | None:
-        """Return the epoch of this broker's records, or None if another broker is responsible for them."""
+    @property
+    def epoch(self) -> int | None:
+        """The epoch of this broker's records, or None if another broker is responsible for them."""
         state = self._view.partition(CONSUMER_OFFSETS, 0)
         if state is None or (state.leader, state.leader_incarnation) != (
             self._config.broker_id,
@@ -146,7 +154,7 @@ class ClusterRecorder:
         Raises ObjectStoreError, StoreError, or UnsupportedVersion if a newer release wrote the newest record.
         """
         async with self._one_at_a_time:
-            epoch, cluster = self._own_epoch(), self._view.last_cluster
+            epoch, cluster = self.epoch, self._view.last_cluster
             if epoch is None:
                 return False
             if cluster is None:
@@ -176,7 +184,7 @@ class ClusterRecorder:
             return None
 
     async def _wanted(self, cluster: Cluster) -> ClusterRecord:
-        """Return the record to store. The lineage, the flush and the deletion mark carry over from the last one."""
+        """Return the record to store. The lineage and the last completed flush carry over from the last one."""
         contents, state = await self._contents(cluster), self._view.state
         former = self.stored or ClusterRecord(self._cluster_id, "", "", 0)
         return replace(
@@ -185,6 +193,10 @@ class ClusterRecorder:
             name=cluster.name,
             written_at_ms=self._clock.now_ms(),
             contents=contents,
+            flush=_finished_flush(flush_of(state)) or former.flush,
+            deleted_at_ms=(former.deleted_at_ms or self._clock.now_ms())
+            if is_being_purged(cluster)
+            else None,
             next_producer_id_block=max(
                 former.next_producer_id_block, state.next_producer_id_block if state else 0
             ),
@@ -245,6 +257,15 @@ class ClusterRecorder:
             return True
         self._absent_since = None
         return False
+
+
+def _finished_flush(flush: FlushState) -> Flush | None:
+    """Return the record's entry for a flush whose data is in the bucket, and None for an unfinished one."""
+    if flush.phase not in (FlushPhase.RECORDING, FlushPhase.COMPLETE):
+        return None
+    return Flush(
+        flush.requested_at_ms, flush.completed_at_ms, flush.contents, flush.quiescent, flush.written_after
+    )
 
 
 def _is_unchanged(wanted: ClusterRecord, stored: ClusterRecord | None) -> bool:

@@ -24,6 +24,7 @@ from uuid import UUID
 from strandline_broker.cluster.backoff import Backoff
 from strandline_broker.coordinator.slot import Phase
 from strandline_broker.group.requests import ZERO_UUID
+from strandline_tiered.flush_digest import offsets_digest
 from strandline_tiered.keys import OffsetsName, PartitionKeys
 from strandline_tiered.newest_objects import collect_offsets
 from strandline_tiered.object_store import ObjectStoreError
@@ -36,6 +37,7 @@ if TYPE_CHECKING:
     from strandline_broker.coordinator.slot import Slot
     from strandline_broker.group.records import OffsetValue
     from strandline_broker.group.shard import GroupShard
+    from strandline_broker.replica.partition import Partition
     from strandline_broker.seams.clock import Clock
     from strandline_tiered.object_store import ObjectStore
 
@@ -53,11 +55,16 @@ _MAX_PARTITION = (1 << 31) - 1
 
 @dataclass(slots=True)
 class _Progress:
-    """The state of one slot. `written_changes` is `offset_changes` at the last stored snapshot, or -1 before the first."""
+    """The state of one slot. `written_changes` is `offset_changes` at the last stored snapshot, or -1 before the first.
+
+    `digest` is the flush digest of that snapshot.
+    """
 
     due_at: float
     backoff: Backoff
     written_changes: int = -1
+    digest: int = 0
+    is_failing: bool = False
     stale_since: float | None = None
     written: int = 0
     collect: bool = True
@@ -101,6 +108,35 @@ class OffsetSnapshots:
         since = [one.stale_since for one in self._progress.values() if one.stale_since is not None]
         return self._clock.monotonic() - min(since) if since else 0.0
 
+    @property
+    def has_unsaved_changes(self) -> bool:
+        """Whether any offsets have changed since this broker stored a snapshot of them."""
+        return any(
+            0 <= one.written_changes != slot.machine.offset_changes for slot, one in self._progress.items()
+        )
+
+    def slot_of(self, partition: Partition) -> Slot[GroupShard] | None:
+        """Return a partition's slot, or None until this broker may write its snapshots."""
+        return next(
+            (one for one in self._progress if one.partition is partition and self._may_write(one)), None
+        )
+
+    def saved_digest(self, slot: Slot[GroupShard], changes: int) -> int | None:
+        """Return the digest of the stored snapshot, or None until it includes the slot's first `changes` changes."""
+        progress = self._progress[slot]
+        is_saved = progress.written_changes >= changes or not _has_changed(slot, progress)
+        return progress.digest if is_saved else None
+
+    def expedite(self, slot: Slot[GroupShard]) -> None:
+        """Write the slot's next snapshot without waiting for the interval or for a long backoff."""
+        progress = self._progress[slot]
+        delay_s = FIRST_RETRY_S if progress.is_failing else 0.0
+        progress.due_at = min(progress.due_at, self._clock.monotonic() + delay_s)
+
+    def is_failing(self, slot: Slot[GroupShard]) -> bool:
+        """Whether the last attempt to write the slot's snapshot failed."""
+        return self._progress[slot].is_failing
+
     async def poll(self) -> None:
         """Write the due snapshots one at a time. A failed one is deferred and does not block the others."""
         self._follow()
@@ -123,6 +159,7 @@ class OffsetSnapshots:
 
     def _defer(self, progress: _Progress) -> float:
         self.failures += 1
+        progress.is_failing = True
         delay_s = progress.backoff.next_s()
         progress.due_at = self._clock.monotonic() + delay_s
         return delay_s
@@ -179,13 +216,15 @@ class OffsetSnapshots:
             )
             name = OffsetsName(slot.epoch, next(self._sequence))
             changes = slot.machine.offset_changes
-            parts = await self._encode(slot, progress, name)
-            if parts is None:
+            encoded = await self._encode(slot, progress, name)
+            if encoded is None:
                 return
+            parts, digest = encoded
             await self._store.put(keys.key(name), parts)
             self.written += 1
             self.written_bytes += sum(map(len, parts))
             progress.written_changes, progress.stale_since = changes, None
+            progress.digest, progress.is_failing = digest, False
             progress.backoff.reset()
             progress.due_at = self._clock.monotonic() + self._interval_s
             progress.written += 1
@@ -205,13 +244,13 @@ class OffsetSnapshots:
 
     async def _encode(
         self, slot: Slot[GroupShard], progress: _Progress, name: OffsetsName
-    ) -> tuple[bytes, ...] | None:
-        """Capture and encode a snapshot in parts. Return None if the slot's epoch ends in the meantime."""
+    ) -> tuple[tuple[bytes, ...], int] | None:
+        """Capture a snapshot, and return its encoded parts and its digest. Return None if the slot's epoch ends first."""
         # Capture the offsets and their log position without yielding in between.
         cut, end_offset = slot.machine.cut_offsets(), slot.settled_through
         time_slice = _TimeSlice()
         groups: dict[str, list[bytes]] = {}
-        left_out = 0
+        left_out = digest = 0
         while (taken := cut.take()) is not None:
             group, topics = taken
             encoded: list[bytes] = []
@@ -225,6 +264,7 @@ class OffsetSnapshots:
                 left_out += len(offsets) - len(stored)
                 if stored:
                     encoded.append(encode_topic(topic, stored))
+                    digest += offsets_digest(group, encoded[-1])
                 await time_slice.yield_if_expired()
             if encoded:
                 groups[group] = encoded
@@ -238,7 +278,7 @@ class OffsetSnapshots:
         encoder = OffsetsEncoder(slot.partition.index, name, end_offset, written_at_ms=self._clock.now_ms())
         async for group in _in_order(groups, time_slice):
             encoder.add_group(group, groups.pop(group))
-        return encoder.finish() if self._may_write(slot) else None
+        return (encoder.finish(), digest) if self._may_write(slot) else None
 
 
 def _has_changed(slot: Slot[GroupShard], progress: _Progress) -> bool:

@@ -92,6 +92,15 @@ class TopicRecorder:
         """Number of failed writes and collections."""
         self.pending = 0
         """Number of topics whose manifest in the bucket is out of date."""
+        self.is_failing = False
+        """Whether the last write failed."""
+
+    def is_current(self, head: PartitionSet) -> bool:
+        """Whether this broker has stored a topic's manifest as the view shows it. `head` is the topic's first slice."""
+        topic = self._view.visible_or_hidden(head.topic_id)
+        slices = topic.slices if topic is not None else ()
+        wanted = topics_to_record(slices, (), self._broker_id, self._incarnation).get(head.topic_id)
+        return wanted is not None and is_recorded(wanted, self._stored.get(head.topic_id))
 
     async def run(self) -> None:
         """Write until cancelled."""
@@ -154,8 +163,10 @@ class TopicRecorder:
             await write_topic_manifest(self._store, keys, manifest)
         except ObjectStoreError as error:
             self.failures += 1
+            self.is_failing = True
             logger.warning("cannot write the manifest of topic %s: %s", wanted.topic, error)
             return
+        self.is_failing = False
         self.written += 1
         self._stored[wanted.topic_id] = manifest
         try:

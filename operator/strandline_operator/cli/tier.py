@@ -10,7 +10,7 @@ from uuid import UUID
 
 import click
 
-from strandline_operator.cli import tier_restore
+from strandline_operator.cli import tier_flush, tier_restore
 from strandline_operator.cli.output import JSON, escape_json, output_option, print_json, print_object
 from strandline_operator.cli.summary import format_table, time_of
 from strandline_operator.cli.tier_bucket import BucketChoice, bucket_options, opened
@@ -46,7 +46,10 @@ _json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.
 
 @click.group(cls=Commands)
 def tier() -> None:
-    """Inspect the tiered storage bucket, or restore a lost cluster from it. Needs no running broker."""
+    """Flush a cluster to the tiered storage bucket, inspect the bucket, or restore a lost cluster from it."""
+
+
+tier.add_command(tier_flush.flush)
 
 
 @tier.command("ls")

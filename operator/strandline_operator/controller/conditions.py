@@ -199,10 +199,15 @@ def _transition_time(before: Mapping[str, Any] | None, status: str, now_ms: int)
 
 
 def flipped(old: Mapping[str, Any], new: Mapping[str, Any]) -> bool:
-    """Return whether a status change is urgent, because a condition flipped or a new generation was observed."""
+    """Return whether a status change is urgent, because a condition, the generation or the phase of a flush changed."""
     if old.get("observedGeneration") != new.get("observedGeneration"):
         return True
-    return _essence(old) != _essence(new)
+    return _essence(old) != _essence(new) or _flush_essence(old) != _flush_essence(new)
+
+
+def _flush_essence(status: Mapping[str, Any]) -> tuple[Any, ...]:
+    flush = status.get("flush") or {}
+    return flush.get("request"), flush.get("phase"), bool(flush.get("problems"))
 
 
 def _essence(status: Mapping[str, Any]) -> set[tuple[Any, Any, Any]]:

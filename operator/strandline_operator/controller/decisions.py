@@ -23,6 +23,7 @@ from strandline_broker.cluster.topic_config import InvalidTopicConfig
 from strandline_operator.controller.actions import Action, Create, Patch, StatusWrite
 from strandline_operator.controller.conditions import Problem, Reason, flipped, internal_error, rejection
 from strandline_operator.controller.elections import Elections, decide_urgent, has_non_preferred_leader
+from strandline_operator.controller.flush import flush_status
 from strandline_operator.controller.internal_topics import STATUS_KEY, InternalOutcome, decide_internal
 from strandline_operator.controller.reassignments import Reassigner
 from strandline_operator.controller.rebalances import Goals
@@ -308,6 +309,9 @@ def _decide_cluster_status(
         status["partitions"] -= sets.partition_count
     if internal.made:
         status[STATUS_KEY] = dict(internal.made)
+    slices = (part for sets in world.sets for part in sets.slices)
+    if (flush := flush_status(world.cluster, world.state, world.leases, slices)) is not None:
+        status["flush"] = flush.to_object()
     if status != world.cluster.status:
         cluster = world.cluster
         findings = bucket_findings(world, tally.bucket.known)

@@ -142,7 +142,8 @@ class Application:
         ended = self._ended.get((cluster["metadata"]["namespace"], cluster["metadata"]["name"]))
         if ended is not None:
             await ended.wait()
-        await delete_cluster(self._client, cluster, self.events)
+        store = KubernetesStore(self._api, cluster["metadata"]["namespace"])
+        await delete_cluster(self._client, store, cluster, self.events)
         self._deleted.add(cluster["metadata"]["uid"])
 
     def gone(self, namespace: str, name: str, uid: str, allowed_namespaces: Iterable[str]) -> None:

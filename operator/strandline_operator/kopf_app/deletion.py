@@ -3,14 +3,20 @@
 Kubernetes deletes the objects that the Cluster owns: pods, Services and configuration. Volumes and cluster state have no
 owner. `Retain` leaves them for a later Cluster of the same name, and `Delete` removes them here. After `DEADLINE_S` the
 finalizer is released regardless, and an Event says what may be left.
+
+The brokers run until the finalizer is released. If the Cluster has a bucket, they first flush for `Retain`, or mark the
+cluster as deleted in the bucket for `Delete` (design 7.6).
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
+import secrets
 from typing import Final
 
+from strandline_broker.cluster.flush import ANNOTATION_DELETION_MARKED
 from strandline_broker.cluster.kubernetes_api import ApiRejection, Denied
 from strandline_broker.cluster.model import (
     ACCESS_RULES,
@@ -21,26 +27,39 @@ from strandline_broker.cluster.model import (
     LEASE,
     PARTITION_SET,
     Object,
+    ObjectMeta,
+    cluster_state_name,
 )
-from strandline_broker.cluster.store import Unavailable
+from strandline_broker.cluster.store import ClusterStore, NotFound, StoreError, Unavailable
 from strandline_broker.cluster.user_credentials import credentials_secret_name
 from strandline_operator.controller.actions import Notice
+from strandline_operator.controller.flush import request_flush
 from strandline_operator.kopf_app.events import EventPoster
 from strandline_operator.kubernetes.client import KubernetesClient
 
 logger = logging.getLogger(__name__)
 
 DEADLINE_S: Final = 25.0
+FLUSH_TIMEOUT_S: Final = 20.0
+FLUSH_BLOCKED_TIMEOUT_S: Final = 10.0
+MARK_TIMEOUT_S: Final = 5.0
+"""The wait for the deletion mark, which counts towards `DEADLINE_S`."""
 _LOOK_INTERVAL_S: Final = 0.5
+_MAX_EVENT_LENGTH: Final = 1000
 # The StatefulSet comes first, because it would recreate the volume claims.
 _REMOVED: Final = ("StatefulSet", PARTITION_SET, CLUSTER_STATE, "PersistentVolumeClaim", ACCESS_RULES)
 
 
-async def delete_cluster(client: KubernetesClient, cluster: Object, events: EventPoster) -> None:
+async def delete_cluster(
+    client: KubernetesClient, store: ClusterStore, cluster: Object, events: EventPoster
+) -> None:
     """Apply the Cluster's deletionPolicy after its daemon has ended. Never raises because of the API server."""
     metadata = cluster["metadata"]
     namespace, name, uid = metadata["namespace"], metadata["name"], metadata["uid"]
+    has_bucket = bool(cluster["spec"].get("tiering"))
     if cluster["spec"].get("deletionPolicy", "Retain") != "Delete":
+        if has_bucket:
+            events.post(namespace, await flush_before_deletion(store, name), uid)
         message = (
             "volumes, partitions and their records stay (deletionPolicy Retain); apply a Cluster of this name again to "
             "adopt them, or delete the PersistentVolumeClaims, PartitionSets, ClusterState, AccessRules and Secret "
@@ -51,6 +70,12 @@ async def delete_cluster(client: KubernetesClient, cluster: Object, events: Even
         return
     try:
         async with asyncio.timeout(DEADLINE_S):
+            if has_bucket and not await wait_for_deletion_mark(store, name, uid):
+                message = (
+                    f"no broker marked the cluster as deleted in the bucket within {MARK_TIMEOUT_S:.0f} s, so a new "
+                    "Cluster of this name with bootstrap.fromBucket may restore it"
+                )
+                events.post(namespace, Notice(CLUSTER, name, "DeletionNotMarked", message, warning=True), uid)
             await _erase(client, namespace, name, uid)
     except TimeoutError:
         message = (
@@ -61,6 +86,42 @@ async def delete_cluster(client: KubernetesClient, cluster: Object, events: Even
     else:
         message = "volumes, partitions and their records are deleted (deletionPolicy Delete)"
         events.post(namespace, Notice(CLUSTER, name, "Erased", message), uid)
+
+
+async def flush_before_deletion(store: ClusterStore, name: str) -> Notice:
+    """Flush a Cluster for at most `FLUSH_TIMEOUT_S`, and return the Event that reports the result."""
+    try:
+        status = await request_flush(
+            store,
+            name,
+            f"deletion-{secrets.token_hex(4)}",
+            timeout_s=FLUSH_TIMEOUT_S,
+            blocked_timeout_s=FLUSH_BLOCKED_TIMEOUT_S,
+        )
+    except StoreError as error:
+        reasons: tuple[str, ...] = (str(error),)
+    else:
+        if status.is_complete:
+            message = "everything that was committed before the deletion is in the bucket"
+            if count := status.flush.opted_out_count:
+                message += f", except the records of {count} topics that opted out"
+            return Notice(CLUSTER, name, "Flushed", message)
+        reasons = status.reasons
+    message = f"the newest records may be only on the volumes: {'; '.join(reasons)}"
+    return Notice(CLUSTER, name, "FlushIncomplete", message[:_MAX_EVENT_LENGTH], warning=True)
+
+
+async def wait_for_deletion_mark(store: ClusterStore, name: str, uid: str) -> bool:
+    """Return whether a broker confirms within `MARK_TIMEOUT_S` that the bucket has this Cluster's deletion mark."""
+    with contextlib.suppress(TimeoutError, NotFound):
+        async with asyncio.timeout(MARK_TIMEOUT_S):
+            while True:
+                with contextlib.suppress(Unavailable):
+                    state = ObjectMeta.from_object(await store.get(CLUSTER_STATE, cluster_state_name(name)))
+                    if state.annotations.get(ANNOTATION_DELETION_MARKED) == uid:
+                        return True
+                await asyncio.sleep(_LOOK_INTERVAL_S)
+    return False
 
 
 async def _erase(client: KubernetesClient, namespace: str, name: str, uid: str) -> None:

@@ -148,6 +148,15 @@ class Producer:
 
         await eventually(attempt, _succeeded)
 
+    async def commit_offset(self, broker, group, topic, offset):
+        """Add a group's offset in partition 0 to the transaction. `broker` is the group's coordinator."""
+        body = {**self.identity, "group_id": group}
+        await self._call(ApiKey.ADD_OFFSETS_TO_TXN, 3, body)
+        row = {"partition_index": 0, "committed_offset": offset, "committed_metadata": ""}
+        body |= {"transactional_id": TRANSACTIONAL_ID, "topics": [{"name": topic, "partitions": [row]}]}
+        response = await request(self.three, broker, ApiKey.TXN_OFFSET_COMMIT, 3, body)
+        assert response.topics[0].partitions[0].error_code is ErrorCode.NONE
+
     async def end(self, *, commit=True):
         response = await self._call(
             ApiKey.END_TXN, 3 if self.version == 1 else 5, {**self.identity, "committed": commit}

@@ -137,7 +137,9 @@ def remaining(api: FakeApi) -> set[str]:
 def delete(api: FakeApi, cluster: Object) -> list[str]:
     async def scenario() -> list[str]:
         poster = EventPoster(client_of(api), lambda: NOW)
-        await delete_cluster(client_of(api), cluster, poster)
+        store = SqliteStore(":memory:")
+        await delete_cluster(client_of(api), store, cluster, poster)
+        await store.close()
         return [poster._queue.get_nowait().notice.reason for _ in range(poster._queue.qsize())]
 
     return virtual_run.run(asyncio.wait_for(scenario(), 10))
@@ -149,6 +151,16 @@ def test_retain_leaves_everything() -> None:
     before = remaining(api)
     assert delete(api, cluster) == ["Retained"]
     assert remaining(api) == before
+
+
+@pytest.mark.parametrize(
+    ("policy", "reasons"),
+    [("Retain", ["FlushIncomplete", "Retained"]), ("Delete", ["DeletionNotMarked", "Erased"])],
+)
+def test_a_deletion_that_cannot_reach_the_bucket_warns_and_continues(policy: str, reasons: list[str]) -> None:
+    api = FakeApi()
+    cluster = virtual_run.run(cluster_with_parts(api, policy))
+    assert delete(api, {**cluster, "spec": {**cluster["spec"], "tiering": {"bucket": "b"}}}) == reasons
 
 
 def test_delete_erases_what_is_the_clusters_and_nothing_else() -> None:

@@ -1,0 +1,259 @@
+"""The contract of a flush, which uploads everything that was committed before its request (design 7.6). Pure.
+
+    annotation on the Cluster --any broker--> UPLOADING --> VERIFYING --> RECORDING --> COMPLETE
+
+`FlushState` is an annotation on ClusterState, and changes only by compare-and-swap. Each broker answers a phase with a
+`FlushReport` in its Lease. A report has a constant size, because it identifies its partitions by a digest.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable, Mapping
+from enum import StrEnum
+from functools import lru_cache
+from typing import Any, Final, NamedTuple, TypeVar
+
+import orjson
+
+from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS, INTERNAL_TOPICS
+from strandline_broker.cluster.model import (
+    BUCKET_READY,
+    GROUP,
+    MALFORMED,
+    NO_LEADER,
+    BrokerLease,
+    Cluster,
+    ClusterState,
+    PartitionSet,
+    format_partitions,
+)
+
+ANNOTATION_REQUEST: Final = f"{GROUP}/flush"
+"""On the Cluster. Every new value requests a flush."""
+ANNOTATION_DELETION_MARKED: Final = f"{GROUP}/deletion-marked"
+"""On ClusterState: the UID of the Cluster whose deletion is marked in the bucket."""
+FLUSH_VERSION: Final = 4
+"""Brokers take part in a flush from this format version on."""
+MAX_OPTED_OUT: Final = 50
+MAX_PROBLEMS: Final = 20
+MAX_PROBLEM_LENGTH: Final = 400
+_MAX_REQUEST_LENGTH: Final = 128
+
+
+class FlushPhase(StrEnum):
+    """The phase of a flush."""
+
+    UPLOADING = "Uploading"
+    VERIFYING = "Verifying"
+    RECORDING = "Recording"
+    COMPLETE = "Complete"
+
+
+class FlushState(NamedTuple):
+    """The newest flush. `id` is random, so no report of an earlier flush applies to it. Times are informational.
+
+    `contents` is the digest of the uploaded data. `quiescent` means that nothing was written during the flush, and
+    `written_after` that a broker has seen a write since. `opted_out` has the first of `opted_out_count` topics.
+    """
+
+    id: str = ""
+    request: str = ""
+    phase: str = ""
+    requested_at_ms: int = 0
+    completed_at_ms: int = 0
+    contents: str = ""
+    quiescent: bool = False
+    written_after: bool = False
+    opted_out: tuple[str, ...] = ()
+    opted_out_count: int = 0
+
+
+class FlushReport(NamedTuple):
+    """A broker's progress in one phase of a flush.
+
+    Once no partition is `pending`, `covered` is the `coverage` of the broker's partitions and `contents` is the digest of
+    their data. `changed` means that a partition was written after it was flushed. `problems` lists the reasons why pending
+    partitions make no progress.
+    """
+
+    id: str = ""
+    phase: str = ""
+    pending: int = 0
+    covered: str = ""
+    contents: str = ""
+    changed: bool = False
+    problems: tuple[str, ...] = ()
+
+    def answers(self, flush: FlushState) -> bool:
+        """Whether this report belongs to the flush's current phase."""
+        return (self.id, self.phase) == (flush.id, flush.phase)
+
+
+_Annotation = TypeVar("_Annotation", FlushState, FlushReport)
+
+
+def to_annotation(value: FlushState | FlushReport) -> str:
+    """Return the JSON object of the fields that are set."""
+    return orjson.dumps(
+        {_camel_case(name): field for name, field in value._asdict().items() if field}
+    ).decode()
+
+
+def _parse(empty: _Annotation, text: str) -> _Annotation:
+    """Parse an annotation. A malformed one counts as empty, which can only repeat or delay a flush."""
+    try:
+        document = orjson.loads(text)
+        fields: dict[str, Any] = {
+            name: type(default)(document.get(_camel_case(name), default))
+            for name, default in empty._asdict().items()
+        }
+    except MALFORMED:
+        return empty
+    return empty._replace(**fields)
+
+
+def _camel_case(name: str) -> str:
+    first, *others = name.split("_")
+    return first + "".join(map(str.capitalize, others))
+
+
+@lru_cache(maxsize=16)
+def _parse_state(text: str) -> FlushState:
+    return _parse(FlushState(), text)
+
+
+def flush_of(state: ClusterState | None) -> FlushState:
+    """Return the newest flush. Its `id` is empty if there has been none."""
+    return _parse_state(state.flush if state is not None else "")
+
+
+def report_of(lease: BrokerLease | None) -> FlushReport:
+    """Return a broker's last report."""
+    return _parse(FlushReport(), lease.flush if lease is not None else "")
+
+
+def request_of(cluster: Cluster | None) -> str:
+    """Return the Cluster's flush request, or an empty string. A long value is replaced by its hash."""
+    value = cluster.meta.annotations.get(ANNOTATION_REQUEST, "") if cluster is not None else ""
+    return value if len(value) <= _MAX_REQUEST_LENGTH else hashlib.sha256(value.encode()).hexdigest()
+
+
+def is_being_purged(cluster: Cluster | None) -> bool:
+    """Whether the Cluster was deleted with `deletionPolicy: Delete`."""
+    return (
+        cluster is not None
+        and cluster.meta.deletion_timestamp is not None
+        and cluster.deletion_policy == "Delete"
+    )
+
+
+# -- scope -------------------------------------------------------------------------------------------------------------
+
+
+class Duty(NamedTuple):
+    """A partition that its leader must flush, and the slice that holds it."""
+
+    part: PartitionSet
+    partition: int
+    leader_epoch: int
+
+
+def is_opted_out(config: Mapping[str, str]) -> bool:
+    """Whether a topic's configuration keeps its new records out of the bucket."""
+    return (
+        config.get("remote.storage.enable", "true").lower() != "true"
+        or config.get("remote.log.copy.disable", "false").lower() == "true"
+    )
+
+
+def uploads_records(part: PartitionSet) -> bool:
+    """Whether a flush uploads the records of this slice."""
+    return part.topic_name not in INTERNAL_TOPICS and not is_opted_out(part.config)
+
+
+def opted_out_topics(sets: Iterable[PartitionSet]) -> list[str]:
+    """Return the sorted names of the topics whose records a flush does not upload."""
+    names = {part.topic_name for part in sets if not part.deleting and is_opted_out(part.config)}
+    return sorted(names - INTERNAL_TOPICS)
+
+
+def duties(sets: Iterable[PartitionSet]) -> dict[int, list[Duty]]:
+    """Return the partitions of a flush by leader. Offline partitions are listed under `NO_LEADER`.
+
+    Partition 0 of every topic is included, because its leader writes the topic manifest. A hidden partition without a
+    leader is omitted, so that a deleted topic cannot fail a flush by being offline.
+    """
+    found: dict[int, list[Duty]] = {}
+    for part in sorted(sets, key=lambda one: one.name):
+        has_data = uploads_records(part) or part.topic_name == CONSUMER_OFFSETS
+        for index, state in enumerate(part.partitions, part.first_partition):
+            if (has_data or index == 0) and not (part.deleting and state.leader == NO_LEADER):
+                found.setdefault(state.leader, []).append(Duty(part, index, state.leader_epoch))
+    return found
+
+
+def coverage(assigned: Iterable[Duty]) -> str:
+    """Return a digest that identifies a broker's partitions and their leader epochs."""
+    names = (f"{duty.part.name}/{duty.partition}/{duty.leader_epoch}" for duty in assigned)
+    return hashlib.blake2b(" ".join(names).encode(), digest_size=12).hexdigest()
+
+
+def finished_reports(
+    flush: FlushState, leases: Mapping[int, BrokerLease], assigned: Mapping[int, list[Duty]]
+) -> list[FlushReport] | None:
+    """Return the leaders' reports if together they cover every partition in the current phase, and otherwise None."""
+    reports = []
+    for broker_id, own in assigned.items():
+        report = report_of(leases.get(broker_id))
+        if not report.answers(flush) or report.covered != coverage(own):
+            return None
+        reports.append(report)
+    return reports or None
+
+
+# -- problems ----------------------------------------------------------------------------------------------------------
+
+
+def describe(reason: str, partitions: Iterable[tuple[str, int]]) -> str:
+    """Return a problem of limited length that names its partitions."""
+    names = list(partitions)
+    text = f"{reason}: {format_partitions(names)}"
+    if len(text) <= MAX_PROBLEM_LENGTH:
+        return text
+    suffix = f"... ({len(names)} partitions)"
+    return text[: MAX_PROBLEM_LENGTH - len(suffix)] + suffix
+
+
+def problems(
+    flush: FlushState, leases: Mapping[int, BrokerLease], assigned: Mapping[int, list[Duty]]
+) -> list[str]:
+    """Return what keeps an unfinished flush from completing. Uploads that are making progress are not problems."""
+    found = [] if assigned else ["the cluster has no partitions yet, because its brokers have not started"]
+    if NO_LEADER in assigned:
+        found.append(describe("offline", _names(assigned[NO_LEADER])))
+    for broker_id in sorted((leases.keys() | assigned.keys()) - {NO_LEADER}):
+        lease, own = leases.get(broker_id), assigned.get(broker_id, [])
+        report = report_of(lease)
+        if not report.answers(flush):
+            report = FlushReport()
+        if lease is not None and lease.format_version < FLUSH_VERSION:
+            reason = f"broker {broker_id} runs an earlier version that cannot flush; finish the upgrade"
+            found.append(describe(reason, _names(own)) if own else reason)
+        elif not own or report.covered == coverage(own):
+            continue
+        elif lease is None or not lease.held:
+            found.append(describe(f"their leader, broker {broker_id}, is not running", _names(own)))
+        elif not lease.storage.bucket and not report.id:
+            found.append(f"broker {broker_id} has no bucket, or has not reached it yet")
+        elif lease.storage.bucket not in ("", BUCKET_READY):
+            cause = lease.storage.message or lease.storage.bucket
+            found.append(f"broker {broker_id} cannot use the bucket: {cause}")
+        found += report.problems
+    if len(found) > MAX_PROBLEMS:
+        found[MAX_PROBLEMS - 1 :] = [f"and {len(found) - MAX_PROBLEMS + 1} more problems"]
+    return found
+
+
+def _names(assigned: Iterable[Duty]) -> Iterable[tuple[str, int]]:
+    return ((duty.part.topic_name, duty.partition) for duty in assigned)

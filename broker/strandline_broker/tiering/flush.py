@@ -1,0 +1,255 @@
+"""Takes a flush from its request to its record in the bucket, and confirms the mark of a deleted Cluster (design 7.6).
+
+Any broker starts a flush. Every leader flushes its partitions and reports in its Lease. The writer of the cluster record
+ends each phase when the reports cover all partitions. All state is in the cluster store and changes by compare-and-swap,
+so a flush needs no operator and survives the restart of any broker.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from typing import TYPE_CHECKING
+
+from strandline_broker.cluster.flush import (
+    ANNOTATION_DELETION_MARKED,
+    MAX_OPTED_OUT,
+    FlushPhase,
+    FlushReport,
+    FlushState,
+    duties,
+    finished_reports,
+    flush_of,
+    is_being_purged,
+    opted_out_topics,
+    report_of,
+    request_of,
+    to_annotation,
+)
+from strandline_broker.cluster.lease_keeper import LeaseLost
+from strandline_broker.cluster.model import (
+    ACCESS_RULES,
+    ANNOTATION_FLUSH_STATE,
+    CLUSTER,
+    CLUSTER_STATE,
+    PARTITION_SET,
+    Cluster,
+    ClusterState,
+    cluster_state_name,
+)
+from strandline_broker.cluster.patches import annotate_state, swap_annotation
+from strandline_broker.cluster.store import Conflict, StoreError, Unavailable
+from strandline_broker.tiering.flush_progress import FlushProgress, has_unflushed_writes
+from strandline_tiered.envelope import UnsupportedVersion
+from strandline_tiered.flush_digest import combine, format_digest
+from strandline_tiered.object_store import ObjectStoreError
+
+if TYPE_CHECKING:
+    import random
+
+    from strandline_broker.cluster.flush import Duty
+    from strandline_broker.cluster.lease_keeper import LeaseKeeper
+    from strandline_broker.cluster.store import ClusterStore
+    from strandline_broker.cluster.view import ClusterView
+    from strandline_broker.replica.manager import ReplicaManager
+    from strandline_broker.seams.clock import Clock
+    from strandline_broker.tiering.bucket import BucketKeeper, Tiering
+
+logger = logging.getLogger(__name__)
+
+POLL_INTERVAL_S = 0.25
+SLOW_POLL_INTERVAL_S = 1.0
+"""The interval after a failure, and while the broker only watches for the first write after a flush."""
+PROGRESS_INTERVAL_S = 2.0
+"""Minimum interval between two Lease updates that report an unfinished phase."""
+REFRESH_TIMEOUT_S = 30.0
+
+
+class FlushService:
+    """One broker's role in flushes. It costs nothing until a flush is requested."""
+
+    def __init__(
+        self,
+        tiering: Tiering,
+        keeper: BucketKeeper,
+        *,
+        replicas: ReplicaManager,
+        view: ClusterView,
+        store: ClusterStore,
+        lease_keeper: LeaseKeeper,
+        clock: Clock,
+        rng: random.Random,
+    ) -> None:
+        self._tiering = tiering
+        self._keeper = keeper
+        self._replicas = replicas
+        self._view = view
+        self._store = store
+        self._lease_keeper = lease_keeper
+        self._clock = clock
+        self._rng = rng
+        self._progress: FlushProgress | None = None
+        # The flush and phase after whose start the view's partitions were listed.
+        self._listed_for = ("", "")
+        self._duties: tuple[int, dict[int, list[Duty]]] = (-1, {})
+        self._reported_at = float("-inf")
+        self._marked_uid = ""
+
+    async def run(self) -> None:
+        """Serve flush requests until cancelled."""
+        while True:
+            await self._view.wait_until(lambda _: self._has_work())
+            try:
+                interval_s = await self._poll()
+            except LeaseLost:
+                return
+            except (StoreError, ObjectStoreError, UnsupportedVersion) as error:
+                logger.warning("the flush cannot continue, retrying: %s", error)
+                interval_s = SLOW_POLL_INTERVAL_S
+            await asyncio.sleep(interval_s)
+
+    def _has_work(self) -> bool:
+        cluster, flush = self._view.cluster, flush_of(self._view.state)
+        if cluster is not None and is_being_purged(cluster):
+            return cluster.uid != self._marked_uid
+        if request_of(cluster) not in ("", flush.request) or self._progress is not None:
+            return True
+        if flush.phase == FlushPhase.COMPLETE:
+            return flush.quiescent and not flush.written_after
+        return bool(flush.id)
+
+    async def _poll(self) -> float:
+        """Take the next step, and return the time until the next poll."""
+        cluster, flush = self._view.cluster, flush_of(self._view.state)
+        if cluster is not None and is_being_purged(cluster):
+            await self._confirm_mark(cluster)
+        elif request_of(cluster) not in ("", flush.request):
+            await self._begin()
+        elif flush.phase in (FlushPhase.UPLOADING, FlushPhase.VERIFYING):
+            await self._flush_partitions(flush)
+        elif flush.phase == FlushPhase.RECORDING:
+            await self._record(flush)
+        else:
+            self._progress, self._listed_for, self._duties = None, ("", ""), (-1, {})
+            if (
+                flush.quiescent
+                and not flush.written_after
+                and has_unflushed_writes(self._tiering, self._keeper)
+            ):
+                await self._replace(flush, flush._replace(written_after=True))
+            return SLOW_POLL_INTERVAL_S
+        return POLL_INTERVAL_S
+
+    async def _begin(self) -> None:
+        """Start a flush. It supersedes an unfinished one, whose data it includes."""
+        # The view may be stale. Reading the request after the state ensures that no older request replaces a newer one.
+        name = self._view.cluster_name
+        former = flush_of(
+            ClusterState.from_object(await self._store.get(CLUSTER_STATE, cluster_state_name(name)))
+        )
+        request = request_of(Cluster.from_object(await self._store.get(CLUSTER, name)))
+        if request in ("", former.request):
+            return
+        opted_out = opted_out_topics(self._view.partition_sets())
+        flush = FlushState(
+            f"{self._rng.getrandbits(64):016x}",
+            request,
+            FlushPhase.UPLOADING,
+            requested_at_ms=self._clock.now_ms(),
+            opted_out=tuple(opted_out[:MAX_OPTED_OUT]),
+            opted_out_count=len(opted_out),
+        )
+        await self._replace(former, flush)
+
+    async def _flush_partitions(self, flush: FlushState) -> None:
+        if self._progress is None or self._listed_for[0] != flush.id:
+            self._progress = FlushProgress(self._replicas, self._tiering, self._keeper, self._clock)
+        if self._listed_for != (flush.id, flush.phase):
+            # A stale view could omit a topic, or let a deposed leader report on a log that lacks committed records.
+            await self._refresh(PARTITION_SET)
+            self._listed_for = (flush.id, flush.phase)
+        own = self._assigned().get(self._lease_keeper.lease.broker_id, [])
+        await self._report(await self._progress.advance(flush, own))
+        if self._keeper.record.epoch is not None:
+            await self._end_phase(flush)
+
+    def _assigned(self) -> dict[int, list[Duty]]:
+        view = self._view
+        if self._duties[0] != view.version:
+            sets = (part for part in view.partition_sets() if part.topic_id not in view.purged_ids)
+            self._duties = view.version, duties(sets)
+        return self._duties[1]
+
+    async def _report(self, report: FlushReport) -> None:
+        former, now = report_of(self._lease_keeper.lease), self._clock.monotonic()
+        if report == former or (report.pending and now < self._reported_at + PROGRESS_INTERVAL_S):
+            return
+        self._reported_at = now
+        await self._lease_keeper.update(flush=to_annotation(report))
+
+    async def _end_phase(self, flush: FlushState) -> None:
+        reports = finished_reports(flush, self._view.leases, self._assigned())
+        if reports is None:
+            return
+        contents = format_digest(combine(int(report.contents, 16) for report in reports))
+        if flush.phase == FlushPhase.UPLOADING:
+            await self._replace(flush, flush._replace(phase=FlushPhase.VERIFYING, contents=contents))
+            return
+        opted_out = opted_out_topics(self._view.partition_sets())
+        verified = flush._replace(
+            phase=FlushPhase.RECORDING,
+            completed_at_ms=self._clock.now_ms(),
+            contents=contents,
+            quiescent=contents == flush.contents and not any(report.changed for report in reports),
+            opted_out=tuple(opted_out[:MAX_OPTED_OUT]),
+            opted_out_count=len(opted_out),
+        )
+        await self._replace(flush, verified)
+
+    async def _record(self, flush: FlushState) -> None:
+        """On the writer of the cluster record, store the access state and the flush, and then complete the flush."""
+        recorder = self._keeper.record
+        epoch = recorder.epoch
+        if epoch is None:
+            return
+        await self._refresh(ACCESS_RULES, CLUSTER)
+        try:
+            await recorder.record()
+        except (StoreError, ObjectStoreError, UnsupportedVersion) as error:
+            problem = f"the cluster record, which holds the access state, cannot be written: {error}"
+            await self._report(FlushReport(flush.id, flush.phase, pending=1, problems=(problem[:300],)))
+            raise
+        # Write, then look: a successor that is elected after this list loads the record that was just written.
+        await self._refresh(PARTITION_SET)
+        if recorder.epoch == epoch:
+            await self._replace(flush, flush._replace(phase=FlushPhase.COMPLETE))
+
+    async def _confirm_mark(self, cluster: Cluster) -> None:
+        """Tell the operator, which waits before it removes the brokers, that the bucket has the deletion mark."""
+        recorder = self._keeper.record
+        if await recorder.record() and recorder.stored and recorder.stored.deleted_at_ms is not None:
+            await annotate_state(self._store, cluster.name, ANNOTATION_DELETION_MARKED, cluster.uid)
+            self._marked_uid = cluster.uid
+
+    async def _refresh(self, *kinds: str) -> None:
+        """Bring the view up to date with consistent lists. Raises Unavailable."""
+        for kind in kinds:
+            is_fresh = False
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(REFRESH_TIMEOUT_S):
+                    is_fresh = await self._view.refresh(kind)
+            if not is_fresh:
+                raise Unavailable(f"cannot list the objects of kind {kind}")
+
+    async def _replace(self, former: FlushState, flush: FlushState) -> None:
+        """Store a new state, unless another broker has changed it. Raises StoreError."""
+        obj = await self._store.get(CLUSTER_STATE, cluster_state_name(self._view.cluster_name))
+        if flush_of(ClusterState.from_object(obj)) != former:
+            return
+        with contextlib.suppress(Conflict):
+            await swap_annotation(
+                self._store, CLUSTER_STATE, obj, ANNOTATION_FLUSH_STATE, to_annotation(flush)
+            )
+            if (flush.id, flush.phase) != (former.id, former.phase):
+                logger.info("flush %r: %s", flush.request, flush.phase)

@@ -1,0 +1,245 @@
+"""Flushes the partitions that one broker leads, and summarizes their progress in a report (design 7.6).
+
+The archivers, `OffsetSnapshots` and `TopicRecorder` do all the writing. This module fixes a target for each partition,
+rolls segments, and checks whether the bucket has reached the target. Every check is level-triggered, so a new leader
+starts from scratch and needs nothing from its predecessor.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, NamedTuple
+
+from strandline_broker.cluster.flush import FlushReport, coverage, describe, uploads_records
+from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
+from strandline_broker.errors import KafkaError
+from strandline_broker.replica.partition import Marker, Recovery
+from strandline_tiered.flush_digest import combine, format_digest, partition_digest
+from strandline_tiered.protocol import ArchiverPhase
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from strandline_broker.cluster.flush import Duty, FlushState
+    from strandline_broker.coordinator.slot import Slot
+    from strandline_broker.group.shard import GroupShard
+    from strandline_broker.replica.isr_keeper import TopicIdPartition
+    from strandline_broker.replica.manager import ReplicaManager
+    from strandline_broker.replica.partition import Partition
+    from strandline_broker.seams.clock import Clock
+    from strandline_broker.tiering.archiver import Archiver
+    from strandline_broker.tiering.bucket import BucketKeeper, Tiering
+
+MAX_REPORTED_PROBLEMS = 5
+_SLICE_S = 0.002
+_BUCKET_FAILS = "requests to the bucket are failing"
+
+
+class _Waiting(NamedTuple):
+    """A partition is not flushed yet. `problem` is empty while it is making progress."""
+
+    problem: str = ""
+
+
+class _Flushed(NamedTuple):
+    """A partition's target is in the bucket. `changed` means that the partition was written since."""
+
+    digest: int = 0
+    changed: bool = False
+
+
+@dataclass(slots=True)
+class _Target:
+    """What one archiver or group slot, the `owner`, must bring into the bucket.
+
+    `end` is the log end when the owner first saw the flush. `markers_end` is the high watermark when the transactions
+    below `end` had finished. `changes` is the number of offset changes that the snapshot must include.
+    """
+
+    owner: object
+    end: int
+    markers_end: int | None = None
+    changes: int | None = None
+    digest: int | None = None
+
+
+class FlushProgress:
+    """One broker's part of one flush."""
+
+    def __init__(
+        self, replicas: ReplicaManager, tiering: Tiering, keeper: BucketKeeper, clock: Clock
+    ) -> None:
+        self._replicas = replicas
+        self._tiering = tiering
+        self._keeper = keeper
+        self._clock = clock
+        self._targets: dict[TopicIdPartition, _Target] = {}
+
+    async def advance(self, flush: FlushState, assigned: Sequence[Duty]) -> FlushReport:
+        """Advance every partition as far as possible, without waiting for the bucket, and return the report."""
+        flushed: list[_Flushed] = []
+        blocked: dict[str, list[tuple[str, int]]] = {}
+        slice_end = self._clock.monotonic() + _SLICE_S
+        for duty in assigned:
+            result = self._advance(duty)
+            if isinstance(result, _Flushed):
+                flushed.append(result)
+            elif result.problem:
+                blocked.setdefault(result.problem, []).append((duty.part.topic_name, duty.partition))
+            if self._clock.monotonic() >= slice_end:
+                await asyncio.sleep(0)
+                slice_end = self._clock.monotonic() + _SLICE_S
+        report = FlushReport(flush.id, flush.phase, pending=len(assigned) - len(flushed))
+        if report.pending:
+            return report._replace(problems=_summarize(blocked))
+        return report._replace(
+            covered=coverage(assigned),
+            contents=format_digest(combine(one.digest for one in flushed)),
+            changed=any(one.changed for one in flushed),
+        )
+
+    def _advance(self, duty: Duty) -> _Waiting | _Flushed:
+        part = duty.part
+        key = (part.topic_id, duty.partition)
+        result: _Waiting | _Flushed = _Flushed()
+        if part.topic_name == CONSUMER_OFFSETS or uploads_records(part):
+            partition = self._replicas.find_for_broker(part.topic_id.bytes, duty.partition)
+            if partition is None or not partition.is_leader or partition.leader_epoch != duty.leader_epoch:
+                return _Waiting("the elected leader is not serving")
+            if partition.log.failed:
+                return _Waiting("the leader's log has failed")
+            if part.topic_name == CONSUMER_OFFSETS:
+                result = self._flush_offsets(key, partition)
+            else:
+                result = self._flush_records(key, partition)
+        if isinstance(result, _Waiting):
+            return result
+        if duty.partition == 0 and not self._keeper.topics.is_current(part):
+            return _Waiting(_BUCKET_FAILS if self._keeper.topics.is_failing else "")
+        # A restore omits deleted topics, and their purge must not change the digest.
+        return _Flushed() if part.deleting else result
+
+    def _target(self, key: TopicIdPartition, owner: object, partition: Partition) -> _Target:
+        target = self._targets.get(key)
+        if target is None or target.owner is not owner:
+            # The high watermark would not do, because a new leader's lags behind what its predecessor committed.
+            target = self._targets[key] = _Target(owner, partition.log.end_offset)
+        return target
+
+    # -- records -------------------------------------------------------------------------------------------------------
+
+    def _flush_records(self, key: TopicIdPartition, partition: Partition) -> _Waiting | _Flushed:
+        archiver = self._tiering.archiver(key)
+        if archiver is None or not archiver.is_of(partition):
+            return _Waiting("the leader has not started to upload")
+        if partition.recovery is Recovery.LOG or not archiver.copies:
+            return _Waiting(_archiver_problem(archiver))
+        target, log = self._target(key, archiver, partition), partition.log
+        if target.markers_end is None and partition.last_stable_offset >= target.end:
+            target.markers_end = partition.high_watermark
+            if partition.last_stable_offset == log.end_offset:
+                # Include the markers of the transactions that were still open, unless more transactions have begun.
+                target.end = log.end_offset
+        if target.digest is None:
+            try:
+                if log.active.base_offset < target.end and log.roll(self._clock.now_ms()):
+                    log.sync_soon()
+            except KafkaError as error:
+                return _Waiting(f"the active segment cannot be rolled ({error.code.name})")
+            archiver.poll_log()
+            uploaded_end = _confirmed_end(archiver, target.end)
+            if uploaded_end is None or archiver.losses:
+                # The target may lie inside a sealed segment, which is uploaded only as a whole.
+                problem = _archiver_problem(archiver) or _commit_problem(partition, log.active.base_offset)
+                return _Waiting(problem)
+            target.digest = partition_digest(*key, uploaded_end)
+        return _Flushed(target.digest, changed=log.end_offset != target.end)
+
+    # -- group offsets -------------------------------------------------------------------------------------------------
+
+    def _flush_offsets(self, key: TopicIdPartition, partition: Partition) -> _Waiting | _Flushed:
+        snapshots = self._keeper.snapshots
+        slot = snapshots.slot_of(partition)
+        if slot is None:
+            return _Waiting(_commit_problem(partition, partition.log.end_offset))
+        target = self._target(key, slot, partition)
+        if target.markers_end is None:
+            if partition.last_stable_offset < target.end:
+                return _Waiting(_commit_problem(partition, target.end))
+            target.markers_end = partition.high_watermark
+        if target.changes is None:
+            # A committed marker moves the last stable offset before the coordinator has applied it.
+            if slot.appends and slot.appends[0].base_offset < target.markers_end:
+                return _Waiting()
+            target.changes = slot.machine.offset_changes
+        if target.digest is None:
+            target.digest = snapshots.saved_digest(slot, target.changes)
+        if target.digest is None:
+            snapshots.expedite(slot)
+            return _Waiting(_BUCKET_FAILS if snapshots.is_failing(slot) else "")
+        changed = slot.machine.offset_changes != target.changes or _has_open_transaction(slot)
+        return _Flushed(target.digest, changed)
+
+
+def has_unflushed_writes(tiering: Tiering, keeper: BucketKeeper) -> bool:
+    """Whether this broker has records or group offsets that are known to be missing from the bucket."""
+    return keeper.snapshots.has_unsaved_changes or any(
+        archiver.should_copy
+        and (manifest := archiver.state.published) is not None
+        and archiver.partition.log.end_offset > manifest.upload_from
+        for archiver in tiering
+    )
+
+
+def _confirmed_end(archiver: Archiver, end: int) -> int | None:
+    """Return the end of the partition's data in the bucket, or None until a confirmed manifest reaches `end`."""
+    state = archiver.state
+    if state.confirmed is not None:
+        return state.confirmed.upload_from if state.confirmed.upload_from >= end else None
+    # A partition without records needs no manifest.
+    is_idle = state.phase is ArchiverPhase.READY and not state.is_dirty and not state.sequence
+    if is_idle and state.published is not None and state.published.upload_from >= end:
+        return state.published.upload_from if state.published.name.sequence else 0
+    return None
+
+
+def _archiver_problem(archiver: Archiver) -> str:
+    if archiver.state.phase is ArchiverPhase.STUCK:
+        return "tiering is stuck; see the Topic's conditions"
+    if archiver.losses:
+        return "objects are missing from the bucket; see the Topic's conditions"
+    if archiver.is_failing:
+        return _BUCKET_FAILS
+    if archiver.state.phase is ArchiverPhase.SUPERSEDED or not archiver.copies or archiver.has_died:
+        return "the leader needs a new leader epoch before it can upload"
+    return ""
+
+
+def _commit_problem(partition: Partition, end: int) -> str:
+    """Return why the records below `end` are not stable, or an empty string if they are or soon will be."""
+    stable = partition.last_stable_offset
+    if stable >= end:
+        return ""
+    if partition.isr_size < partition.min_isr:
+        return "fewer in-sync replicas than min.insync.replicas"
+    for producer in partition.producers:
+        if 0 <= producer.txn_first_offset < end:
+            return f"open transaction of producer {producer.producer_id}"
+    return ""
+
+
+def _has_open_transaction(slot: Slot[GroupShard]) -> bool:
+    """Whether the slot has transactional offsets whose outcome it has not applied."""
+    log = slot.partition.log
+    return log.first_unstable_offset < log.end_offset or any(
+        isinstance(append.token, Marker) for append in slot.appends
+    )
+
+
+def _summarize(blocked: dict[str, list[tuple[str, int]]]) -> tuple[str, ...]:
+    groups = list(blocked.items())
+    if len(groups) > MAX_REPORTED_PROBLEMS:
+        others = [name for _, names in groups[MAX_REPORTED_PROBLEMS - 1 :] for name in names]
+        groups[MAX_REPORTED_PROBLEMS - 1 :] = [("further problems", others)]
+    return tuple(describe(*group) for group in groups)

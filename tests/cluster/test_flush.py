@@ -1,0 +1,298 @@
+"""A flush on three real brokers: what it brings into the bucket, what it survives, and what it reports."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from uuid import UUID
+
+import pytest
+from tests.harness.doubles.faulty_store import FaultyStore
+from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.group_requests import coordinator
+from tests.harness.in_process import eventually, run, until
+from tests.harness.tiered_trio import Away, write
+from tests.harness.trio import TOPIC, patch_spec, trio
+from tests.harness.txn.cluster import FIRST, Producer
+
+from strandline_broker.cluster.flush import ANNOTATION_REQUEST
+from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
+from strandline_broker.cluster.model import CLUSTER
+from strandline_broker.cluster.patches import swap_annotation
+from strandline_broker.cluster.store import retry_on_conflict
+from strandline_broker.server import registration
+from strandline_operator.controller.flush import request_flush
+from strandline_operator.kopf_app.deletion import (
+    DEADLINE_S,
+    flush_before_deletion,
+    wait_for_deletion_mark,
+)
+from strandline_tiered.flush_digest import contents_digest
+from strandline_tiered.newest_objects import load_newest_record
+from strandline_tiered.offsets_snapshot import TopicPartition
+from strandline_tiered.restore import read_cluster
+
+
+class Flushing:
+    """Three brokers with a topic that only a flush uploads, and the contents of their bucket."""
+
+    def __init__(self, three, memory, faulty):
+        self.three, self.memory, self.faulty = three, memory, faulty
+        self.store = three.made.store
+        self.cluster_id = UUID(three.brokers[0].cluster_id)
+
+    async def flush(self, request="one", **limits):
+        return await request_flush(self.store, "test", request, **{"timeout_s": 60, **limits})
+
+    async def annotate(self, request):
+        async def attempt():
+            cluster = await self.store.get(CLUSTER, "test")
+            await swap_annotation(self.store, CLUSTER, cluster, ANNOTATION_REQUEST, request)
+
+        await retry_on_conflict(attempt)
+
+    async def status(self, accept):
+        async def read():
+            return (await self.store.get(CLUSTER, "test")).get("status", {}).get("flush", {})
+
+        return await eventually(read, accept)
+
+    async def record(self):
+        return await load_newest_record(self.memory, self.cluster_id)
+
+    async def manifests(self):
+        found = await read_cluster(self.memory, self.cluster_id)
+        return {
+            (topic.keys, partition.keys.partition): partition.manifest
+            for topic in found
+            for partition in topic.partitions
+            if partition.manifest is not None
+        }
+
+    async def end(self, topic=TOPIC):
+        ends = {
+            keys.topic: one.end_offset for (keys, index), one in (await self.manifests()).items() if not index
+        }
+        return ends.get(topic, 0)
+
+    async def snapshots(self):
+        found = await read_cluster(self.memory, self.cluster_id)
+        return [one.offsets for topic in found for one in topic.partitions if one.offsets]
+
+    async def digest(self):
+        ends = [
+            (keys.topic_id, index, one.upload_from) for (keys, index), one in (await self.manifests()).items()
+        ]
+        return contents_digest(ends, await self.snapshots())
+
+    async def delete_cluster(self, policy):
+        await patch_spec(self.store, CLUSTER, "test", "deletionPolicy", policy)
+        uid = (await self.store.get(CLUSTER, "test"))["metadata"]["uid"]
+        finalizer = {"op": "add", "path": "/metadata/finalizers", "value": ["strandline.io/cluster"]}
+        await self.store.patch_if(CLUSTER, "test", uid=uid, tests=[], operations=[finalizer])
+        await self.three.made.stop_controller()
+        await self.store.delete_if(CLUSTER, "test", uid=uid)
+        return uid
+
+
+@contextlib.asynccontextmanager
+async def flushing(directory, *, partitions=1, replicas=3):
+    memory = MemoryStore()
+    faulty = FaultyStore(memory, None)
+    async with trio(directory, bucket=faulty, tiering_offsets_snapshot_interval_ms="3600000") as three:
+        await three.made.create_topic(TOPIC, partitions, {"retention.ms": "-1"}, replicas=replicas)
+        await three.in_sync(replicas)
+        yield Flushing(three, memory, faulty)
+
+
+def test_a_flush_uploads_the_tail_and_the_record_tells_what_came_later(tmp_path):
+    async def test():
+        async with flushing(tmp_path, partitions=2) as cluster:
+            await cluster.three.made.create_topic("scratch", config={"remote.storage.enable": "false"})
+            await write(cluster.three, 0, 3)
+            assert await cluster.end() == 0
+            status = await cluster.flush()
+            assert status.is_complete
+            assert status.flush.opted_out == ("scratch",)
+            assert await cluster.end() == 3
+            found = await read_cluster(cluster.memory, cluster.cluster_id)
+            assert {topic.keys.topic for topic in found if topic.manifest} == {
+                TOPIC,
+                "scratch",
+                CONSUMER_OFFSETS,
+            }
+            flush = (await cluster.record()).flush
+            assert (flush.quiescent, flush.written_after, flush.contents) == (
+                True,
+                False,
+                await cluster.digest(),
+            )
+
+            await write(cluster.three, 3, 4)
+            await eventually(cluster.record, lambda record: record.flush.written_after)
+            assert (await cluster.flush("two")).is_complete
+            assert await cluster.end() == 4
+            assert flush.contents != await cluster.digest() == (await cluster.record()).flush.contents
+
+    run(test())
+
+
+def test_an_open_transaction_is_named_and_its_markers_and_offsets_are_flushed_once_it_commits(tmp_path):
+    async def test():
+        async with flushing(tmp_path) as cluster:
+            three = cluster.three
+            producer = await Producer(three).init()
+            await producer.send(TOPIC, FIRST)
+            await producer.commit_offset(await coordinator(three), "g", TOPIC, 7)
+            status = await cluster.flush(blocked_timeout_s=3)
+            assert not status.is_complete
+            problems = " ".join(status.problems)
+            assert f"open transaction of producer {producer.identity['producer_id']}" in problems
+            assert "t:0" in problems
+            assert f"{CONSUMER_OFFSETS}:" in problems
+            assert (await cluster.record()).flush is None
+
+            await producer.end()
+            await cluster.status(lambda flush: flush.get("completedRequest") == "one")
+            assert await cluster.end() == 2, "the record and its marker"
+            (snapshot,) = await cluster.snapshots()
+            assert snapshot.groups["g"][TopicPartition(TOPIC, 0)].offset == 7
+            flush = (await cluster.record()).flush
+            assert (flush.quiescent, flush.contents) == (True, await cluster.digest())
+
+    run(test())
+
+
+def test_a_flush_under_load_completes_but_is_not_quiescent(tmp_path):
+    async def test():
+        async with flushing(tmp_path) as cluster:
+            await write(cluster.three, 0, 2)
+            flush = asyncio.create_task(cluster.flush())
+            while not flush.done():
+                await cluster.three.write(b"more")
+                await asyncio.sleep(0.1)
+            assert flush.result().is_complete
+            assert not flush.result().flush.quiescent
+            assert await cluster.end() >= 2
+
+    run(test())
+
+
+def test_an_annotation_survives_a_bucket_outage_and_the_crash_of_every_broker(tmp_path):
+    async def test():
+        async with flushing(tmp_path) as cluster:
+            three = cluster.three
+            await write(three, 0, 3)
+            cluster.faulty.plan = Away()
+            await cluster.annotate("nightly")
+            await asyncio.sleep(20)
+            status = await cluster.status(lambda flush: flush.get("problems"))
+            assert status["phase"] == "Uploading"
+            assert "bucket" in status["problems"][0]
+            await three.made.stop_controller()
+            for broker_id in range(3):
+                await three.crash(broker_id)
+            cluster.faulty.plan = None
+            await three.made.start_controller()
+            await asyncio.gather(*map(three.start, range(3)))
+            await cluster.status(lambda flush: flush.get("completedRequest") == "nightly")
+            assert await cluster.end() == 3
+
+    run(test())
+
+
+def test_concurrent_requests_all_complete_and_a_reverted_request_is_repeated(tmp_path):
+    async def test():
+        async with flushing(tmp_path) as cluster:
+            await write(cluster.three, 0, 1)
+            results = await asyncio.gather(*map(cluster.flush, "abc"))
+            assert all(status.is_complete for status in results)
+            await write(cluster.three, 1, 2)
+            # A GitOps tool reverts the annotation to the value of the completed flush before any broker sees it.
+            completed = results[-1].flush.request
+            waiter = asyncio.create_task(cluster.flush("d"))
+            await asyncio.sleep(0)
+            await cluster.annotate(completed)
+            assert (await waiter).is_complete
+            assert await cluster.end() == 2
+
+    run(test())
+
+
+def test_offline_partitions_and_old_brokers_are_named_and_the_rest_is_uploaded(tmp_path):
+    async def test():
+        async with flushing(tmp_path, partitions=3, replicas=1) as cluster:
+            three = cluster.three
+            await write(three, 0, 2)
+            await until(lambda: all(three.leader(index) for index in range(3)))
+            broker_id = three.leader(1).config.broker_id
+            await three.crash(broker_id)
+            assert (await cluster.flush(blocked_timeout_s=3)).problems == ("offline: t:1",)
+            assert await cluster.end() == 2
+
+            with pytest.MonkeyPatch.context() as old:
+                old.setattr(registration, "FORMAT_VERSION", 3)
+                old.setattr("strandline_broker.tiering.flush.FlushService.run", lambda self: asyncio.sleep(0))
+                await three.start(broker_id)
+            await until(lambda: three.leader(1) is not None)
+            (problem,) = (await cluster.flush("two", blocked_timeout_s=3)).problems
+            assert problem.startswith(f"broker {broker_id} runs an earlier version")
+            assert problem.endswith("t:1")
+
+    run(test())
+
+
+def test_store_writes_do_not_grow_with_the_number_of_partitions(tmp_path, monkeypatch):
+    async def test():
+        async with flushing(tmp_path, partitions=60, replicas=1) as cluster:
+            for index in range(60):
+                await cluster.three.write(b"x", index=index)
+            states, reports, patch_if = set(), set(), cluster.store.patch_if
+
+            async def counted(kind, name, **arguments):
+                stored = await patch_if(kind, name, **arguments)
+                annotations = stored["metadata"].get("annotations", {})
+                assert kind != "PartitionSet"
+                states.add(annotations.get("strandline.io/flush-state"))
+                reports.add(annotations.get("strandline.io/flush-report"))
+                return stored
+
+            monkeypatch.setattr(cluster.store, "patch_if", counted)
+            assert (await cluster.flush()).is_complete
+            assert len(await cluster.manifests()) == 60
+            assert len(set(filter(None, states))) == 4
+            assert 0 < len(set(filter(None, reports))) <= 3 * 3
+            assert max(map(len, filter(None, reports))) < 200
+
+    run(test())
+
+
+def test_deleting_a_retained_cluster_flushes_without_a_controller_and_within_the_deadline(tmp_path):
+    async def test():
+        async with flushing(tmp_path) as cluster:
+            await write(cluster.three, 0, 3)
+            await cluster.delete_cluster("Retain")
+            assert (await flush_before_deletion(cluster.store, "test")).reason == "Flushed"
+            assert await cluster.end() == 3
+            assert (await cluster.record()).deleted_at_ms is None
+
+            await write(cluster.three, 3, 4)
+            cluster.faulty.plan = Away()
+            async with asyncio.timeout(DEADLINE_S):
+                notice = await flush_before_deletion(cluster.store, "test")
+            assert notice.reason == "FlushIncomplete"
+            assert "t:0" in notice.message
+
+    run(test())
+
+
+def test_deleting_a_cluster_with_delete_marks_it_and_flushes_nothing(tmp_path):
+    async def test():
+        async with flushing(tmp_path) as cluster:
+            await write(cluster.three, 0, 3)
+            uid = await cluster.delete_cluster("Delete")
+            assert await wait_for_deletion_mark(cluster.store, "test", uid)
+            assert (await cluster.record()).deleted_at_ms is not None
+            assert await cluster.end() == 0
+
+    run(test())
