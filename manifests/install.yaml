@@ -1724,6 +1724,51 @@ spec:
                     Cluster id that clients see and the bucket uses. It is preserved if the Cluster is deleted and
                     applied again.
                   type: string
+                flush:
+                  description: The newest flush. Every new value of the annotation strandline.io/flush requests one.
+                  type: object
+                  properties:
+                    request:
+                      description: Value of the annotation.
+                      type: string
+                    phase:
+                      description: Pending, Uploading, Verifying, Recording or Complete.
+                      type: string
+                    completedRequest:
+                      description: Equals request once everything that was committed before it is in the bucket.
+                      type: string
+                    startTime:
+                      description: When a broker started the flush.
+                      type: string
+                      format: date-time
+                    completionTime:
+                      description: When all records and group offsets were in the bucket.
+                      type: string
+                      format: date-time
+                    pendingPartitions:
+                      description: Number of partitions that are not uploaded yet.
+                      type: integer
+                      format: int32
+                    problems:
+                      description: What keeps the flush from completing. Brokers keep trying.
+                      type: array
+                      items:
+                        type: string
+                    quiescent:
+                      description: Whether nothing was written during the flush, which a restore needs for exactly-once.
+                      type: boolean
+                    writtenAfter:
+                      description: Whether brokers have seen a write after a quiescent flush.
+                      type: boolean
+                    optedOut:
+                      description: The first 50 topics whose configuration keeps their records out of the bucket.
+                      type: array
+                      items:
+                        type: string
+                    optedOutCount:
+                      description: Number of such topics.
+                      type: integer
+                      format: int32
                 image:
                   description: Desired image of the brokers.
                   type: string
