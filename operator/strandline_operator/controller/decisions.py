@@ -70,6 +70,7 @@ class DecisionCache:
     # The replication factors that topics are moving to, by topic id, and those ids by name.
     factors: dict[UUID, int] = field(default_factory=dict)
     ids: dict[str, UUID] = field(default_factory=dict)
+    internal_factors: Mapping[UUID, int] = field(default_factory=dict)
     unwritten: dict[str, list[StatusWrite]] = field(default_factory=dict)
     tally: Tally = field(default_factory=Tally)
 
@@ -106,6 +107,9 @@ def decide(world: World, previous: DecisionCache | None = None) -> Decision:
     _decide_topics(world, names, placer, decision)
     internal = decide_internal(world, placer)
     decision.later += internal.actions
+    # The replication factors of internal topics also depend on the Cluster's status, which is not a shared input.
+    if internal.factors != cache.internal_factors:
+        cache.internal_factors, names = internal.factors, names | INTERNAL_TOPICS
     scaling = decide_scaling(world)
     decision.actions += scaling.actions
     decision.statuses += scaling.statuses
@@ -144,6 +148,7 @@ def _select_topics(world: World, previous: DecisionCache) -> tuple[set[str], Dec
             previous.tally.copy(),
         )
         cache.imbalanced, cache.unwritten = previous.imbalanced.copy(), previous.unwritten.copy()
+        cache.internal_factors = previous.internal_factors
         ids = {
             *_differences(before.tiers, world.tiers),
             *_differences(before.tier_problems, world.tier_problems),
@@ -155,7 +160,7 @@ def _select_topics(world: World, previous: DecisionCache) -> tuple[set[str], Dec
         cache.deferred = previous.deferred | names
     else:
         names |= previous.deferred
-    return names | INTERNAL_TOPICS, cache
+    return names, cache
 
 
 def _decide_topics(world: World, names: set[str], placer: Placer, decision: Decision) -> None:

@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from uuid import UUID
 
 from strandline_broker.cluster import internal_topics, transitions
-from strandline_broker.cluster.cluster_settings import CLUSTER_SETTINGS, config_defaults
+from strandline_broker.cluster.cluster_settings import CLUSTER_SETTINGS
 from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS, TRANSACTION_STATE, InternalTopic
 from strandline_broker.cluster.model import SLICE_SIZE, PartitionSet, derive_topic_id
 from strandline_broker.cluster.topic_config import InvalidTopicConfig
@@ -52,7 +52,7 @@ def decide_internal(world: World, placer: Placer) -> InternalOutcome:
     }
     try:
         own = {name: text for name, text in cluster.config.items() if name in CLUSTER_SETTINGS}
-        config = own | config_defaults(world).merged
+        config = own | world.topic_defaults
         wanted = [internal_topics.consumer_offsets(config, brokers=cluster.replicas)]
         if TRANSACTION_STATE in recorded or (world.state is not None and world.state.uses_transactions):
             wanted.append(internal_topics.transaction_state(config, brokers=cluster.replicas))
@@ -93,10 +93,10 @@ def _decide_one(world: World, wanted: InternalTopic, recorded: int, placer: Plac
 def _factors(world: World, sets: TopicSets, wanted: InternalTopic) -> Mapping[UUID, int]:
     """Return the higher replication factor to move to, if enough brokers are available."""
     factor = wanted.replication_factor
-    there = [len(transitions.target_of(state)) for slice_ in sets.slices for state in slice_.partitions]
-    if min(there) < factor >= max(there) and world.settled and len(world.usable) >= factor:
-        return {sets.topic_id: factor}
-    return {}
+    if not world.settled or len(world.usable) < factor:
+        return {}
+    there = [len(transitions.target_of(state)) for slice_ in sets.slices for state, _ in slice_.groups]
+    return {sets.topic_id: factor} if min(there) < factor >= max(there) else {}
 
 
 def _reconfigure(sets: TopicSets, wanted: InternalTopic) -> Iterator[Action]:

@@ -342,9 +342,8 @@ class Controller:
     def _start_timers(self, world: World, decision: Decision) -> None:
         if decision.returned:
             self._balance.returned(self._monotonic())
-        if (wait_s := self._preferred_leaders_wait_s()) is not None and (
-            decision.returned or not world.returning
-        ):
+        is_waiting = decision.returned or not world.returning
+        if is_waiting and (wait_s := self._preferred_leaders_wait_s()) is not None:
             self._queue.add_after(_PREFERRED_LEADERS, wait_s)
         if decision.purges_early:
             self._queue.add_after(_EARLY_PURGE, EARLY_PURGE_INTERVAL_S)
