@@ -114,26 +114,18 @@ format: $(STAMP) ## format the code and apply ruff's fixes
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
 
-.PHONY: bench
-bench: $(STAMP) ## CPU, latency, memory, compared with Apache Kafka [java, mvn: skipped without]; then bench-tiering
+.PHONY: bench bench-kafka bench-partitions
+bench: $(STAMP) ## measure Strandline and rewrite docs/benchmarks.md [Linux, an idle machine, 30 GB of disk]
 	$(BIN)/python -m benchmarks.run
-	$(BIN)/python -m benchmarks.rights
-	$(BIN)/python -m benchmarks.tiering
+	$(BIN)/python -m docs.generate
 
-.PHONY: bench-tiering
-bench-tiering: $(STAMP) ## benefits and costs of tiered storage; also on S3 if configured [AWS_ENDPOINT_URL_S3 and AWS credentials]
-	$(BIN)/python -m benchmarks.tiering
+bench-kafka: $(STAMP) ## the same beside a warmed-up Apache Kafka [java, mvn]
+	$(BIN)/python -m benchmarks.run --suite kafka
+	$(BIN)/python -m docs.generate
 
-.PHONY: bench-replication
-bench-replication: $(STAMP) ## failover, rolling restart, cost of replication at factor 3, compared with Kafka [java, mvn]
-	$(BIN)/python -m benchmarks.replication
-
-.PHONY: bench-scale
-bench-scale: $(STAMP) ## 100, 1,000 and 10,000 partitions; millions of small records a second, compared with Kafka [java, mvn: skipped without]
-	$(BIN)/python -m benchmarks.partitions $(if $(PARTITIONS),--partitions $(PARTITIONS))
-	$(BIN)/python -m benchmarks.manifests $(if $(PARTITIONS),--manifests $(PARTITIONS))
-	$(BIN)/python -m benchmarks.standstill
-	$(BIN)/python -m benchmarks.replication --only without-keys --only with-keys
+bench-partitions: $(STAMP) ## the cost of 10,000 partitions
+	$(BIN)/python -m benchmarks.run --suite partitions
+	$(BIN)/python -m docs.generate
 
 .PHONY: foreign
 foreign: $(STAMP) ## third-party clients: kcat, Kafka's Java tools, Debezium; FACTOR=3 [kcat, java, mvn, postgres]

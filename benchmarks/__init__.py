@@ -1,4 +1,6 @@
-"""Measurements of Strandline and Apache Kafka under the same load (`python -m benchmarks`).
+"""Benchmarks of Strandline, alone and beside Apache Kafka. docs/benchmarks.md is generated from their results.
 
-Nothing in the product imports this package. `tests/foreign` shares its launchers.
+`run` measures the modules of `experiments` and records the values in `results.json`. `page` turns that file into
+Markdown and charts. The remaining modules start brokers and generate load; `tests/foreign` shares them. The product never
+imports this package.
 """

@@ -1,12 +1,7 @@
-"""The buckets that tiered storage is measured with, and the bare clients that the same bytes are read with beside it.
+"""The buckets of the tiering experiments, each with a raw client that reads the same objects as a control.
 
-A directory is always there. An S3 server is used where the environment names one: AWS_ENDPOINT_URL_S3, the usual
-credentials, and S3_BUCKET (`strandline-test` by default), which is made if it does not exist; everything is written below a
-prefix of its own and removed in the end. moto's server is of no use here: it reads a whole object for each range. The same
-server behind `benchmarks.far_link` is a bucket of its own, for who does not want to measure how processors are shared.
-
-The bare clients know nothing of segments: they get ranges, look at their length and let go of them. For S3 that is
-aiobotocore with its default settings but for the pool of connections; for a directory `pread` in threads.
+The raw clients know nothing about segments: they get byte ranges and check only their length. For S3 the client is
+aiobotocore, and for a directory it is `pread` in threads.
 """
 
 from __future__ import annotations
@@ -14,26 +9,22 @@ from __future__ import annotations
 import asyncio
 import os
 import shutil
+import tempfile
 import time
 import uuid
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Container, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
-from urllib.parse import urlsplit
 
-from benchmarks import bare_uploads, far_link
 from benchmarks.load import LoadError
 
 DIRECTORY, S3 = "directory", "S3"
-FAR_S3 = "S3, 1 Gbit/s and 10 ms"
-"""The S3 server behind a link, see `benchmarks.far_link`."""
 _DEFAULT_BUCKET = "strandline-test"
 _SUFFIX = ".seg"
 _KEYS_PER_DELETE = 1000
-_PRESIGNED_S = 3600
 
 
 class Object(NamedTuple):
@@ -59,24 +50,11 @@ class RawRead(NamedTuple):
     cpu_s: float
 
 
-class FirstByte(NamedTuple):
-    """Seconds from a request to the first byte of its body, and to the last one."""
-
-    first_s: float
-    last_s: float
-
-
 class Bucket(ABC):
-    """A place for segment objects; each experiment uses a part of it, which is a bucket, too."""
+    """A place for segment objects."""
 
     label: str
     """What the table calls it."""
-    far: bool = False
-    """Whether it is slow for being far away: only what the distance matters for is measured with it, and with less."""
-
-    @abstractmethod
-    def part(self, name: str) -> Bucket:
-        """Return a part of this bucket."""
 
     @abstractmethod
     def options(self) -> list[str]:
@@ -89,14 +67,6 @@ class Bucket(ABC):
     @abstractmethod
     def read(self, ranges: Sequence[Range], concurrency: int) -> RawRead:
         """Get all ranges, in order, so many at once. Raises LoadError for one that is short."""
-
-    @abstractmethod
-    def first_bytes(self, ranges: Sequence[Range]) -> list[FirstByte]:
-        """Get one range after the other. Raises LoadError for one that is short."""
-
-    @abstractmethod
-    def bare_uploads(self, object_bytes: int, bytes_per_s: int) -> AbstractContextManager[None]:
-        """Have a bare client put objects at a steady rate within the block, see `benchmarks.bare_uploads`."""
 
     @abstractmethod
     def forget(self) -> None:
@@ -124,10 +94,6 @@ class DirectoryBucket(Bucket):
     def __init__(self, root: Path) -> None:
         self._root = root
 
-    def part(self, name: str) -> DirectoryBucket:
-        """See `Bucket.part`."""
-        return DirectoryBucket(self._root / name)
-
     def options(self) -> list[str]:
         """See `Bucket.options`."""
         return ["--bucket", str(self._root)]
@@ -143,21 +109,6 @@ class DirectoryBucket(Bucket):
         with ThreadPoolExecutor(concurrency) as pool:
             size_bytes = sum(pool.map(_pread, ranges))
         return RawRead(size_bytes, time.perf_counter() - began, time.process_time() - before)
-
-    def first_bytes(self, ranges: Sequence[Range]) -> list[FirstByte]:
-        """See `Bucket.first_bytes`. There is no first byte before the last one."""
-        found = []
-        for one in ranges:
-            began = time.perf_counter()
-            _pread(one)
-            took = time.perf_counter() - began
-            found.append(FirstByte(took, took))
-        return found
-
-    def bare_uploads(self, object_bytes: int, bytes_per_s: int) -> AbstractContextManager[None]:
-        """See `Bucket.bare_uploads`."""
-        places = [str(self._root / "bare" / str(number)) for number in range(bare_uploads.PLACES)]
-        return bare_uploads.uploads(places, object_bytes, bytes_per_s)
 
     def forget(self) -> None:
         """Drop the objects from the page cache."""
@@ -192,28 +143,12 @@ def _whole(one: Range, got: int) -> int:
 class S3Bucket(Bucket):
     """A bucket on an S3 server."""
 
-    def __init__(self, endpoint_url: str, bucket: str, prefix: str, *, far: bool = False) -> None:
+    label = S3
+
+    def __init__(self, endpoint_url: str, bucket: str, prefix: str) -> None:
         self._endpoint_url = endpoint_url
         self._bucket = bucket
         self._prefix = prefix
-        self.label = FAR_S3 if far else S3
-        self.far = far
-
-    def part(self, name: str) -> S3Bucket:
-        """See `Bucket.part`."""
-        return S3Bucket(self._endpoint_url, self._bucket, f"{self._prefix}/{name}", far=self.far)
-
-    @contextmanager
-    def moved_away(self) -> Iterator[S3Bucket]:
-        """Have a part of this bucket behind a link for a while. Raises OSError without one.
-
-        Raises ValueError for a server that speaks TLS: its certificate is for another address than the link's.
-        """
-        address = urlsplit(self._endpoint_url)
-        if address.scheme != "http" or address.hostname is None:
-            raise ValueError(f"{self._endpoint_url} is no address of a server that speaks plain HTTP")
-        with far_link.process(address.hostname, address.port or 80) as port:
-            yield S3Bucket(f"http://{far_link.HOST}:{port}", self._bucket, f"{self._prefix}/far", far=True)
 
     def options(self) -> list[str]:
         """See `Bucket.options`."""
@@ -259,41 +194,6 @@ class S3Bucket(Bucket):
                 return RawRead(sum(sizes), time.perf_counter() - began, time.process_time() - before)
 
         return asyncio.run(run())
-
-    def first_bytes(self, ranges: Sequence[Range]) -> list[FirstByte]:
-        """See `Bucket.first_bytes`."""
-
-        async def run() -> list[FirstByte]:
-            found = []
-            async with self._client(1) as client:
-                for one in ranges:
-                    began = time.perf_counter()
-                    answer = await client.get_object(Bucket=self._bucket, Key=one.key, Range=_header(one))
-                    async with answer["Body"] as body:
-                        size = len(await body.read(1))
-                        first = time.perf_counter()
-                        size += len(await body.read())
-                        found.append(FirstByte(first - began, time.perf_counter() - began))
-                    _whole(one, size)
-            return found
-
-        return asyncio.run(run())
-
-    def bare_uploads(self, object_bytes: int, bytes_per_s: int) -> AbstractContextManager[None]:
-        """See `Bucket.bare_uploads`."""
-
-        async def run() -> list[str]:
-            async with self._client(1) as client:
-                return [
-                    await client.generate_presigned_url(
-                        "put_object",
-                        Params={"Bucket": self._bucket, "Key": f"{self._prefix}/bare/{number}"},
-                        ExpiresIn=_PRESIGNED_S,
-                    )
-                    for number in range(bare_uploads.PLACES)
-                ]
-
-        return bare_uploads.uploads(asyncio.run(run()), object_bytes, bytes_per_s)
 
     def forget(self) -> None:
         """Do nothing: nobody can reach into the server. All reads find its caches alike."""
@@ -342,26 +242,22 @@ def _is_of(key: str, topic: str) -> bool:
     return f"/topics/{topic}-" in key
 
 
-def available(
-    base: Path, wanted: Container[str], links: ExitStack
-) -> tuple[dict[str, Bucket], dict[str, str]]:
-    """Return those of the wanted buckets that can be used, by label, and facts: the S3 server's name, or what is missing.
+def configured_s3() -> S3Bucket | None:
+    """Return a new prefix on the server in AWS_ENDPOINT_URL_S3, or None if the variable is unset.
 
-    The directory is below `base`; a link lives as long as `links`. Raises OSError for a server that cannot be reached or
-    refuses.
+    The bucket is S3_BUCKET, and is created if necessary. moto is unsuitable, because it reads a whole object per range.
     """
-    found: dict[str, Bucket] = {DIRECTORY: DirectoryBucket(base / "bucket")} if DIRECTORY in wanted else {}
     endpoint_url = os.environ.get("AWS_ENDPOINT_URL_S3")
     if not endpoint_url:
-        return found, {"S3 server": "SKIPPED: AWS_ENDPOINT_URL_S3 names none"}
-    bucket = os.environ.get("S3_BUCKET", _DEFAULT_BUCKET)
-    one = S3Bucket(endpoint_url, bucket, f"strandline-benchmark/{uuid.uuid4()}")
-    facts = {"S3 server": one.make()}
-    if S3 in wanted:
-        found[S3] = one
-    if FAR_S3 in wanted:
-        try:
-            found[FAR_S3] = links.enter_context(one.moved_away())
-        except ValueError as refused:
-            facts[FAR_S3] = f"SKIPPED: {refused}"
-    return found, facts
+        return None
+    name = os.environ.get("S3_BUCKET", _DEFAULT_BUCKET)
+    bucket = S3Bucket(endpoint_url, name, f"strandline-benchmark/{uuid.uuid4()}")
+    bucket.make()
+    return bucket
+
+
+@contextmanager
+def in_memory() -> Iterator[DirectoryBucket]:
+    """Provide a bucket in /dev/shm. Like a real bucket, it does not compete with the brokers for their disk."""
+    with tempfile.TemporaryDirectory(prefix="strandline-bench-", dir="/dev/shm") as directory:
+        yield DirectoryBucket(Path(directory))

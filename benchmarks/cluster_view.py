@@ -1,7 +1,4 @@
-"""What one broker says of the cluster: leaders and in-sync replicas of every partition, asked for over a bare socket.
-
-Callers: the experiments of `benchmarks.replication`. A broker that is being killed is never the one that is asked.
-"""
+"""What one broker says of the cluster: leaders and in-sync replicas of every partition, asked for over a bare socket."""
 
 from __future__ import annotations
 

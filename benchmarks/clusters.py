@@ -1,6 +1,6 @@
 """Three-broker clusters under test: how to start them, and how to stop, kill and bring back one broker.
 
-Callers: `benchmarks.replication` and its experiments. Strandline is one `strandline dev --brokers 3`, whose supervisor
+Strandline is one `strandline dev --brokers 3`, whose supervisor
 (with the controller in it) starts an ended broker again. Apache Kafka is three brokers and a separate controller, so that
 brokers compare with brokers; a killed broker is started again at once, as Strandline's supervisor does.
 """
@@ -11,7 +11,7 @@ import os
 import signal
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -110,10 +110,15 @@ class StrandlineCluster(Cluster):
     """`strandline dev --brokers 3`."""
 
     def __init__(
-        self, directory: Path, label: str, flush: str, config: Mapping[str, str] | None = None
+        self,
+        directory: Path,
+        label: str,
+        flush: str,
+        config: Mapping[str, str] | None = None,
+        options: Sequence[str] = (),
     ) -> None:
         self.label = label
-        self._dev = Strandline(directory, flush, config, brokers=BROKERS)
+        self._dev = Strandline(directory, flush, config, brokers=BROKERS, options=options)
 
     def port(self, broker: int) -> int:
         """Kafka port of a broker."""
@@ -128,10 +133,6 @@ class StrandlineCluster(Cluster):
         """Stop everything, start it again, and wait for the ready line. Raises BrokerFailedError."""
         self._dev.stop()
         self._dev.start()
-
-    def scale(self, brokers: int) -> None:
-        """Go to so many brokers, and wait until all partitions have moved. Raises BrokerFailedError."""
-        self._dev.scale(brokers)
 
     def discard(self) -> None:
         """End supervisor and brokers."""

@@ -1,21 +1,17 @@
-"""What was measured where: versions, processor, disk. Printed above the table and kept in the JSON."""
+"""Describes the machine and the code of a run, and rejects a directory that is unsuitable for measuring."""
 
 from __future__ import annotations
 
 import os
 import platform
 import shutil
-import statistics
 import subprocess
-import time
-from importlib import metadata
 from pathlib import Path
 
 from confluent_kafka import libversion
 
-from benchmarks.kafka_jars import KAFKA_VERSION
+from benchmarks.kafka_jars import REPOSITORY
 
-_SYNC_SAMPLES = 50
 _NOT_A_DISK = {"tmpfs", "ramfs", "overlay"}
 
 
@@ -23,23 +19,27 @@ class NotADiskError(Exception):
     """The folder for the brokers' data is not on a real file system, or too small."""
 
 
-def describe(directory: Path) -> dict[str, str]:
-    """Return facts about machine, versions and the file system of `directory`."""
-    facts = {
-        "system": f"{platform.system()} {platform.release()}",
-        "processor": f"{os.cpu_count()} x {_processor()}",
-        "memory": f"{os.sysconf('SC_PAGE_SIZE') * os.sysconf('SC_PHYS_PAGES') / 1e9:.1f} GB",
-        "file system": file_system(directory),
-        "fdatasync of 4 KiB": f"{_sync_us(directory):.0f} us (median)",
-        "Python": platform.python_version(),
-        "Strandline": _version("strandline"),
-        "librdkafka": libversion()[0],
-        "Apache Kafka": KAFKA_VERSION,
-    }
-    if java := shutil.which("java"):
-        shown = subprocess.run([java, "-version"], capture_output=True, text=True, check=False).stderr
-        facts["Java"] = shown.splitlines()[0] if shown else "?"
-    return facts
+def describe(directory: Path) -> str:
+    """Return one line about the machine, the file system of `directory` and the versions in use."""
+    memory_gb = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") / 1e9
+    kernel = platform.release().partition("-")[0]
+    return (
+        f"{os.cpu_count()} x {_processor()}, {memory_gb:.0f} GB, {platform.system()} {kernel}, {file_system(directory)}, "
+        f"Python {platform.python_version()}, librdkafka {libversion()[0]}"
+    )
+
+
+def commit() -> str:
+    """Return the checked-out commit, marked if the product or the benchmarks have uncommitted changes."""
+    measured = ["broker", "operator", "tiered", "benchmarks/*.py"]
+    changes = _git("status", "--porcelain", "--", *measured)
+    return (_git("rev-parse", "--short", "HEAD") or "unknown") + (" (modified)" if changes else "")
+
+
+def _git(*arguments: str) -> str:
+    return subprocess.run(
+        ["git", *arguments], cwd=REPOSITORY, capture_output=True, text=True, check=False
+    ).stdout.strip()
 
 
 def file_system(directory: Path) -> str:
@@ -82,23 +82,3 @@ def _processor() -> str:
         if line.startswith("model name"):
             return line.partition(":")[2].strip()
     return platform.machine()
-
-
-def _version(package: str) -> str:
-    try:
-        return metadata.version(package)
-    except metadata.PackageNotFoundError:
-        return "not installed"
-
-
-def _sync_us(directory: Path) -> float:
-    path = directory / "sync-probe"
-    took = []
-    with path.open("wb", buffering=0) as file:
-        for _ in range(_SYNC_SAMPLES):
-            file.write(b"x" * 4096)
-            before = time.perf_counter_ns()
-            os.fdatasync(file.fileno())
-            took.append(time.perf_counter_ns() - before)
-    path.unlink()
-    return statistics.median(took) / 1000

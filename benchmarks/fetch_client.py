@@ -1,6 +1,6 @@
 """Fetch on a bare socket: takes whole answers into one buffer, and looks at nothing but the headers of their batches.
 
-Callers: the rows about cold reads. Records are neither decoded nor copied, as a client for ranged GETs does not look into
+Records are neither decoded nor copied, as a client for ranged GETs does not look into
 what it gets, so the two compare. Sizes default to what Kafka's clients ask for.
 """
 

@@ -1,6 +1,5 @@
 """Apache Kafka from Maven: the jars of its server and command-line tools, and how to run their classes.
 
-Callers: `benchmarks.systems` (the Kafka broker), `tests/foreign` (Kafka's own tools and libraries against any broker).
 A pom lists jars, which land in `.cache/` of the repository, which git ignores. Maven's own settings decide where they come
 from.
 """

@@ -1,6 +1,6 @@
 """librdkafka as load generator: fill a topic with batches of a wanted size or with transactions, read it from the start.
 
-Callers: the throughput rows and `profile_hot`. All functions fail loudly when a single record is missing: a
+All functions fail loudly when a single record is missing: a
 broker that loses or refuses records must not look fast.
 """
 

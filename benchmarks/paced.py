@@ -1,4 +1,4 @@
-"""Work at a fixed rate: one-record requests whose latency is measured, and a writer that keeps a topic growing.
+"""A producer that writes to a topic at a fixed byte rate.
 
 The writer is a process of its own (`python -m benchmarks.paced BOOTSTRAP TOPIC PARTITIONS BYTES_PER_S`), so that it does
 not hold up the client that reads the clock. It writes until its standard input ends, then prints the bytes it wrote.
@@ -12,52 +12,16 @@ import selectors
 import subprocess
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager
 
 from confluent_kafka import KafkaError, Message, Producer
 
-from benchmarks import requests
 from benchmarks.load import LoadError
-from benchmarks.raw_client import RawClient, RequestFailedError, quiet
 
 _VALUE_BYTES = 64_000
 _TICK_S = 0.01
 _END_S = 60.0
-
-
-def latencies(
-    host: str, port: int, topic: bytes, partitions: Sequence[int], value: bytes, rate: float, seconds: float
-) -> list[float]:
-    """Send so many one-record requests (acks=all) per second on one connection; return seconds to each answer.
-
-    A request that is due while an earlier one waits counts from when it was due: a pause is felt by all it holds up.
-
-    Raises:
-        RequestFailedError: one was refused.
-
-    """
-    client = RawClient(host, port)
-    layout = requests.produce_answer(topic)
-    data = requests.batch([value], int(time.time() * 1000)).data
-    ring = [requests.produce(topic, partition, data, 0) for partition in partitions]
-    took: list[float] = []
-    clock = time.perf_counter
-    try:
-        with quiet():
-            began = clock()
-            for index in range(int(rate * seconds)):
-                due = began + index / rate
-                if (left := due - clock()) > 0:
-                    time.sleep(left)
-                    due = clock()  # what the sleep took too long is not the broker's
-                answer = client.ask(ring[index % len(ring)])
-                took.append(clock() - due)
-                if answer[layout.error_at : layout.error_at + 2] != b"\0\0":
-                    raise RequestFailedError(f"Produce: error {answer[layout.error_at :][:2].hex()}")
-    finally:
-        client.close()
-    return took
 
 
 @contextmanager

@@ -3,7 +3,6 @@
 Why: on a virtual machine whose host takes back free memory, the first touch of a free page is a fault into
 the hypervisor (up to 3 CPU seconds per GB were seen), charged to whichever broker writes next. With the cache
 full the kernel recycles clean pages instead, for every system alike.
-Callers: `benchmarks.run`, before each measured run.
 """
 
 from __future__ import annotations

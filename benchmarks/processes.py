@@ -106,9 +106,10 @@ def own_cpu_s(pid: int) -> float:
     return found.own_ticks / _TICKS_PER_S
 
 
-def main_thread_cpu_s(pid: int) -> float:
-    """Return for how long the first thread of a process has run, in seconds exact to the nanosecond. Raises OSError."""
-    return int((_PROC / str(pid) / "schedstat").read_text().split()[0]) / 1e9
+def precise_cpu_s(pid: int) -> float:
+    """Return the CPU seconds of all threads of a process, exact to the nanosecond. Raises OSError."""
+    # The clock id that clock_getcpuclockid(3) returns on Linux.
+    return time.clock_gettime((~pid << 3) | 2)
 
 
 def machine_cpu_s() -> float:
@@ -130,20 +131,3 @@ def memory(pids: list[int]) -> Memory:
             elif line.startswith("Pss:"):
                 pss += int(line.split()[1]) * 1024
     return Memory(rss, pss)
-
-
-def peak_rss(pid: int) -> int:
-    """Return the most resident memory that the process ever had, in bytes (VmHWM of proc(5)).
-
-    Raises:
-        ProcessLookupError: it has ended.
-
-    """
-    try:
-        status = (_PROC / str(pid) / "status").read_text()
-    except (FileNotFoundError, ProcessLookupError):
-        raise ProcessLookupError(f"process {pid} has ended") from None
-    for line in status.splitlines():
-        if line.startswith("VmHWM:"):
-            return int(line.split()[1]) * 1024
-    raise ProcessLookupError(f"process {pid} has no memory any more")

@@ -1,7 +1,4 @@
-"""Produce clients on bare sockets: as little work per request as Python allows, so times are the broker's.
-
-Callers: the rows for one-record requests and for start-up.
-"""
+"""Produce clients on bare sockets: as little work per request as Python allows, so times are the broker's."""
 
 from __future__ import annotations
 
@@ -18,6 +15,8 @@ from typing import NamedTuple
 from benchmarks import requests
 from benchmarks.login import Login
 
+IN_FLIGHT = 5
+"""Requests in flight per connection: the default of Kafka's Java producer."""
 _TIMEOUT_S = 60.0
 _RECV_BYTES = 1 << 16
 _PREFIX = struct.Struct(">ii")  # length, correlation id
@@ -134,10 +133,10 @@ def alone(
 
 
 def saturated(
-    host: str, port: int, topic: bytes, partitions: Sequence[int], value: bytes, count: int, *, in_flight: int
+    host: str, port: int, topic: bytes, partitions: Sequence[int], value: bytes, count: int
 ) -> Latencies:
-    """Keep `in_flight` one-record requests open on one connection for each of the partitions."""
-    lanes = [_Lane(host, port, topic, partition, value, in_flight) for partition in partitions]
+    """Keep `IN_FLIGHT` one-record requests open on one connection for each of the partitions."""
+    lanes = [_Lane(host, port, topic, partition, value, IN_FLIGHT) for partition in partitions]
     connections = len(lanes)
     took_ns: list[int] = []
     selector = selectors.DefaultSelector()
@@ -149,7 +148,7 @@ def saturated(
             began = time.perf_counter_ns()
             for lane in lanes:
                 lane.left = per_lane
-                lane.send(in_flight)
+                lane.send(IN_FLIGHT)
             open_lanes = connections
             while open_lanes:
                 ready = selector.select(_TIMEOUT_S)

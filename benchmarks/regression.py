@@ -1,113 +1,121 @@
-"""`python -m benchmarks.regression COMMIT`: a broker's CPU for plain producers, beside that of an earlier commit.
+"""Compares the brokers' CPU time for produce requests with that of an earlier commit.
 
-A few per cent are less than a machine drifts by in a minute, and less than two starts of one program differ by. So both
-brokers run at once and get short loads in turns, and both are started several times. The earlier source runs with the
-libraries that are installed now.
+A machine drifts by several per cent within a minute, and so do two starts of the same program. Both versions therefore
+run at the same time and take turns at short loads, and both are started several times.
 """
 
 from __future__ import annotations
 
 import argparse
-import os
 import statistics
-import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
+from contextlib import AbstractContextManager, closing, contextmanager
+from functools import partial
 from pathlib import Path
-from unittest.mock import patch
+from typing import NamedTuple
 
-from benchmarks import load, processes, raw_client, requests
-from benchmarks.experiments import CONNECTIONS, IN_FLIGHT
+from benchmarks import batch_load, earlier, load, processes, raw_client, requests, topics
+from benchmarks.cluster_view import topic_of
+from benchmarks.clusters import BROKERS, StrandlineCluster
 from benchmarks.kafka_jars import REPOSITORY
 from benchmarks.systems import HOST, Strandline
 
-_SOURCES = ("broker", "operator", "tiered")
-_STARTS = 5
 _PAIRS = 12
 _TOPIC = b"plain"
-_PARTITIONS = range(CONNECTIONS)
-_Load = Callable[[Strandline], object]
+_PARTITIONS = range(8)
+_KEYED_RECORDS = 300_000
 
 
-def _loads() -> Mapping[str, _Load]:
-    def send(value: bytes, count: int) -> _Load:
-        return lambda broker: raw_client.saturated(
-            HOST, broker.port, _TOPIC, _PARTITIONS, value, count, in_flight=IN_FLIGHT
-        )
+class _Subject(NamedTuple):
+    """Running brokers of one version, and the loads for them by title."""
 
-    record = load.values()[0]
-    return {
-        "one request at a time": lambda broker: raw_client.alone(
-            HOST, broker.port, _TOPIC, _PARTITIONS, record, 500
-        ),
-        "one-record requests, saturated": send(record, 2_000),
-        "16 KB batches, saturated": send(16 * record, 500),
-    }
+    pids: list[int]
+    loads: Mapping[str, Callable[[], object]]
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Print a table; 0 when nothing failed."""
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else None)
-    parser.add_argument("commit", help="what the working tree is compared with")
-    commit = parser.parse_args(arguments).commit
-    archive = subprocess.run(
-        ["git", "archive", "--end-of-options", commit, *_SOURCES],
-        cwd=REPOSITORY,
-        stdout=subprocess.PIPE,
-        check=False,
+    """Print a table of ratios."""
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.regression", description=__doc__)
+    parser.add_argument("commit", help="the commit that the working tree is compared with")
+    parser.add_argument("--starts", type=int, default=5, help="how often both versions are started")
+    options = parser.parse_args(arguments)
+    ratios: dict[str, list[float]] = {}
+    setups: tuple[Callable[[Path], AbstractContextManager[_Subject]], ...] = (_one_broker, _three_brokers)
+    with earlier.checkout(options.commit) as former:
+        for start in setups * options.starts:
+            with start(former) as old, start(REPOSITORY) as new:
+                for title in new.loads:
+                    ratios.setdefault(title, []).append(_compare(old, new, title))
+    print(
+        f"| produce | CPU now / at {options.commit}, median of {options.starts} starts | lowest | highest |"
     )
-    if archive.returncode:
-        return 2  # git has said why
-    loads = _loads()
-    ratios: dict[str, list[float]] = {name: [] for name in loads}
-    with tempfile.TemporaryDirectory(prefix="regression-") as former:
-        subprocess.run(["tar", "-x", "-C", former], input=archive.stdout, check=True)
-        for _ in range(_STARTS):
-            with _broker(Path(former)) as old, _broker(REPOSITORY) as new:
-                for name, run in loads.items():
-                    ratios[name].append(_compare(old, new, run))
-    print(f"| produce | CPU now / at {commit}, median of {_STARTS} starts | lowest | highest |")
     print("|---|---|---|---|")
-    for name, found in ratios.items():
-        print(f"| {name} | {statistics.median(found):.3f} | {min(found):.3f} | {max(found):.3f} |")
+    for title, found in ratios.items():
+        print(f"| {title} | {statistics.median(found):.3f} | {min(found):.3f} | {max(found):.3f} |")
     return 0
 
 
 @contextmanager
-def _broker(tree: Path) -> Iterator[Strandline]:
-    """Run a broker from the source in this folder, with a topic that can be written."""
-    with tempfile.TemporaryDirectory(prefix="regression-") as folder:
-        broker = Strandline(Path(folder), "Replicated")
-        broker.prepare()
-        with patch.dict(os.environ, PYTHONPATH=os.pathsep.join(str(tree / name) for name in _SOURCES)):
-            broker.start()
+def _one_broker(tree: Path) -> Iterator[_Subject]:
+    with tempfile.TemporaryDirectory(prefix="regression-") as directory:
+        broker = Strandline(Path(directory), "Replicated")
         try:
+            broker.prepare()
+            with earlier.running_from(tree):
+                broker.start()
+            record = load.values()[0]
             with closing(raw_client.RawClient(HOST, broker.port)) as client:
-                client.create_topic(_TOPIC, CONNECTIONS)
-                batch = requests.batch([b"record"], int(1000 * time.time())).data
-                client.await_writable(_TOPIC, _PARTITIONS, batch)
-            yield broker
+                client.create_topic(_TOPIC, len(_PARTITIONS))
+                client.await_writable(
+                    _TOPIC, _PARTITIONS, requests.batch([record], int(1000 * time.time())).data
+                )
+            target = (HOST, broker.port, _TOPIC, _PARTITIONS)
+            loads = {
+                "one request at a time": partial(raw_client.alone, *target, record, 500),
+                "one-record requests, pipelined": partial(raw_client.saturated, *target, record, 2_000),
+                "16 KB batches, pipelined": partial(raw_client.saturated, *target, 16 * record, 500),
+            }
+            yield _Subject(broker.broker_pids()[:1], loads)
         finally:
             broker.discard()
 
 
-def _compare(old: Strandline, new: Strandline, run: _Load) -> float:
-    """Return the median of new / old over pairs of runs, in which each of them is first in turn."""
+@contextmanager
+def _three_brokers(tree: Path) -> Iterator[_Subject]:
+    with tempfile.TemporaryDirectory(prefix="regression-") as directory:
+        cluster = StrandlineCluster(Path(directory), "Strandline", "Replicated")
+        try:
+            with earlier.running_from(tree):
+                cluster.start()
+            topics.create(cluster, batch_load.TOPIC.decode(), batch_load.PARTITIONS)
+            partitions = topic_of(cluster, batch_load.TOPIC.decode())
+            cycle = batch_load.bursts(partitions, batch_load.WITH_KEYS_PER_S, keyed=True)
+            send = partial(batch_load.send, cluster, cycle, _KEYED_RECORDS)
+            pids = [cluster.pids_of(broker)[0] for broker in range(BROKERS)]
+            yield _Subject(pids, {"keyed batches of 625 records, three brokers": send})
+        finally:
+            cluster.discard()
+
+
+def _compare(old: _Subject, new: _Subject, title: str) -> float:
+    """Return the median of new / old over pairs of runs. The versions alternate in going first."""
     ratios = []
     for pair in range(_PAIRS):
-        took_s = {broker: _cpu_s(broker, run) for broker in ((old, new) if pair % 2 else (new, old))}
-        ratios.append(took_s[new] / took_s[old])
+        if pair % 2:
+            old_s, new_s = _cpu_s(old, title), _cpu_s(new, title)
+        else:
+            new_s, old_s = _cpu_s(new, title), _cpu_s(old, title)
+        ratios.append(new_s / old_s)
     return statistics.median(ratios)
 
 
-def _cpu_s(broker: Strandline, run: _Load) -> float:
-    (pid, *_) = broker.broker_pids()
-    before = processes.main_thread_cpu_s(pid)
-    run(broker)
-    return processes.main_thread_cpu_s(pid) - before
+def _cpu_s(subject: _Subject, title: str) -> float:
+    before = sum(map(processes.precise_cpu_s, subject.pids))
+    subject.loads[title]()
+    return sum(map(processes.precise_cpu_s, subject.pids)) - before
 
 
 if __name__ == "__main__":

@@ -1,201 +1,129 @@
-"""`python -m benchmarks.run`: Strandline beside Apache Kafka under the same load in one session.
+"""Runs the benchmarks, prints their tables, and records the values in benchmarks/results.json.
 
-Every experiment runs against one system after the other (A B C, then B C A, ...), after a warm-up round that
-is not counted; the table shows medians. See docs/benchmarks.md.
+Each system is measured alone, on a new cluster. docs/benchmarks.md describes the experiments.
 """
 
 from __future__ import annotations
 
 import argparse
+import datetime
+import shlex
 import shutil
 import signal
+import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
+from contextlib import ExitStack, closing
+from dataclasses import replace
 from pathlib import Path
 
-from benchmarks import environment, report
-from benchmarks.experiments import EXPERIMENTS, FULL, QUICK, Experiment, Numbers, Scale
+from benchmarks import earlier, environment, page, results
+from benchmarks.experiment import Experiment, System, Workspace
+from benchmarks.experiments import EXPERIMENTS
 from benchmarks.kafka_jars import REPOSITORY, KafkaUnavailableError, ensure_jars
-from benchmarks.load import RECORD_BYTES, LoadError
-from benchmarks.options import add_shared
+from benchmarks.load import LoadError
 from benchmarks.page_cache import PageCacheFiller
 from benchmarks.raw_client import RequestFailedError
-from benchmarks.secured import SecuredKafka, SecuredStrandline
-from benchmarks.systems import Broker, BrokerFailedError, Kafka, Strandline
+from benchmarks.systems import BrokerFailedError
 
-REPLICATED, FSYNC = "Strandline Replicated", "Strandline Fsync"
-KAFKA, KAFKA_FSYNC = "Kafka", "Kafka flush=1"
-# As REPLICATED and KAFKA, but by a listener with TLS, SCRAM and rights.
-SECURED, KAFKA_SECURED = "Strandline secured", "Kafka secured"
-SYSTEMS: dict[str, Callable[[Path], Broker]] = {
-    REPLICATED: lambda directory: Strandline(directory, "Replicated"),
-    KAFKA: lambda directory: Kafka(directory, KAFKA),
-    FSYNC: lambda directory: Strandline(directory, "Fsync"),
-    SECURED: lambda directory: SecuredStrandline(directory, SECURED),
-    KAFKA_SECURED: lambda directory: SecuredKafka(directory, KAFKA_SECURED),
-    KAFKA_FSYNC: lambda directory: Kafka(directory, KAFKA_FSYNC, {"log.flush.interval.messages": "1"}),
-}
-# Fsync acknowledges what is on disk; so does Kafka only when told to sync after every message.
-PAIRS = (
-    report.Pair(REPLICATED, KAFKA),
-    report.Pair(FSYNC, KAFKA_FSYNC),
-    report.Pair(SECURED, KAFKA_SECURED),
-    report.Pair(FSYNC, KAFKA, same_promise=False),
-)
-_KAFKAS = (KAFKA, KAFKA_FSYNC, KAFKA_SECURED)
-_FAILURES = (BrokerFailedError, LoadError, RequestFailedError, OSError)
+_SUITES = ("main", "kafka", "partitions")
+_NEEDED_BYTES = 30_000_000_000
+_FAILURES = (BrokerFailedError, LoadError, RequestFailedError, OSError, subprocess.SubprocessError)
+
+Plan = list[tuple[Experiment, System]]
 
 
-def main(arguments: Sequence[str] | None = None) -> int:
-    """Run what the arguments ask for; 0 when nothing failed."""
+def main(arguments: Sequence[str]) -> int:
+    """Return 0 if every measurement succeeded, 1 if one failed, and 2 if the run cannot start."""
     options = _parser().parse_args(arguments)
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that brokers are stopped and data removed
-    scale = QUICK if options.quick else FULL
-    repeats = options.repeats or (1 if options.quick else 3)
-    chosen = [experiment for experiment in EXPERIMENTS if not options.only or experiment.name in options.only]
-    base = Path(options.dir or REPOSITORY / ".cache")
-    base.mkdir(parents=True, exist_ok=True)
-    names = [name for name in SYSTEMS if not options.systems or name in options.systems]
-    try:
-        environment.require_disk(base)
-        # Per round two produce loads, and some.
-        environment.require_space(base, 5 * len(names) * (repeats + 1) * scale.records * RECORD_BYTES // 2)
-    except environment.NotADiskError as refused:
-        print(refused, file=sys.stderr)
+    signal.signal(
+        signal.SIGTERM, lambda *_: sys.exit(143)
+    )  # Unwinding stops the brokers and deletes their data.
+    plan = plan_run(options.suite or ["main"], options.only, options.system)
+    if not plan:
+        print("these options select no measurement; --suite chooses another set", file=sys.stderr)
         return 2
-    failures: list[str] = []
-    if any(name in _KAFKAS for name in names):
-        try:
-            ensure_jars()
-        except KafkaUnavailableError as missing:
-            failures.append(f"Apache Kafka SKIPPED: {missing}")
-            names = [name for name in names if name not in _KAFKAS]
-    directory = Path(tempfile.mkdtemp(prefix="bench-", dir=base))
+    options.dir.mkdir(parents=True, exist_ok=True)
     try:
-        session = _Session(directory, names, scale, repeats, failures)
-        if options.fill_page_cache:
-            session.filler = PageCacheFiller(directory, limit_bytes=64 << 30)
-        try:
-            session.run(chosen)
-        finally:
-            session.close()
-        results = report.Results(environment.describe(directory), names, PAIRS, session.runs, failures)
-    finally:
-        if options.keep:
-            print(f"data kept in {directory}")
-        else:
-            shutil.rmtree(directory, ignore_errors=True)
-    saved = report.save(results, REPOSITORY / "benchmarks" / "results")
-    print("\n" + report.markdown(results, chosen))
-    if options.quick:
-        print("--quick does not warm up a JVM: Kafka's numbers are too high. It shows that everything runs.")
-    print(f"all numbers: {saved}")
-    return 1 if any("SKIPPED" not in failure for failure in failures) else 0
+        environment.require_disk(options.dir)
+        environment.require_space(options.dir, _NEEDED_BYTES // (10 if options.quick else 1))
+        if any(system.is_kafka for _, system in plan):
+            ensure_jars()
+    except (environment.NotADiskError, KafkaUnavailableError) as error:
+        print(error, file=sys.stderr)
+        return 2
+    run = results.Run(
+        date=datetime.datetime.now(datetime.UTC).date().isoformat(),
+        commit=options.commit or environment.commit(),
+        command=shlex.join(["python", "-m", "benchmarks.run", *arguments]),
+        machine=environment.describe(options.dir),
+    )
+    measured, failures = _measure_all(plan, run, options)
+    print(f"\n{run.commit} on {run.machine}")
+    for experiment in EXPERIMENTS:
+        if experiment.name in measured:
+            print(f"\n## {experiment.title}\n\n{page.table(experiment, measured[experiment.name])}")
+    if not (options.quick or options.commit or options.no_record):
+        results.record(measured)
+    return 1 if failures else 0
 
 
-class _Session:
-    """All runs of one invocation."""
+def plan_run(suites: Sequence[str], names: Sequence[str] | None, labels: Sequence[str] | None) -> Plan:
+    """Return the selected measurements. A system that is in several suites is measured once."""
+    return [
+        (experiment, system)
+        for experiment in EXPERIMENTS
+        if not names or experiment.name in names
+        for system in dict.fromkeys(system for suite in suites for system in experiment.suites.get(suite, ()))
+        if not labels or system.label in labels
+    ]
 
-    def __init__(
-        self, directory: Path, names: list[str], scale: Scale, repeats: int, failures: list[str]
-    ) -> None:
-        self.runs: dict[str, dict[str, list[Numbers]]] = {}
-        self.filler: PageCacheFiller | None = None
-        self._directory = directory
-        self._names = names
-        self._scale = scale
-        self._repeats = repeats
-        self._failures = failures
-        self._began = time.monotonic()
 
-    def run(self, experiments: Sequence[Experiment]) -> None:
-        """Run the loads first, with all brokers up; then the lives, one broker at a time."""
-        loads = [experiment for experiment in experiments if not experiment.fresh]
-        if loads:
-            brokers = self._start_all()
+def _measure_all(plan: Plan, run: results.Run, options: argparse.Namespace) -> tuple[results.Results, int]:
+    measured: results.Results = {}
+    failures = 0
+    with ExitStack() as stack:
+        root = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-", dir=options.dir)))
+        workspace = Workspace(root / "cluster", quick=options.quick)
+        if not options.quick:
+            filler = stack.enter_context(closing(PageCacheFiller(root, limit_bytes=64 << 30)))
+            workspace = replace(workspace, page_cache=filler)
+        if options.commit:
+            stack.enter_context(earlier.running_from(stack.enter_context(earlier.checkout(options.commit))))
+        for experiment, system in plan:
+            assert experiment.measure is not None
+            began = time.monotonic()
             try:
-                for repeat in range(self._repeats + 1):
-                    for experiment in loads:
-                        for name in _rotated(list(brokers), repeat):
-                            if experiment.secured or name not in (SECURED, KAFKA_SECURED):
-                                self._measure(experiment, name, brokers[name], repeat)
+                values = experiment.measure(system, workspace)
+            except _FAILURES as error:
+                failures += 1
+                print(f"FAILED: {experiment.name}, {system.label}: {error}", file=sys.stderr, flush=True)
+                continue
             finally:
-                for broker in brokers.values():
-                    self._stop(broker)
-        plain = [name for name in self._names if name not in (SECURED, KAFKA_SECURED)]
-        for experiment in experiments:
-            if experiment.fresh:
-                for repeat in range(1, self._repeats + 1):
-                    for name in _rotated(plain, repeat):
-                        broker = SYSTEMS[name](
-                            self._directory / f"{name} {experiment.name} {repeat}".replace(" ", "-")
-                        )
-                        self._measure(experiment, name, broker, repeat)
-                        shutil.rmtree(broker.directory, ignore_errors=True)
-
-    def close(self) -> None:
-        """Give the page cache back."""
-        if self.filler is not None:
-            self.filler.close()
-
-    def _start_all(self) -> dict[str, Broker]:
-        brokers = {}
-        for name in self._names:
-            broker = SYSTEMS[name](self._directory / name.replace(" ", "-"))
-            try:
-                broker.prepare()
-                broker.start()
-            except _FAILURES as failed:
-                self._fail(f"{name} did not start: {failed}")
-            else:
-                brokers[name] = broker
-        return brokers
-
-    def _stop(self, broker: Broker) -> None:
-        try:
-            broker.stop()
-        except _FAILURES as failed:
-            self._fail(str(failed))
-
-    def _measure(self, experiment: Experiment, name: str, broker: Broker, repeat: int) -> None:
-        if self.filler is not None:
-            self.filler.fill()
-        try:
-            numbers = experiment.run(broker, self._scale, str(repeat))
-        except _FAILURES as failed:
-            self._fail(f"{experiment.title}, {name}, repeat {repeat}: {type(failed).__name__}: {failed}")
-            return
-        shown = ", ".join(f"{key} {value:.4g}" for key, value in numbers.items())
-        what = "warm-up" if repeat == 0 else f"repeat {repeat}"
-        print(
-            f"[{time.monotonic() - self._began:6.0f} s] {experiment.name:<12} {name:<22} {what}: {shown}",
-            flush=True,
-        )
-        if repeat:
-            self.runs.setdefault(experiment.name, {}).setdefault(name, []).append(numbers)
-
-    def _fail(self, message: str) -> None:
-        print(f"FAILED: {message}", file=sys.stderr, flush=True)
-        self._failures.append(message)
-
-
-def _rotated(names: list[str], by: int) -> list[str]:
-    by %= max(len(names), 1)
-    return names[by:] + names[:by]
+                shutil.rmtree(workspace.directory, ignore_errors=True)
+            outcome = f"{time.monotonic() - began:.0f} s" if values else "SKIPPED, not configured"
+            print(f"{experiment.name}, {system.label}: {outcome}", flush=True)
+            if values:
+                measured.setdefault(experiment.name, {})[system.label] = results.Column(run, values)
+    return measured, failures
 
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.run", description=__doc__)
+    names = [experiment.name for experiment in EXPERIMENTS if experiment.measure is not None]
+    parser.add_argument("--suite", action="append", choices=_SUITES, help="default: main; may be repeated")
+    parser.add_argument("--only", action="append", choices=names, help="one experiment; may be repeated")
+    parser.add_argument("--system", action="append", metavar="LABEL", help="one column; may be repeated")
+    parser.add_argument("--commit", help="measure the source of this commit, and record nothing")
     parser.add_argument(
-        "--quick", action="store_true", help="small loads, one repeat: minutes instead of an hour"
+        "--quick", action="store_true", help="check with a tenth of the load, and record nothing"
     )
-    add_shared(parser, (experiment.name for experiment in EXPERIMENTS))
-    parser.add_argument("--systems", action="append", choices=list(SYSTEMS))
-    parser.add_argument("--repeats", type=int, help="counted repeats (default 3, with --quick 1)")
+    parser.add_argument("--no-record", action="store_true", help="only print the tables")
+    parser.add_argument("--dir", type=Path, default=REPOSITORY / ".cache", help="the brokers' data goes here")
     return parser
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(main(sys.argv[1:]))

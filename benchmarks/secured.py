@@ -6,7 +6,6 @@ Topics are made over a plain listener beside it, whose clients are super users.
 from __future__ import annotations
 
 import secrets
-from collections.abc import Mapping
 from pathlib import Path
 
 from confluent_kafka.admin import (
@@ -20,7 +19,7 @@ from confluent_kafka.admin import (
 from tests.harness.ports import reserve_ports
 
 from benchmarks.login import MECHANISM, Login
-from benchmarks.systems import HOST, Broker, Kafka, Strandline
+from benchmarks.systems import HOST, Broker, Strandline
 from strandline_broker.authentication.peer_tls import make_key
 
 RULES = 100
@@ -36,7 +35,7 @@ def _key_file(directory: Path) -> Path:
     return path
 
 
-def give_rights(broker: Broker, user: str) -> None:
+def create_acls(broker: Broker, user: str) -> None:
     """Let the user at the benchmark's topics and group by the last of many rules."""
 
     def rule(kind: ResourceType, prefix: str) -> AclBinding:
@@ -80,36 +79,4 @@ class SecuredStrandline(Strandline):
     def start(self) -> None:
         """Start it, and make the rules."""
         super().start()
-        give_rights(self, self.login.user)
-
-
-class SecuredKafka(Kafka):
-    """Apache Kafka with such a listener."""
-
-    def __init__(self, directory: Path, label: str) -> None:
-        self.login = Login("load", secrets.token_hex(16))
-        self.client_port = reserve_ports()
-        config = {
-            "listener.security.protocol.map": "CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT,SASL_SSL:SASL_SSL",
-            "ssl.keystore.type": "PEM",
-            "ssl.keystore.location": str(_key_file(directory)),
-            "sasl.enabled.mechanisms": MECHANISM,
-            f"listener.name.sasl_ssl.{MECHANISM.lower()}.sasl.jaas.config": (
-                "org.apache.kafka.common.security.scram.ScramLoginModule required;"
-            ),
-            "authorizer.class.name": _AUTHORIZER,
-            "super.users": _SUPER_USER,
-        }
-        super().__init__(directory, label, config)
-
-    def format(self, own: Mapping[str, str], cluster_id: str, *flags: str) -> None:
-        """Format the storage with the user in it."""
-        more = f",SASL_SSL://{HOST}:{self.client_port}"
-        own = {key: text + more if key.endswith("listeners") else text for key, text in own.items()}
-        user = f"{MECHANISM}=[name={self.login.user},password={self.login.password}]"
-        super().format(own, cluster_id, *flags, "--add-scram", user)
-
-    def start(self) -> None:
-        """Start it, and make the rules."""
-        super().start()
-        give_rights(self, self.login.user)
+        create_acls(self, self.login.user)

@@ -1,7 +1,4 @@
-"""Batches as they lie in a broker's segment files: the proof that a load had the batch size it claims.
-
-Callers: the produce rows. Reads Kafka's on-disk format (DefaultRecordBatch, magic 2), common to all systems.
-"""
+"""Batches as they lie in a broker's segment files: the proof that a load had the batch size it claims."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """A light, steady load of acks=all idempotent writes, which remembers when each partition was acknowledged.
 
-Callers: the rows about failover, restarts and scaling. Each record carries the time it was sent, so an acknowledgement says
+Each record carries the time it was sent, so an acknowledgement says
 by itself whether it answers something sent after a fault.
 """
 

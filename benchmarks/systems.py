@@ -1,12 +1,11 @@
 """The brokers under test, each as a process of its own: how to start, find, restart and stop one.
 
-Callers: the benchmark rows, `profile_hot`, `tests/foreign`. Strandline is started through its public command
+Strandline is started through its public command
 line only (`strandline dev`), Apache Kafka as one KRaft node in combined mode with the settings it ships with.
 """
 
 from __future__ import annotations
 
-import ctypes
 import os
 import shutil
 import signal
@@ -30,10 +29,6 @@ from benchmarks.login import Login
 HOST = "127.0.0.1"
 _READY_TIMEOUT_S = 120.0
 _STOP_TIMEOUT_S = 90.0
-_SCALE_TIMEOUT_S = 900.0
-_SCALED_MAX = 5
-_PR_SET_PDEATHSIG = 1
-_LIBC = ctypes.CDLL(None)
 
 # The heap and collector of Kafka's own kafka-server-start.sh and kafka-run-class.sh.
 _KAFKA_JVM = (
@@ -254,16 +249,8 @@ class Strandline(Broker):
         self.store_file = self._data / "cluster.db"
 
     def prepare(self) -> None:
-        """Choose the ports (HTTP is 1,000 above Kafka's), also those of brokers that `scale` may add."""
-        self.port = reserve_ports(max(self.brokers, _SCALED_MAX), http=True)
-
-    def scale(self, brokers: int) -> None:
-        """Go to so many brokers; wait until partitions have moved and processes ended. Raises BrokerFailedError."""
-        assert brokers <= max(self.brokers, _SCALED_MAX), "there are no ports for more"
-        command = [strandline_executable(), "scale", str(brokers), "--wait", "--data-dir", str(self._data)]
-        done = subprocess.run(command, check=False, capture_output=True, text=True, timeout=_SCALE_TIMEOUT_S)
-        if done.returncode:
-            raise BrokerFailedError(f"{self.label} did not get {brokers} brokers: {done.stderr}{self.tail()}")
+        """Choose the ports (HTTP is 1,000 above Kafka's)."""
+        self.port = reserve_ports(self.brokers, http=True)
 
     def _command(self) -> list[str]:
         # fmt: off
@@ -362,11 +349,6 @@ class Kafka(Broker):
 def new_cluster_id() -> str:
     """Return a new cluster id in Kafka's form."""
     return urlsafe_b64encode(uuid.uuid4().bytes).decode().rstrip("=")
-
-
-def _stop_with_parent() -> None:
-    """Ask the kernel to stop this process when the one that started it ends, however it ends (prctl(2))."""
-    _LIBC.prctl(_PR_SET_PDEATHSIG, signal.SIGTERM)
 
 
 def strandline_executable() -> str:

@@ -1,7 +1,4 @@
-"""Strandline with a bucket: topics that are tiered, what the brokers count, and waiting until only the tail is local.
-
-Callers: the experiments of `benchmarks.tiering`.
-"""
+"""Strandline with a bucket: topics that are tiered, what the brokers count, and waiting until only the tail is local."""
 
 from __future__ import annotations
 

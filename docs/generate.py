@@ -1,10 +1,11 @@
-"""Writes the generated pages in docs/reference (`make docs`). `make lint` fails if one of them is out of date."""
+"""Writes docs/reference and the benchmark results (`make docs`). `make lint` fails if one of them is out of date."""
 
 from __future__ import annotations
 
 from pathlib import Path
 from typing import Final
 
+from benchmarks import page, results
 from docs.generators import commands, compatibility, monitoring, resources, settings
 
 DOCS: Final = Path(__file__).resolve().parent
@@ -13,7 +14,10 @@ DOCS: Final = Path(__file__).resolve().parent
 def generated_pages() -> dict[str, str]:
     """Return the text of each generated page by its path below docs/."""
     generators = (commands, compatibility, monitoring, resources, settings)
-    return {f"reference/{name}": text for generator in generators for name, text in generator.pages().items()}
+    pages = {
+        f"reference/{name}": text for generator in generators for name, text in generator.pages().items()
+    }
+    return pages | page.files(results.load(), (DOCS.parent / "README.md").read_text(encoding="utf-8"))
 
 
 def main() -> None:

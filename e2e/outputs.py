@@ -1,4 +1,4 @@
-"""Writes kubectl output for the examples into docs/guides/install.md, and measured times into docs/benchmarks.md.
+"""Writes kubectl output for the examples into docs/guides/install.md, and measured times into benchmarks/results.json.
 
     python -m e2e.outputs              # both; the environment of the tests, and the operator runs, as E2E_KEEP=1 leaves it
     python -m e2e.outputs --measured   # what the tests measured alone
@@ -9,25 +9,27 @@ Each part lies between `<!-- printed: NAME -->` and `<!-- end -->`. The examples
 
 from __future__ import annotations
 
+import datetime
 import re
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from benchmarks import environment as machine
+from benchmarks import results
+from docs import generate
+
 from e2e.demo import Demo
 from e2e.environment import ROOT, Environment, MissingError
 from e2e.installation import EXAMPLES
 from e2e.kube import Kube, is_ready, wait_for
-from e2e.measured import DATA, MEASURES, Measured
+from e2e.measured import Measured
 
 PAGES = {
     "get-wide": ROOT / "docs" / "guides" / "install.md",
-    "measured": ROOT / "docs" / "benchmarks.md",
 }
 NAMESPACE = "shop"
 _READY_S = 300.0
-# A line of `examples/real_data.py`. Topics are named after the client that wrote them.
-_COMPARED = re.compile(r"(\S+) -> (\S+): ([\d,]+) records, .* ([\d.]+) MB/s")
 
 
 def main() -> int:
@@ -38,8 +40,7 @@ def main() -> int:
         print(error, file=sys.stderr)
         return 2
     parts = {} if "--measured" in sys.argv[1:] else printed(Kube(environment))
-    measured = Measured(environment.results)
-    parts["measured"] = measured_table(measured)
+    record_times(Measured(environment.results))
     for name, part in parts.items():
         PAGES[name].write_text(replaced(PAGES[name].read_text(), name, part))
     return 0
@@ -75,23 +76,17 @@ def _block(command: str, kube: Kube) -> str:
     return "\n".join(["```console", f"$ kubectl {command}", *(line.rstrip() for line in lines), "```"])
 
 
-def measured_table(measured: Measured) -> str:
-    """Return what was measured as Markdown; what was not says so."""
-    lines = ["| what | seconds | load |", "|---|---|---|"]
-    for name, text in MEASURES.items():
-        time = measured.times.get(name)
-        if time is None:
-            lines.append(f"| {text} | not measured | |")
-            continue
-        lines.append(
-            f"| {text} | {time.seconds:.2f} | {'unknown' if time.load is None else f'{time.load:.1f}'} |"
-        )
-    lines += ["", "| real data | from | to | records | MB/s |", "|---|---|---|---|---|"]
-    for where in DATA:
-        for line in measured.data.get(where, []):
-            if found := _COMPARED.match(line):
-                lines.append(f"| clients {where} | {' | '.join(found.groups())} |")
-    return "\n".join(lines)
+def record_times(measured: Measured) -> None:
+    """Record the times of the last run in the results file, and regenerate the pages."""
+    run = results.Run(
+        date=datetime.datetime.now(datetime.UTC).date().isoformat(),
+        commit=machine.commit(),
+        command="make e2e-lab",
+        machine=machine.describe(ROOT),
+    )
+    values = {name: time.seconds for name, time in measured.times.items()}
+    results.record({"kubernetes": {"Strandline": results.Column(run, values)}})
+    generate.main()
 
 
 def replaced(text: str, name: str, part: str) -> str:

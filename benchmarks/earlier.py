@@ -1,0 +1,32 @@
+"""Runs brokers from the source of an earlier commit, with the libraries that are installed now."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager
+from pathlib import Path
+from unittest.mock import patch
+
+from benchmarks.kafka_jars import REPOSITORY
+
+_SOURCES = ("broker", "operator", "tiered")
+
+
+@contextmanager
+def checkout(commit: str) -> Iterator[Path]:
+    """Unpack the product's source at a commit into a temporary directory. Exits if Git does not know the commit."""
+    command = ["git", "archive", "--end-of-options", commit, *_SOURCES, "crds"]
+    archive = subprocess.run(command, cwd=REPOSITORY, stdout=subprocess.PIPE, check=False)
+    if archive.returncode:
+        raise SystemExit(2)  # Git has printed the reason.
+    with tempfile.TemporaryDirectory(prefix="strandline-source-") as directory:
+        subprocess.run(["tar", "-x", "-C", directory], input=archive.stdout, check=True)
+        yield Path(directory)
+
+
+def running_from(tree: Path) -> AbstractContextManager[object]:
+    """Make the processes that start within the block import the product from `tree`."""
+    return patch.dict(os.environ, PYTHONPATH=os.pathsep.join(str(tree / name) for name in _SOURCES))

@@ -1,0 +1,28 @@
+"""The experiments, in the order of docs/benchmarks.md. Each module defines one `EXPERIMENT`."""
+
+from benchmarks.experiments import (
+    cold_reads,
+    failover,
+    kubernetes,
+    one_broker,
+    partitions,
+    scale_down,
+    small_records,
+    steady_state,
+    three_brokers,
+)
+
+EXPERIMENTS = tuple(
+    module.EXPERIMENT
+    for module in (
+        steady_state,
+        one_broker,
+        three_brokers,
+        small_records,
+        failover,
+        scale_down,
+        cold_reads,
+        partitions,
+        kubernetes,
+    )
+)

@@ -1,0 +1,219 @@
+"""The cost of a cluster's size: idle CPU, a new topic, a failover and a restart with up to 10,000 partitions."""
+
+from __future__ import annotations
+
+import os
+import signal
+import time
+from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import NamedTuple
+
+from confluent_kafka.admin import AdminClient, NewTopic
+
+from benchmarks import processes, raw_client, requests
+from benchmarks.cluster_view import Observer, await_full
+from benchmarks.clusters import BROKERS, StrandlineCluster
+from benchmarks.experiment import Experiment, Row, System, Values, Workspace, medians
+from benchmarks.load import LoadError
+from benchmarks.systems import HOST
+
+PER_TOPIC = 10
+NEW_TOPICS = 30
+_SIZES = {System(f"{size:,} partitions"): size for size in (100, 10_000)}
+_IDLE_S = 60
+"""The longest period of an idle cluster's background work: the controller polls the sizes of topics."""
+_TOPICS_AT_ONCE = 100
+_RETRY_S = 0.02
+_SETTLED_S = 3.0
+_SETTLED_PERCENT = 20.0
+_TIMEOUT_S = 600.0
+
+
+class _Cpu(NamedTuple):
+    """CPU seconds of each broker and of the controller, and the time of the reading."""
+
+    brokers: tuple[float, ...]
+    controller: float
+    at: float
+
+    @property
+    def total(self) -> float:
+        return sum(self.brokers) + self.controller
+
+
+def _cpu(cluster: StrandlineCluster) -> _Cpu:
+    # The controller supervises the brokers, so the time of its children would include killed brokers.
+    return _Cpu(
+        tuple(processes.cpu_s(cluster.pids_of(broker)) for broker in range(BROKERS)),
+        sum(map(processes.own_cpu_s, cluster.controller_pids())),
+        time.monotonic(),
+    )
+
+
+def measure(system: System, workspace: Workspace) -> Values:
+    """Fill a cluster with the column's number of partitions, then measure it idle, growing, failing and restarting."""
+    partitions = workspace.scaled(_SIZES[system])
+    names = [f"events-{number}" for number in range(partitions // PER_TOPIC)]
+    with workspace.three_brokers(system) as cluster:
+        assert isinstance(cluster, StrandlineCluster)
+        for first in range(0, len(names), _TOPICS_AT_ONCE):
+            _create(cluster, names[first : first + _TOPICS_AT_ONCE], PER_TOPIC)
+        _settle(cluster)
+        writer = Writer(cluster, names)
+        writer.write()
+        _settle(cluster)
+        idle = _idle(cluster, workspace.scaled(_IDLE_S))
+        new = _new_topics(cluster)
+        failovers = [_kill(cluster, writer, broker) for broker in range(BROKERS)]
+        began = time.monotonic()
+        cluster.restart()
+        writer.write()
+        return medians(failovers) | {
+            "restart_s": time.monotonic() - began,
+            "idle_broker_percent": 100 * max(idle.brokers),
+            "idle_controller_percent": 100 * idle.controller,
+            "new_topic_ms": 1000 * (new.total - idle.total * new.at) / NEW_TOPICS,
+            "new_topic_controller_ms": 1000 * (new.controller - idle.controller * new.at) / NEW_TOPICS,
+        }
+
+
+class Writer:
+    """Writes one record to every partition with few requests, so that the client's own work is negligible."""
+
+    def __init__(self, cluster: StrandlineCluster, topics: Sequence[str]) -> None:
+        self._cluster = cluster
+        self._all = {(topic, partition) for topic in topics for partition in range(PER_TOPIC)}
+        self._data = requests.batch([b"record"], int(1000 * time.time())).data
+        self._clients: dict[int, raw_client.RawClient] = {}
+
+    def write(self, metadata_from: int = 0) -> None:
+        """Write to every partition with `acks=all`, and retry until all have succeeded. Raises LoadError."""
+        deadline = time.monotonic() + _TIMEOUT_S
+        left = set(self._all)
+        observer = Observer(self._cluster, metadata_from)
+        try:
+            while left:
+                view = observer.look()
+                by_leader: dict[int, dict[str, list[int]]] = {}
+                for one in view.partitions if view is not None else ():
+                    if (one.topic, one.number) in left and one.leader >= 0:
+                        by_leader.setdefault(one.leader, {}).setdefault(one.topic, []).append(one.number)
+                with ThreadPoolExecutor(BROKERS) as pool:
+                    for written in pool.map(self._write_to, by_leader, by_leader.values()):
+                        left -= written
+                if left and time.monotonic() > deadline:
+                    raise LoadError(f"{len(left)} partitions cannot be written: {self._cluster.tail()}")
+                time.sleep(_RETRY_S if left else 0)
+        finally:
+            observer.close()
+
+    def _write_to(self, leader: int, topics: Mapping[str, Sequence[int]]) -> set[tuple[str, int]]:
+        """Return the partitions that the broker acknowledged."""
+        names = list(topics)
+        written = set()
+        try:
+            if leader not in self._clients:
+                self._clients[leader] = raw_client.RawClient(HOST, self._cluster.port(leader))
+            for first in range(0, len(names), _TOPICS_AT_ONCE):
+                some = {name: topics[name] for name in names[first : first + _TOPICS_AT_ONCE]}
+                answer = self._clients[leader].ask(requests.produce_to_many(some, self._data, 1))
+                written |= {
+                    (topic, number) for topic, number, code in requests.produced_to_many(answer) if not code
+                }
+        except (OSError, raw_client.RequestFailedError):
+            if (client := self._clients.pop(leader, None)) is not None:
+                client.close()
+        return written
+
+
+def _create(cluster: StrandlineCluster, names: Sequence[str], partitions: int) -> None:
+    admin = AdminClient(
+        {"bootstrap.servers": cluster.bootstrap, "log_level": 0, "socket.timeout.ms": 300_000}
+    )
+    wanted = [NewTopic(name, partitions, BROKERS) for name in names]
+    for made in admin.create_topics(
+        wanted, operation_timeout=_TIMEOUT_S, request_timeout=_TIMEOUT_S
+    ).values():
+        made.result()
+
+
+def _settle(cluster: StrandlineCluster) -> None:
+    """Wait until no process is busy."""
+    deadline = time.monotonic() + _TIMEOUT_S
+    before = _cpu(cluster)
+    while time.monotonic() < deadline:
+        time.sleep(_SETTLED_S)
+        now = _cpu(cluster)
+        busiest = max(
+            now.controller - before.controller,
+            *(new - old for new, old in zip(now.brokers, before.brokers, strict=True)),
+        )
+        if 100 * busiest < _SETTLED_PERCENT * (now.at - before.at):
+            return
+        before = now
+    raise LoadError(f"processes are still busy after {_TIMEOUT_S} s")
+
+
+def _idle(cluster: StrandlineCluster, seconds: int) -> _Cpu:
+    """Return the CPU seconds per second without any client."""
+    before = _cpu(cluster)
+    time.sleep(seconds)
+    used = _since(before, _cpu(cluster))
+    return _Cpu(tuple(one / used.at for one in used.brokers), used.controller / used.at, 1.0)
+
+
+def _new_topics(cluster: StrandlineCluster) -> _Cpu:
+    before = _cpu(cluster)
+    for number in range(NEW_TOPICS):
+        _create(cluster, [f"new-{number}"], 1)
+    time.sleep(_SETTLED_S)  # Status updates and first fetches are part of the cost.
+    return _since(before, _cpu(cluster))
+
+
+def _since(before: _Cpu, now: _Cpu) -> _Cpu:
+    return _Cpu(
+        tuple(new - old for new, old in zip(now.brokers, before.brokers, strict=True)),
+        now.controller - before.controller,
+        now.at - before.at,
+    )
+
+
+def _kill(cluster: StrandlineCluster, writer: Writer, broker: int) -> Values:
+    """Kill a broker, time the failover, and wait until the cluster has recovered."""
+    pid = cluster.pids_of(broker)[0]
+    cpu_before_s, began = processes.machine_cpu_s(), time.monotonic()
+    os.kill(pid, signal.SIGKILL)
+    writer.write(metadata_from=(broker + 1) % BROKERS)
+    values = {
+        "failover_s": time.monotonic() - began,
+        "failover_cpu_s": processes.machine_cpu_s() - cpu_before_s,
+    }
+    cluster.await_another_process(broker, pid)
+    _settle(cluster)
+    await_full(cluster)
+    writer.write()
+    return values
+
+
+EXPERIMENT = Experiment(
+    name="partitions",
+    title="Many partitions",
+    method=(
+        "Three brokers with `Replicated`, and topics of ten partitions with three replicas. Idle CPU is measured for a "
+        f"minute. The cost of a new topic is the mean of {NEW_TOPICS} topics with one partition, minus the idle CPU. "
+        "Each broker is killed once and restarted immediately. A failover or restart ends when a client has written to "
+        "every partition."
+    ),
+    rows=(
+        Row("idle_broker_percent", "idle CPU of the busiest broker", "% of a core"),
+        Row("idle_controller_percent", "idle CPU of the controller", "% of a core"),
+        Row("new_topic_ms", "new topic: CPU of the brokers and the controller", "ms"),
+        Row("new_topic_controller_ms", "new topic: CPU of the controller", "ms"),
+        Row("failover_s", "failover after `kill -9`, median", "s"),
+        Row("failover_cpu_s", "failover: CPU of the whole machine, median", "s"),
+        Row("restart_s", "stop and start of the whole cluster", "s"),
+    ),
+    measure=measure,
+    suites={"partitions": tuple(_SIZES)},
+)

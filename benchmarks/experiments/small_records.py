@@ -1,0 +1,76 @@
+"""Throughput, CPU and latency with records of 100 bytes, with and without keys."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from benchmarks import batch_load, cpu, topics
+from benchmarks.cluster_view import topic_of
+from benchmarks.clusters import Cluster
+from benchmarks.experiment import (
+    KAFKA,
+    REPLICATED,
+    Chart,
+    Experiment,
+    Row,
+    System,
+    Values,
+    Workspace,
+    percentile,
+    prefixed,
+)
+
+_RECORDS = 2_000_000
+_PACED_PER_S = 500_000
+_MIN_SHARE_OF_RATE = 0.9
+
+
+def measure(system: System, workspace: Workspace) -> Values:
+    """Measure both kinds of producer on one cluster."""
+    values: Values = {}
+    with workspace.three_brokers(system) as cluster:
+        topics.create(cluster, batch_load.TOPIC.decode(), batch_load.PARTITIONS)
+        for name, keyed in (("unkeyed", False), ("keyed", True)):
+            run = partial(_round, cluster, workspace.scaled(_RECORDS), keyed=keyed)
+            values |= prefixed(name, workspace.medians(system, run))
+    return values
+
+
+def _round(cluster: Cluster, records: int, *, keyed: bool) -> Values:
+    partitions = topic_of(cluster, batch_load.TOPIC.decode())
+    paced_cycle = batch_load.bursts(partitions, _PACED_PER_S, keyed=keyed)
+    rate = batch_load.WITH_KEYS_PER_S if keyed else batch_load.WITHOUT_KEYS_PER_S
+    cycle = batch_load.bursts(partitions, rate, keyed=keyed)
+    with cpu.of_cluster(cluster) as paced_use:
+        paced = batch_load.send(cluster, paced_cycle, records // 2, _PACED_PER_S)
+    with cpu.of_cluster(cluster) as use:
+        sent = batch_load.send(cluster, cycle, records)
+    values = {"per_s": sent.records / use.elapsed_s, "cpu_s_per_million": 1e6 * use.total_s / sent.records}
+    # If the system falls behind, latency measures only the length of the run.
+    if paced.records / paced_use.elapsed_s >= _MIN_SHARE_OF_RATE * _PACED_PER_S:
+        values |= {f"p{percent}_ms": 1000 * percentile(paced.latencies_s, percent) for percent in (50, 99)}
+    return values
+
+
+def _rows(name: str, title: str) -> tuple[Row, ...]:
+    return (
+        Row(f"{name}_per_s", f"{title}: highest rate", "records/s"),
+        Row(f"{name}_cpu_s_per_million", f"{title}: CPU of all brokers", "s/million"),
+        Row(f"{name}_p50_ms", f"{title}, {_PACED_PER_S:,} records/s: latency p50", "ms"),
+        Row(f"{name}_p99_ms", f"{title}, {_PACED_PER_S:,} records/s: latency p99", "ms"),
+    )
+
+
+EXPERIMENT = Experiment(
+    name="small-records",
+    title="Small records",
+    method=(
+        "Records of 100 bytes go to 12 partitions with three replicas and `acks=all`. The batches are encoded in advance, "
+        "with the sizes that `linger.ms=5` gives: at the highest rate, 9,000 records without keys and 625 with keys. "
+        "Latency is omitted where a system does not sustain the rate."
+    ),
+    rows=(*_rows("unkeyed", "without keys"), *_rows("keyed", "with keys")),
+    measure=measure,
+    suites={"main": (REPLICATED,), "kafka": (REPLICATED, KAFKA)},
+    charts=(Chart("Records of 100 bytes", ("unkeyed_per_s", "keyed_per_s")),),
+)

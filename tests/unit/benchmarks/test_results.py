@@ -1,0 +1,81 @@
+"""The results file, and the pages that are generated from it."""
+
+from __future__ import annotations
+
+from xml.etree import ElementTree
+
+import pytest
+from benchmarks import page, results
+from benchmarks.experiment import medians, percentile
+from benchmarks.experiments import EXPERIMENTS
+from benchmarks.results import Column, Run
+from benchmarks.run import plan_run
+
+HERE = Run("2026-01-01", "abc1234", "make bench", "this machine")
+ELSEWHERE = Run("2026-01-02", "def5678", "make bench", "another machine")
+README = "before\n<!-- generated: benchmarks -->\nold figures\n<!-- end -->\nafter\n"
+
+
+@pytest.fixture
+def path(tmp_path):
+    file = tmp_path / "results.json"
+    file.write_text("{}")
+    results.record({"one-broker": {"Kafka": Column(HERE, {"rss_mb": 1234.56})}}, file)
+    return file
+
+
+def test_a_run_keeps_the_other_columns_of_the_same_machine(path):
+    results.record({"one-broker": {"Strandline Replicated": Column(HERE, {"rss_mb": 70})}}, path)
+    columns = results.load(path)["one-broker"]
+    assert {label: column.values for label, column in columns.items()} == {
+        "Kafka": {"rss_mb": 1235},
+        "Strandline Replicated": {"rss_mb": 70},
+    }
+
+
+def test_a_table_never_mixes_machines(path):
+    results.record({"one-broker": {"Strandline Replicated": Column(ELSEWHERE, {"rss_mb": 70})}}, path)
+    assert list(results.load(path)["one-broker"]) == ["Strandline Replicated"]
+
+
+def test_page_chart_and_readme_show_the_recorded_values():
+    columns = {
+        "Strandline Replicated": Column(HERE, {"large_cpu_s_per_gb": 0.8123, "rss_mb": 70}),
+        "Kafka": Column(HERE, {"large_cpu_s_per_gb": 1.5}),
+    }
+    files = page.files({"one-broker": columns}, README)
+    assert "| produce, 1 MB batches: CPU | s/GB | 0.812 | 1.5 |" in files["benchmarks.md"]
+    assert "| One broker | `make bench` | abc1234 | 2026-01-01 | this machine |" in files["benchmarks.md"]
+    assert "| broker memory under load | MB | 70 | - |\n<!-- end -->\nafter" in files["../README.md"]
+    assert "old figures" not in files["../README.md"]
+    assert {"0.812", "1.5"} <= set(
+        ElementTree.fromstring(files["images/benchmarks/one-broker-1.svg"]).itertext()
+    )
+
+
+def test_every_recorded_value_has_a_row():
+    keys = {experiment.name: {row.key for row in experiment.rows} for experiment in EXPERIMENTS}
+    for name, columns in results.load().items():
+        for column in columns.values():
+            assert column.values.keys() <= keys[name]
+
+
+def test_a_system_in_two_suites_is_measured_once():
+    plan = plan_run(["main", "kafka"], ["failover"], None)
+    assert [system.label for _, system in plan] == ["Strandline Replicated", "Kafka"]
+
+
+def test_a_value_that_one_round_lacks_is_omitted():
+    assert medians([{"a": 1, "b": 1}, {"a": 9}, {"a": 2, "b": 1}]) == {"a": 2}
+
+
+def test_percentiles():
+    samples = list(range(1000, 0, -1))
+    assert [percentile(samples, percent) for percent in (50, 99, 100)] == [501, 991, 1000]
+
+
+@pytest.mark.parametrize(
+    ("value", "text"), [(2350699, "2,350,000"), (99.96, "100"), (0.07561, "0.0756"), (0, "0")]
+)
+def test_values_have_three_significant_digits(value, text):
+    assert page.format_value(value) == text
