@@ -61,7 +61,9 @@ def run(config: BrokerConfig) -> int:
     try:
         Path(config.data_dir).mkdir(parents=True, exist_ok=True)
         limit = raise_limit()
-        return asyncio.run(_serve(fit_to_file_limit(config, limit), most_connections(limit)))
+        # Threads prepare uploads and change files while producers wait, so they must hand the GIL back quickly.
+        with quick_switches():
+            return asyncio.run(_serve(fit_to_file_limit(config, limit), most_connections(limit)))
     except (IdentityError, OSError, StoreError) as error:
         print(f"strandline broker: {error}", file=sys.stderr)  # noqa: T201 - command output
         return 1
@@ -164,8 +166,8 @@ async def _run_broker(
 class _Preparation:
     """Deferred startup work that must not delay the first record: leader code, the HTTP port and rarely used codecs.
 
-    The work takes about a second of CPU time in threads. Replication also passes through several threads, so the GIL
-    switch interval is shortened meanwhile. The long-lived objects from startup are excluded from garbage collection.
+    The work takes about a second of CPU time in threads. The long-lived objects from startup are excluded from garbage
+    collection.
     """
 
     def __init__(self, broker: Broker) -> None:
@@ -188,15 +190,14 @@ class _Preparation:
         loop = asyncio.get_running_loop()
         config = self._broker.config
         gc.freeze()
-        with quick_switches():
-            await loop.run_in_executor(None, self._broker.warm_up)
-            if config.http_port >= 0:
-                module = await loop.run_in_executor(
-                    None, importlib.import_module, "strandline_broker.monitoring.http"
-                )
-                self.http = module.HttpServer(self._broker)
-                await self._broker.announce_http(*await self.http.start(config.http_host, config.http_port))
-            await loop.run_in_executor(None, cold.warm_up, self._broker.registry.ranges)
+        await loop.run_in_executor(None, self._broker.warm_up)
+        if config.http_port >= 0:
+            module = await loop.run_in_executor(
+                None, importlib.import_module, "strandline_broker.monitoring.http"
+            )
+            self.http = module.HttpServer(self._broker)
+            await self._broker.announce_http(*await self.http.start(config.http_host, config.http_port))
+        await loop.run_in_executor(None, cold.warm_up, self._broker.registry.ranges)
         gc.freeze()
 
 

@@ -22,6 +22,7 @@ from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from strandline_broker.cluster.backoff import Backoff
+from strandline_broker.log.file_worker import FILE_THREADS
 from strandline_broker.log.flusher import MAX_PARALLEL_SYNCS
 
 if TYPE_CHECKING:
@@ -125,7 +126,10 @@ class DiskThreads:
         self.syncs = threads.pool("log-sync", MAX_PARALLEL_SYNCS)
         # One thread, because the log manager's blocking calls must not overlap.
         self.executor = threads.pool("disk")
+        self.changes = threads.pool("log-files", FILE_THREADS)
+        # One thread, so that unlinking large files does not compete with the producers' syncs from several threads.
         self.removals = threads.pool("disk-removals")
+        self.spares = threads.pool("log-spares")
         self._openings = threads.pool("log-openings", OPENINGS_AT_ONCE)
         self._under_way: set[asyncio.Future[object]] = set()
         self.on_error: Callable[[OSError], None] = _nothing
@@ -156,6 +160,8 @@ class DiskThreads:
         self.syncs.shutdown()
         self.executor.shutdown()
         self._openings.shutdown()
+        self.changes.shutdown()
+        self.spares.shutdown()
         self.removals.shutdown()
 
 

@@ -124,6 +124,24 @@ def current_process() -> Process | None:
     return _process.get()
 
 
+_jobs_running = 0
+
+
+def run_as_thread(job: Callable[..., T], /, *args: Any, **kwargs: Any) -> T:
+    """Run a job that would run in a thread, where it may wait for the disk."""
+    global _jobs_running  # a context variable would be inherited by the callbacks that the job schedules
+    _jobs_running += 1
+    try:
+        return job(*args, **kwargs)
+    finally:
+        _jobs_running -= 1
+
+
+def process_on_event_loop() -> Process | None:
+    """Return the process whose event loop runs now, or None in a thread's job and outside of all processes."""
+    return None if _jobs_running else _process.get()
+
+
 class Turn(asyncio.TimerHandle):
     """A callback that waits for its turn, with or without a time: what `asyncio.Handle` is, made in a third of the time."""
 
@@ -226,7 +244,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
             return super().run_in_executor(executor, func, *args)
         future: asyncio.Future[T] = self.create_future()
         try:
-            result = func(*args)
+            result = run_as_thread(func, *args)
         except Exception as error:  # noqa: BLE001  # as a thread does
             future.set_exception(error)
         else:

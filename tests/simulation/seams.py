@@ -11,7 +11,7 @@ from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from typing import Any
 
-from tests.simulation.loop import VirtualLoop
+from tests.simulation.loop import VirtualLoop, run_as_thread
 
 # 2026-01-01T00:00:00Z
 EPOCH_MS = 1_767_225_600_000
@@ -97,7 +97,7 @@ class SimPool(Executor):
             self._free += 1
             if future.set_running_or_notify_cancel():
                 try:
-                    result = fn(*args, **kwargs)
+                    result = run_as_thread(fn, *args, **kwargs)
                 except BaseException as error:  # as a real pool does
                     future.set_exception(error)
                     if not isinstance(error, Exception):

@@ -18,12 +18,14 @@ import zlib
 from bisect import bisect_right
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from strandline_broker.log.files import write_file
 from strandline_broker.log.names import APPEND_TIMES
 from strandline_broker.wire.fetch import AppendAge
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from strandline_broker.log.changes import FileChanges
     from strandline_broker.seams.disk import Disk
 
 logger = logging.getLogger(__name__)
@@ -47,8 +49,10 @@ class AppendTimes:
     """The marks of one log, in the order of their offsets."""
 
     __slots__ = (
+        "_changes",
         "_disk",
         "_follows_leader",
+        "_is_write_queued",
         "_marks",
         "_path",
         "_wants_mark",
@@ -56,7 +60,11 @@ class AppendTimes:
         "uploaded_end",
     )
 
-    def __init__(self, disk: Disk, directory: str, now_ms: int, *, has_records: bool) -> None:
+    def __init__(
+        self, disk: Disk, changes: FileChanges, directory: str, now_ms: int, *, has_records: bool
+    ) -> None:
+        self._changes = changes
+        self._is_write_queued = False
         self._disk = disk
         self._path = f"{directory}/{APPEND_TIMES}"
         self._marks: list[Mark] = []
@@ -162,15 +170,15 @@ class AppendTimes:
         return marks
 
     def _write(self) -> None:
+        """Have the file rewritten. A step that has not started yet will write the newest marks, so one is enough."""
+        if not self._is_write_queued:
+            self._is_write_queued = True
+            self._changes.add(self._write_file, failed=self._warn_unwritten, background=True)
+
+    def _write_file(self) -> None:
+        self._is_write_queued = False
         body = _HEADER.pack(_VERSION, self.uploaded_end) + b"".join(_MARK.pack(*mark) for mark in self._marks)
-        try:
-            file = self._disk.open(self._path, create=True)
-            try:
-                file.truncate(0)
-                file.append([_CHECKSUM.pack(zlib.crc32(body)), body])
-            finally:
-                file.close()
-        except OSError as error:
-            logger.warning(
-                "%s cannot be written; after a restart, records may look older: %s", self._path, error
-            )
+        write_file(self._disk, self._path, _CHECKSUM.pack(zlib.crc32(body)) + body)
+
+    def _warn_unwritten(self, error: OSError) -> None:
+        logger.warning("%s cannot be written; after a restart, records may look older: %s", self._path, error)

@@ -10,7 +10,7 @@
 The upper offset is the base offset of the segment that contains the lowest of:
 
 - the last stable offset, because the outcome of later transactions is unknown;
-- the synced end, because a replacement must not be more durable than the segments that it replaces;
+- the recovery point, because a replacement must not be more durable than the segments that it replaces;
 - the start of the active segment;
 - the start of the first segment with a record younger than `min.compaction.lag.ms`.
 
@@ -21,17 +21,18 @@ durable, because a tombstone must stay dirty until the records that it deletes a
 begins and again when each replacement enters the log. `Log.compaction` records every removal first (design section 6.2).
 
 **Swapping segments.** `Cleaning.steps` runs on the event loop and yields the blocking work (reading and writing records,
-syncing, removing files) to a worker thread. The log therefore changes only on the event loop, between two yields. Each
-replacement goes through these steps:
+syncing, removing files) to a worker thread. The log therefore changes only on the event loop, between two yields. Renames
+are steps of `Log.changes`, which orders them with a truncation. Each replacement goes through these steps:
 
     | runs on | step | recovery after a crash |
     |---------|------|------------------------|
     | worker | write and sync `X.log.cleaned` and its indexes | removes the `.cleaned` files |
-    | loop | rename them to `.swap`, the log file last | undoes or completes the swap |
+    | `changes` | rename them to `.swap`, the log file last | undoes or completes the swap |
     | worker | sync the directory | completes the swap |
-    | loop | add the segment to the log, rename the old files to `.deleted` | completes the swap |
+    | loop | add the segment to the log | completes the swap |
+    | `changes` | rename the old files to `.deleted` | completes the swap |
     | worker | sync the directory, remove the `.deleted` files | completes the swap |
-    | loop | drop the `.swap` suffix | completes the swap |
+    | `changes` | drop the `.swap` suffix | completes the swap |
 
     To complete a swap, recovery removes all segments that start within the offset range of the `.swap` segment.
 
@@ -56,11 +57,11 @@ Source: Kafka `LogCleaner`, `LogCleanerManager` (`cleanableOffsets`, `grabFilthi
 from __future__ import annotations
 
 import asyncio
-import errno
 import logging
 from collections.abc import Callable, Generator, Iterable, Sequence
 from concurrent.futures import Executor
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from strandline_broker.errors import KafkaError
@@ -80,7 +81,6 @@ from strandline_broker.log.config import LONG_MAX
 from strandline_broker.log.names import CLEANED_SUFFIX, SWAP_SUFFIX
 from strandline_broker.log.retention import apply_retention
 from strandline_broker.log.segment import Segment
-from strandline_broker.seams.disk import DiskError
 
 if TYPE_CHECKING:
     from strandline_broker.log.checkpoints import TopicPartition
@@ -427,7 +427,7 @@ def candidate(log: Log, cleaned_offset: int | None, stable_offset: int, now_ms: 
     """Compute the cleanable range of a log. Raises DiskError, CorruptBatch."""
     config = log.config
     first_dirty = first_dirty_offset(log, cleaned_offset)
-    limit = min(stable_offset, log.synced_end, log.active.base_offset)
+    limit = min(stable_offset, log.recovery_point, log.active.base_offset)
     first_index = log.segment_of(first_dirty)
     dirty = log.segments[first_index:-1]
     if config.min_compaction_lag_ms > 0:
@@ -469,8 +469,7 @@ def aborted_later(log: Log, upper_offset: int) -> tuple[AbortedTransaction, ...]
 
     All earlier ones are flushed to the index files, where the worker reads them. Raises DiskError, KafkaError.
     """
-    if not log.flush_transactions():
-        raise DiskError(errno.ENOSPC, "cannot write the transaction index", log.directory)
+    log.flush_transactions()
     return tuple(log.aborted_transactions(upper_offset, upper_offset))
 
 
@@ -552,8 +551,21 @@ class Cleaning:
         segment, self._pending = self._pending, None
         assert segment is not None
         self.log.dirty_directories.add(self.log.directory)
+        segment.forget_files()
         for path in reversed(segment.paths()):
-            self.log.disk.remove(path)
+            self.log.changes.add(partial(self.log.disk.remove, path))
+
+    def _after_changes(self, *jobs: Callable[[], object]) -> Work:
+        """Return work that waits for the log's current steps, runs `jobs` and returns the result of the last one."""
+        changes, through = self.log.changes, self.log.changes.added
+
+        def work() -> object:
+            changes.run(through)
+            if changes.error is not None:
+                raise CleaningAborted from changes.error
+            return [job() for job in jobs][-1]
+
+        return work
 
     def _is_aborted(self) -> bool:
         return self.aborted or bool(self.log.failed)
@@ -584,7 +596,13 @@ class Cleaning:
     def _replacement(self, group: Group) -> Segment:
         log = self.log
         return Segment(
-            log.files, log.directory, group.base_offset, log.config, log.now_ms, suffix=CLEANED_SUFFIX
+            log.files,
+            log.directory,
+            group.base_offset,
+            log.config,
+            log.now_ms,
+            suffix=CLEANED_SUFFIX,
+            changes=log.changes,
         )
 
     def steps(self) -> Steps:
@@ -593,7 +611,7 @@ class Cleaning:
         assert log.cleaning is None, "one cleaning at a time"
         log.cleaning = self
         try:
-            mapped: Mapped = yield self._build
+            mapped: Mapped = yield self._after_changes(log.transaction_check(), self._build)
             outcome = CleaningResult(mapped.end_offset, mapped.full, mapped.keys, mapped.bytes_read)
             for group in group_sources(self.job.sources, mapped.end_offset, log.config):
                 self._raise_if_aborted()
@@ -635,7 +653,7 @@ class Cleaning:
         self._pending = new
         try:
             new.change_suffix(SWAP_SUFFIX)
-            yield lambda: log.disk.sync_dir(log.directory)
+            yield self._after_changes(partial(log.disk.sync_dir, log.directory))
             # If the log was closed, the next recovery completes the swap. After any other abort it is withdrawn.
             self._raise_if_aborted()
             if cleaned.removed_below:
@@ -648,8 +666,8 @@ class Cleaning:
             log.set_segments([*log.segments[:index], new, *log.segments[index + len(old) :]])
             retired_paths: list[str] = []
             for segment in old:
-                retired_paths.extend(segment.retire())
-            yield lambda: _sync_and_remove(log, retired_paths)
+                log.changes.add(partial(_collect, segment.retire(), retired_paths))
+            yield self._after_changes(partial(_sync_and_remove, log, retired_paths))
             # Truncation or deletion may have removed the new segment in the meantime.
             if new in log.segments and not log.failed:
                 new.change_suffix("")
@@ -664,6 +682,10 @@ class Cleaning:
 
 def _call(function: Callable[[Group], Cleaned], group: Group) -> Work:
     return lambda: function(group)
+
+
+def _collect(retire: Callable[[], list[str]], retired_paths: list[str]) -> None:
+    retired_paths.extend(retire())
 
 
 def _sync_and_remove(log: Log, retired_paths: list[str]) -> None:

@@ -1,7 +1,7 @@
 """What compaction has removed from a log, kept in the file `compaction-history` (design section 6.2).
 
 The file is durable before the log changes, so after a crash it may overstate what is missing but never understates it.
-The cleaner's thread and the event loop both write it. `replica.compaction` makes the decisions that depend on it.
+The cleaner's thread and the log's steps both write it. `replica.compaction` makes the decisions that depend on it.
 """
 
 from __future__ import annotations
@@ -75,19 +75,25 @@ class CompactionHistory:
         except OSError as error:
             logger.warning("%s cannot be written; the next start will retry: %s", self._path, error)
 
-    def learn(self, leader: CompactionOffsets, leader_epoch: int, log_end: int) -> None:
-        """Record the leader's offsets before its records are appended at `log_end`. Raises DiskError."""
-        self.leader_removed_below = leader.removed_below
+    def must_learn(self, leader: CompactionOffsets, leader_epoch: int, log_end: int) -> bool:
+        """Return whether `learn` must record the leader's offsets before its records are appended at `log_end`."""
         if log_end >= leader.compacted_below:
-            return
-        source = (leader_epoch, leader.removals)
+            return False
+        offsets = self._raised(leader.compacted_below, leader.removed_below)
+        return offsets != self.offsets or (leader_epoch, leader.removals) != self.source
+
+    def learn(self, leader: CompactionOffsets, leader_epoch: int) -> None:
+        """Record the leader's offsets, with the leader as their source. Blocks. Raises DiskError."""
         with self._lock:
             offsets = self._raised(leader.compacted_below, leader.removed_below)
-            if (offsets, source) != (self.offsets, self.source):
-                self._store(offsets, source)
+            self._store(offsets, (leader_epoch, leader.removals))
+
+    def was_reset_to(self, offset: int) -> bool:
+        """Return whether the history is as `reset(offset)` leaves it."""
+        return self.offsets[:2] == (offset, offset) and self.source == NO_SOURCE
 
     def reset(self, offset: int) -> None:
-        """Set both offsets, also to a lower value, and forget the source. Raises DiskError."""
+        """Set both offsets, also to a lower value, and forget the source. Blocks. Raises DiskError."""
         with self._lock:
             if offset or self.offsets.compacted_below:
                 self._store(CompactionOffsets(offset, offset, self.offsets.removals + 1), NO_SOURCE)

@@ -12,25 +12,26 @@ descriptor makes every append reopen its file.
 Files are never closed explicitly, because a response may still be sending from an evicted file (see `disk.File`). While
 responses hold too many files, `open_to_send` fails, so that descriptors remain for writes.
 
-The cache has a lock because threads use it when they open logs. Only the event loop may call `add_writer`, because a
-segment must not be writing when it is told to release its file.
+The cache has a lock because threads use it when they open logs. The lock is not held while a file is opened, so the event
+loop never waits for such a thread. Only the event loop may call `add_writer`, because a segment must not be writing when it
+is told to release its file.
+
+A file whose rename is still queued is known by its new path. `expect_rename` makes the cache find it in the meantime.
 """
 
 from __future__ import annotations
 
 import errno
-import logging
 import sys
 import threading
 from collections import OrderedDict
+from contextlib import suppress
 from typing import TYPE_CHECKING, Protocol
 
 from strandline_broker.seams.disk import DiskError, is_out_of_descriptors
 
 if TYPE_CHECKING:
     from strandline_broker.seams.disk import Disk, File
-
-logger = logging.getLogger(__name__)
 
 DEFAULT_MAX_OPEN_FILES = 256
 # Allowance for files that are open briefly: sealed segments until their sync, and small files during replacement.
@@ -50,7 +51,17 @@ class Writer(Protocol):
 class FileCache:
     """Opens files by path and keeps at most `max_open_files` of them open."""
 
-    __slots__ = ("_files", "_lock", "_newest", "_send_limit", "_writers", "disk", "max_open_files")
+    __slots__ = (
+        "_evictions",
+        "_files",
+        "_former_paths",
+        "_lock",
+        "_newest",
+        "_send_limit",
+        "_writers",
+        "disk",
+        "max_open_files",
+    )
 
     def __init__(
         self, disk: Disk, max_open_files: int = DEFAULT_MAX_OPEN_FILES, *, whole_disk: bool = False
@@ -67,36 +78,61 @@ class FileCache:
         self._writers: OrderedDict[Writer, int] = OrderedDict()
         self._newest: Writer | None = None
         self._lock = threading.Lock()
+        self._evictions = 0
+        self._former_paths: dict[str, str] = {}
 
     def __len__(self) -> int:
         return len(self._files) + len(self._writers)
 
-    def open(self, path: str, *, create: bool = False) -> File:
+    def open(self, path: str) -> File:
         """Return the cached file, opening it if necessary. Raises FileNotFoundError, DiskError."""
         with self._lock:
             file = self._files.get(path)
             if file is not None:
                 self._files.move_to_end(path)
                 return file
-            file = self._open(path, create=create)
-            self._files[path] = file
-            self._shrink(self.max_open_files - len(self._writers))
-            return file
+            evictions = self._evictions
+        file = self._open(path)
+        with self._lock:
+            if evictions == self._evictions:  # otherwise the path may belong to another file by now
+                self._files[path] = file
+                self._shrink(self.max_open_files - len(self._writers))
+        return file
 
-    def _open(self, path: str, *, create: bool = False) -> File:
+    def _open(self, path: str) -> File:
         try:
-            return self.disk.open(path, create=create)
+            return self._open_by_either_path(path)
         except DiskError as error:
             if not is_out_of_descriptors(error):
                 raise
-            self._files.clear()  # they are reopened on demand
-            return self.disk.open(path, create=create)
+            with self._lock:
+                self._files.clear()  # they are reopened on demand
+            return self._open_by_either_path(path)
+
+    def _open_by_either_path(self, path: str) -> File:
+        # Try the former path first, because the rename may happen between the two attempts.
+        if (former := self._former_paths.get(path)) is not None:
+            with suppress(FileNotFoundError):
+                file = self.disk.open(former)
+                file.path = path
+                return file
+        return self.disk.open(path)
 
     def open_uncached(self, path: str) -> File:
         """Open a file that its segment will hold, and evict the cached one. Raises FileNotFoundError, DiskError."""
-        with self._lock:
-            self._files.pop(path, None)
-            return self._open(path)
+        self.evict(path)
+        return self._open(path)
+
+    def expect_rename(self, source: str, target: str) -> None:
+        """Open the file at `source` as `target`, until `end_rename` or `forget`."""
+        self._former_paths[target] = source
+        self.forget(source)
+        self.evict(target)
+
+    def end_rename(self, source: str, target: str) -> None:
+        """Record that an expected rename has happened."""
+        if self._former_paths.get(target) == source:
+            del self._former_paths[target]
 
     def open_to_send(self, path: str) -> File:
         """Like `open`, for a response that holds the file until it is sent.
@@ -110,14 +146,20 @@ class FileCache:
                 raise DiskError(errno.EMFILE, "responses to slow consumers hold too many open files", path)
         return self.open(path)
 
-    def to_sync(self, file: File) -> File | ClosedFile:
+    def to_sync(self, file: File | ClosedFile) -> File | ClosedFile:
         """Return a handle to sync `file` later. Over the limit it is a `ClosedFile`, as many logs may roll at once."""
         return ClosedFile(self.disk, file.path) if self.disk.open_files > self.max_open_files else file
 
-    def forget(self, path: str) -> None:
-        """Drop a file that was removed, renamed, or is now held by its segment."""
+    def evict(self, path: str) -> None:
+        """Drop the cached file, so that the next `open` opens it again."""
         with self._lock:
+            self._evictions += 1
             self._files.pop(path, None)
+
+    def forget(self, path: str) -> None:
+        """Drop a file that is removed or renamed."""
+        self._former_paths.pop(path, None)
+        self.evict(path)
 
     def forget_directory(self, directory: str) -> None:
         """Drop all files of a directory, so that a later log with the same path does not get them."""
@@ -130,10 +172,7 @@ class FileCache:
         """Register a writer that is about to hold its file. If there are too many, idle writers release theirs."""
         max_writers = max(1, self.max_open_files * 15 // 16)
         while (idle := self._take_idle_writer(max_writers)) is not None:
-            try:
-                idle.release()
-            except OSError as error:
-                logger.warning("cannot free the preallocated blocks of %r: %s", idle, error)
+            idle.release()
         with self._lock:
             self._writers[writer] = writer.size
             self._newest = writer
@@ -160,6 +199,18 @@ class FileCache:
     def _shrink(self, count: int) -> None:
         while len(self._files) > max(1, count):
             self._files.popitem(last=False)
+
+
+def write_file(disk: Disk, path: str, data: bytes) -> None:
+    """Create or overwrite a file, without a sync. Blocks. Raises DiskError."""
+    file = disk.open(path, create=True)
+    try:
+        if file.size():
+            file.truncate(0)
+        if data:
+            file.append([data])
+    finally:
+        file.close()
 
 
 class ClosedFile:

@@ -13,11 +13,11 @@ A sync advances `synced_end` in three steps. `begin_sync` captures the pending c
 leader epochs, directory entries), a thread syncs them, and `finish_sync` applies the result. After a failed sync the
 contents of the disk are unknown, so the log rejects all operations until `reopen`.
 
-A truncation is durable when it returns. It lowers the recovery point first, so that recovery after a crash validates
-everything that the truncation may have touched.
+A truncation lowers the recovery point first, so that recovery after a crash validates everything that the truncation may
+have touched. The log rejects appends until the truncation is durable.
 
-Except for `SyncWork.run`, this code is meant for the event loop. Only rare operations wait for a sync there: opening,
-closing, truncating and changing the log start.
+The event loop only appends to files and reads them. Every other change of a file is a step of `changes`, which threads run
+in order (design section 6.4). `open`, `reopen`, `abandon`, `delete` and `SyncWork.run` block and belong to threads.
 
 Source: Kafka `UnifiedLog` (`appendAsFollower`, `roll`, `truncateTo`, `truncateFullyAndStartAt`), `LogSegment.shouldRoll`.
 """
@@ -29,27 +29,34 @@ import errno
 import logging
 import struct
 import threading
-import time
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Final, NoReturn, Protocol
 
 from strandline_broker.errors import DecodeError, ErrorCode, KafkaError
 from strandline_broker.log.append_times import AppendTimes
+from strandline_broker.log.changes import ATTEMPTS, FileChanges, attempt
 from strandline_broker.log.checkpoints import encode_epochs, encode_single_offset
 from strandline_broker.log.compaction_history import CompactionHistory
 from strandline_broker.log.config import LONG_MAX
-from strandline_broker.log.files import ClosedFile, FileCache
+from strandline_broker.log.files import ClosedFile, FileCache, write_file
 from strandline_broker.log.lookup import BatchAt, OffsetAt, batch_from_time, latest_batch
-from strandline_broker.log.names import LEADER_EPOCH_CHECKPOINT, LOG_START_CHECKPOINT
+from strandline_broker.log.names import (
+    LEADER_EPOCH_CHECKPOINT,
+    LOG_START_CHECKPOINT,
+    LOG_SUFFIX,
+    TEMPORARY_SUFFIX,
+)
 from strandline_broker.log.producers import (
     DEFAULT_EXPIRATION_MS,
+    SNAPSHOTS_KEPT,
     ProducerState,
     load_producers,
     note_control_batch,
     snapshot_path,
-    write_snapshot,
 )
+from strandline_broker.log.producers import encode as encode_snapshot
 from strandline_broker.log.recovery import RecoveryReport, load_log
 from strandline_broker.log.scan import CorruptBatch, iter_verified
 from strandline_broker.log.segment import MAX_RELATIVE_OFFSET, Batch, Segment, TornAppend
@@ -73,11 +80,14 @@ if TYPE_CHECKING:
     from strandline_broker.log.config import LogConfig
     from strandline_broker.log.epochs import LeaderEpochs
     from strandline_broker.log.producers import ProducerEntry, Verification
+    from strandline_broker.log.spares import Spares
     from strandline_broker.log.transactions import AbortedTransaction
     from strandline_broker.seams.disk import Disk, File
 
 logger = logging.getLogger(__name__)
 _SMALL_CACHE_FILES = 16
+_MAX_STEPS_TO_ROLL: Final = 512
+"""A log with more unfinished steps does not roll, which limits its queue while the disk stalls."""
 _NEW, _DUPLICATE = False, True
 _pack_offsets = struct.Struct(">qii").pack_into
 
@@ -101,7 +111,7 @@ class RecoveryPointKeeper(Protocol):
     """Stores recovery points. A log calls it before discarding synced records, and after a failed append."""
 
     def store_recovery_point(self, log: Log, offset: int) -> None:
-        """Record durably that everything from `offset` on must be checked after a crash. Raises DiskError."""
+        """Record durably that everything from `offset` on must be checked after a crash. Blocks. Raises DiskError."""
         ...
 
     def write_failed(self, error: OSError) -> None:
@@ -131,15 +141,21 @@ class Log:
     __slots__ = (
         "_active_dirty",
         "_bases",
+        "_companions",
         "_config",
         "_dirty_files",
         "_in_flight",
+        "_late_roll",
         "_needs_roll_check",
         "_next_offset",
         "_sealed_bytes",
         "_staged_bytes",
+        "_unnamed_bases",
+        "_unsynced_rolls",
+        "_wanted_start",
         "active",
         "append_times",
+        "changes",
         "cleaning",
         "compaction",
         "directory",
@@ -150,14 +166,17 @@ class Log:
         "failed",
         "files",
         "in_background",
+        "is_paused",
         "keeper",
         "now_ms",
+        "on_written",
         "producers",
         "recovery",
         "request_sync",
         "segments",
         "small_files_lock",
         "snapshots",
+        "spares",
         "staged",
         "start_offset",
         "sync_round",
@@ -178,6 +197,13 @@ class Log:
         self.in_background: Callable[[Callable[[], None]], object] = lambda job: job()
         self.request_sync: Callable[[Log], object] = lambda log: None
         """Schedules a sync, normally `Flusher.request`. By default the owner of the log must sync it."""
+        self.changes = FileChanges(lambda error: self.fail(f"a file change failed: {error}"))
+        self.spares: Spares | None = None
+        """The source of new segment files while `changes` is not inline."""
+        self.on_written: Callable[[], object] = lambda: None
+        """Called when a step has advanced `written_end`."""
+        self.is_paused = False
+        """Whether appends are rejected, to leave the last free disk space to a deletion."""
         self.producers = ProducerState(expiration_ms=producer_expiration_ms)
         self.files = files
         self._config = config
@@ -199,27 +225,32 @@ class Log:
         files: FileCache | None = None,
         producer_expiration_ms: int = DEFAULT_EXPIRATION_MS,
         high_watermark: int = LONG_MAX,
+        names_synced: bool = False,
     ) -> Log:
         """Open the log in `directory`, or create it.
 
         `clean` means that the log was last shut down with `close`. Otherwise the log is validated from `recovery_point` on,
         truncated at the first invalid batch, and synced. `start_offset` is the checkpointed minimum for the log start.
-        Transactions with a marker at or above `high_watermark` are not settled. Raises DiskError.
+        Transactions with a marker at or above `high_watermark` are not settled. `names_synced` means that the caller has
+        synced the directory. Raises DiskError.
         """
         if files is None:
             files = FileCache(disk, _SMALL_CACHE_FILES)
         log = cls(files, directory, config, producer_expiration_ms)
         log.producers.committed_end = high_watermark
         try:
-            log._load(now_ms, clean=clean, recovery_point=recovery_point, start_offset=start_offset)
+            log._load(now_ms, recovery_point, start_offset, clean=clean, names_synced=names_synced)
         except BaseException:
             files.forget_directory(directory)
             raise
         return log
 
-    def _load(self, now_ms: int, *, clean: bool, recovery_point: int, start_offset: int) -> None:
+    def _load(
+        self, now_ms: int, recovery_point: int, start_offset: int, *, clean: bool, names_synced: bool
+    ) -> None:
         loaded = load_log(
             self.files,
+            self.changes,
             self.directory,
             self._config,
             self.producers,
@@ -227,12 +258,13 @@ class Log:
             clean=clean,
             recovery_point=recovery_point,
             start_offset=start_offset,
+            names_synced=names_synced,
         )
         self.compaction = CompactionHistory(self.disk, self.directory, self.small_files_lock)
         self.recovery: RecoveryReport = loaded.report
         self.epochs: LeaderEpochs = loaded.epochs
         self.snapshots: list[int] = loaded.snapshots
-        self.start_offset = loaded.start_offset
+        self.start_offset = self._wanted_start = loaded.start_offset
         self.tier: LogTier | None = loaded.tier
         self.failed = ""
         self.staged: list[Batch] = []
@@ -241,8 +273,17 @@ class Log:
         self.set_segments(loaded.segments)
         self.end_offset = self._next_offset = self.active.next_offset
         self.synced_end = self.end_offset
-        self.append_times = AppendTimes(self.disk, self.directory, now_ms, has_records=self.size_bytes > 0)
+        self.append_times = AppendTimes(
+            self.disk, self.changes, self.directory, now_ms, has_records=self.size_bytes > 0
+        )
         self._dirty_files: list[File | ClosedFile] = []
+        # Indexes and snapshots that were written and whose sync is not scheduled yet.
+        self._companions: list[File | ClosedFile] = []
+        # The offsets of the rolls whose companions are being synced, and of the segments whose files are still spares.
+        self._unsynced_rolls: list[int] = []
+        self._unnamed_bases: list[int] = []
+        # The segment that was due to roll when there was no spare.
+        self._late_roll: Segment | None = None
         self.dirty_directories: set[str] = {self.directory} if loaded.names_dirty else set()
         self._active_dirty = False
         # Hold no file until the first append, because most partitions of a large broker are idle.
@@ -268,6 +309,24 @@ class Log:
         return self.epochs.latest_epoch
 
     @property
+    def written_end(self) -> int:
+        """The end of the records that survive a crash of the process. Those in a spare file would not."""
+        return min(self.end_offset, *self._unnamed_bases) if self._unnamed_bases else self.end_offset
+
+    @property
+    def recovery_point(self) -> int:
+        """The offset below which the records, the indexes of sealed segments and the snapshots are durable."""
+        return min([self.synced_end, *self._unsynced_rolls])
+
+    @property
+    def is_moving_start(self) -> bool:
+        """Whether a new log start is waiting to become durable."""
+        tier = self.tier
+        return self._wanted_start > self.start_offset or (
+            tier is not None and tier.wanted_start > tier.log_start
+        )
+
+    @property
     def size_bytes(self) -> int:
         """Total size of the segments, excluding staged batches."""
         return self._sealed_bytes + self.active.size
@@ -288,6 +347,12 @@ class Log:
         """Take the log offline."""
         logger.error("%s is offline until it is reopened: %s", self.directory, reason)
         self.failed = reason
+
+    async def wait_for_changes(self) -> None:
+        """Wait for the current steps. Raises KafkaError(KAFKA_STORAGE_ERROR) if the log is offline afterwards."""
+        await self.changes.wait()
+        if self.failed:
+            self._raise_offline()
 
     def _raise_offline(self) -> NoReturn:
         """Raise KafkaError(KAFKA_STORAGE_ERROR) because the log is offline."""
@@ -470,6 +535,9 @@ class Log:
         staged = self.staged
         if not staged:
             return
+        if self.changes.blocks_appends or self.is_paused:
+            self._unstage()
+            raise self._storage_error("the log is waiting for the disk")
         self.staged = []
         active = self.active
         segments = len(self.segments)
@@ -493,7 +561,7 @@ class Log:
         if self.producers.first_unstable_offset != ALL_SETTLED:
             self._index_aborted()
         if len(self.segments) != segments:
-            self.take_snapshot()
+            self.take_snapshot(self.segments[segments].base_offset)
 
     def _index_aborted(self) -> None:
         """Add each newly aborted transaction to the index of the segment that holds its marker."""
@@ -516,8 +584,9 @@ class Log:
             # Some batches were written, possibly to new segments. Remove them durably.
             try:
                 self._cut_segments(self.end_offset)
-                self.active.unsynced_file.datasync()
-                self.disk.sync_dir(self.directory)
+                self.changes.add(self.active.unsynced_file.datasync)
+                self.changes.add(partial(self.disk.sync_dir, self.directory))
+                self.changes.block_appends()
             except (OSError, CorruptBatch) as undo_error:
                 self.fail(f"cannot undo a failed append: {undo_error}")
         raise self._storage_error(error) from error
@@ -535,19 +604,22 @@ class Log:
         """Append with a roll check before each batch, still using one write per segment. Raises DiskError."""
         group: list[Batch] = []
         pending = 0
+        is_late = False
         for batch in staged:
             _, _, last_offset, timestamp, size = batch
-            if self.active.should_roll(size, last_offset, timestamp, self.now_ms, pending):
+            if not is_late and self.active.should_roll(size, last_offset, timestamp, self.now_ms, pending):
                 if group:
                     self._append_timed(group, pending)
                     group = []
                     pending = 0
-                self._start_segment(last_offset, batch[1])
+                is_late = not self._start_segment(last_offset, batch[1])
             group.append(batch)
             pending += size
+        if is_late and not self.active.can_hold(group[-1][2], pending):
+            raise DiskError(errno.EAGAIN, "there is no file for the next segment yet", self.directory)
         self._append_timed(group, pending)
         self.active.update_roll_limits()
-        self._needs_roll_check = False
+        self._needs_roll_check = is_late
 
     def _append_timed(self, batches: list[Batch], byte_count: int) -> None:
         """Append to the active segment and record the time if it is needed. Raises DiskError."""
@@ -570,8 +642,8 @@ class Log:
         """
         return self.append_times.age_ms(offset, now_ms, unknown_ms) if offset < self.end_offset else 0
 
-    def _start_segment(self, last_offset: int, base_offset: int) -> None:
-        """Seal the active segment and start a new one. Raises DiskError.
+    def _start_segment(self, last_offset: int, base_offset: int) -> bool:
+        """Seal the active segment and start a new one. Return False if the roll must wait. Raises DiskError.
 
         The new segment starts at the log end, unless the next batch's relative offsets would then overflow.
         """
@@ -580,24 +652,58 @@ class Log:
         if last_offset - start > MAX_RELATIVE_OFFSET:
             start = base_offset
         if start == old.base_offset:
-            return
-        segment = Segment(self.files, self.directory, start, self._config, self.now_ms)
-        segment.create()
-        self._dirty_files.extend(map(self.files.to_sync, old.seal()))
+            return True
+        segment = self._new_segment(start)
+        if self.spares is None or self.changes.is_inline:
+            segment.create()
+        elif self.changes.pending < _MAX_STEPS_TO_ROLL and (spare := self.spares.take(self._roll_late)):
+            segment.begin_in(spare)
+            self._unnamed_bases.append(old.next_offset)
+            self.changes.after(self._note_named)
+        else:
+            self._late_roll = old
+            return False
+        records, *indexes = old.seal()
+        self._dirty_files.append(self.files.to_sync(records))
+        self._companions += indexes
         self.dirty_directories.add(self.directory)
         self._active_dirty = False
         self._sealed_bytes += old.size
         self.segments.append(segment)
         self._bases.append(start)
         self.active = segment
+        return True
+
+    def _new_segment(self, base_offset: int) -> Segment:
+        return Segment(
+            self.files, self.directory, base_offset, self._config, self.now_ms, changes=self.changes
+        )
+
+    def _note_named(self) -> None:
+        if self.changes.error is None and self._unnamed_bases:
+            del self._unnamed_bases[0]
+            self.on_written()
+
+    def _roll_late(self) -> None:
+        """Make the roll that had to wait for a spare, unless the segment has rolled since."""
+        segment, self._late_roll = self._late_roll, None
+        if segment is self.active:
+            try:
+                self.roll(self.now_ms)
+            except KafkaError as error:
+                logger.error("cannot roll: %s", error)
 
     def roll(self, now_ms: int) -> bool:
-        """Roll the active segment unless it is empty, and return whether it was rolled. Raises KafkaError."""
+        """Roll the active segment unless it is empty, and return whether it was rolled. Raises KafkaError.
+
+        If there is no spare file, the result is False and the roll follows when there is one.
+        """
         if self.failed or self.staged or self.active.size == 0:
             return False
         self.now_ms = now_ms
         try:
-            self._start_segment(self.end_offset, self.end_offset)
+            if not self._start_segment(self.end_offset, self.end_offset):
+                return False
         except OSError as error:
             raise self._storage_error(error) from error
         self.take_snapshot()
@@ -607,27 +713,81 @@ class Log:
         """Roll if the active segment's first append is older than `age_ms`, and return the result. Raises KafkaError."""
         return self.age_ms(self.active.base_offset, now_ms) > age_ms and self.roll(now_ms)
 
-    def take_snapshot(self) -> None:
-        """Write a producer snapshot at the log end. If the disk is full, the only cost is a longer recovery."""
-        if not self.flush_transactions():
-            return  # recovery replays from the snapshot, so it would miss the unwritten aborts
-        if not self.snapshots or self.snapshots[-1] < self.end_offset:
-            file = write_snapshot(self.disk, self.directory, self.end_offset, self.producers, self.snapshots)
-            if file is not None:
-                self._dirty_files.append(self.files.to_sync(file))
-                self.dirty_directories.add(self.directory)
+    def take_snapshot(self, roll_offset: int = LONG_MAX) -> None:
+        """Write a producer snapshot at the log end. If the disk is full, the only cost is a longer recovery.
 
-    def flush_transactions(self) -> bool:
-        """Write the buffered entries of the transaction indexes. Return False if a write fails."""
+        `roll_offset` is where the first segment ends that was sealed since the last snapshot, if that is not the log end.
+        """
+        self._flush_transactions()
+        if not self.snapshots or self.snapshots[-1] < self.end_offset:
+            self._write_snapshot()
+        self._sync_companions(min(roll_offset, self.end_offset))
+
+    def _write_snapshot(self) -> None:
+        offset, data = self.end_offset, encode_snapshot(self.producers)
+        path = snapshot_path(self.directory, offset)
+        check_transactions = self.transaction_check()
+
+        def write() -> None:
+            check_transactions()  # recovery replays from the snapshot, so it would miss the unwritten aborts
+            write_file(self.disk, path, data)
+
+        def remove_oldest() -> None:
+            while not self.failed and sum(older <= offset for older in self.snapshots) > SNAPSHOTS_KEPT:
+                oldest = snapshot_path(self.directory, self.snapshots.pop(0))
+                self.changes.add(partial(self.disk.remove, oldest), failed=warn, background=True)
+
+        def warn(error: OSError) -> None:
+            logger.warning("%s: cannot write the producer snapshot at %d: %s", self.directory, offset, error)
+
+        # The offset is listed before the file exists, so that a truncation in between removes the file.
+        self.snapshots.append(offset)
+        if self.changes.add(write, remove_oldest, warn, background=True) is None:
+            self._companions.append(ClosedFile(self.disk, path))
+        else:
+            self.snapshots.pop()
+
+    def flush_transactions(self) -> None:
+        """Write the buffered entries of the transaction indexes. `transaction_check` detects a failure."""
+        self._flush_transactions()
+        self._sync_companions(self.end_offset)
+
+    def _flush_transactions(self) -> None:
         for segment in self.segments:
             index = segment.transactions
-            if index is not None and index.is_dirty:
-                file = index.flush()
-                if file is None:
-                    return False
-                self._dirty_files.append(self.files.to_sync(file))
-                self.dirty_directories.add(self.directory)
-        return True
+            if index is not None and index.is_dirty and (file := index.flush()) is not None:
+                self._companions.append(file)
+
+    def transaction_check(self) -> Callable[[], None]:
+        """Return a job that raises DiskError if an earlier step has failed to write a transaction index."""
+        indexes = [segment.transactions for segment in self.segments if segment.transactions is not None]
+
+        def check() -> None:
+            if any(index.write_failed for index in indexes):
+                raise DiskError(errno.ENOSPC, "cannot write the transaction index", self.directory)
+
+        return check
+
+    def _sync_companions(self, offset: int) -> None:
+        """Have the written indexes and snapshots synced, and keep the recovery point at or below `offset` until then.
+
+        Recovery rebuilds these files from the recovery point on, so acknowledgements need not wait for them.
+        """
+        files, self._companions = self._companions, []
+        if not files:
+            return
+        if self.changes.is_inline:
+            self._dirty_files += files
+            self.dirty_directories.add(self.directory)
+            return
+
+        def sync() -> None:
+            for file in files:
+                file.datasync()
+            self.disk.sync_dir(self.directory)
+
+        self._unsynced_rolls.append(offset)
+        self.changes.add(sync, partial(self._unsynced_rolls.remove, offset), background=True)
 
     # -- reads -----------------------------------------------------------------------------------------------
 
@@ -789,21 +949,26 @@ class Log:
     def truncate_to(self, offset: int) -> None:
         """Remove every batch that contains an offset at or above `offset`.
 
-        Durable when it returns. Raises KafkaError(KAFKA_STORAGE_ERROR).
+        It is durable when `changes` no longer blocks appends. Raises KafkaError(KAFKA_STORAGE_ERROR).
         """
         if self.failed:
             self._raise_offline()
         assert not self.staged, "batches are staged"
-        if offset < self.start_offset:
+        if offset < self._wanted_start:
             self.reset_to(offset)
             return
         self.epochs.truncate_from_end(min(offset, self.end_offset))
         if offset >= self.end_offset:
             return
         try:
+            if self._wanted_start > self.start_offset:
+                # The new log end depends on the log start, so the start can no longer wait for its own step.
+                self._set_start(self._wanted_start)
+                self.changes.add(self._start_writer(self.start_offset), self._adopt_tier_start)
             self._lower_recovery_point(self._end_below(offset))
             self._cut_segments(offset)
             self._finish_truncation()
+            self.changes.block_appends()
         except (OSError, CorruptBatch) as error:
             self.fail(f"truncation to {offset} failed: {error}")
             self._raise_offline()
@@ -832,7 +997,7 @@ class Log:
         if offset < self.synced_end:
             self.synced_end = offset
             if self.keeper is not None:
-                self.keeper.store_recovery_point(self, offset)
+                self.changes.add(partial(self.keeper.store_recovery_point, self, offset))
 
     def _cut_segments(self, offset: int) -> None:
         """Remove the segments above `offset`, newest first, and truncate the last remaining one, which becomes active.
@@ -857,9 +1022,8 @@ class Log:
         active.next_offset = max(active.next_offset, self.start_offset)
         self.end_offset = self._next_offset = end = active.next_offset
         self.synced_end = min(self.synced_end, end)
-        disk, directory = self.disk, self.directory
         while self.snapshots and self.snapshots[-1] > end:
-            disk.remove(snapshot_path(directory, self.snapshots.pop()))
+            self._remove_snapshot(self.snapshots.pop())
         self.snapshots = load_producers(
             self.producers,
             self.segments,
@@ -867,12 +1031,15 @@ class Log:
             self.start_offset,
             end,
             self.now_ms,
-            lambda snapshot: disk.remove(snapshot_path(directory, snapshot)),
+            self._remove_snapshot,
         )
         self.producers.take_aborted()  # the transaction indexes were truncated with their segments
         self._active_dirty = True
-        self.dirty_directories.add(directory)
+        self.dirty_directories.add(self.directory)
         self.sync()
+
+    def _remove_snapshot(self, offset: int) -> None:
+        self.changes.add(partial(self.disk.remove, snapshot_path(self.directory, offset)))
 
     def reset_to(
         self, offset: int, epochs: Iterable[tuple[int, int]] = (), producers: Iterable[ProducerEntry] = ()
@@ -880,7 +1047,7 @@ class Log:
         """Delete all records and restart the log at any `offset`.
 
         If the earlier records are in the bucket, `epochs` (epoch, start offset) and `producers` give the state at `offset`.
-        Raises KafkaError(KAFKA_STORAGE_ERROR).
+        It is durable when `changes` no longer blocks appends. Raises KafkaError(KAFKA_STORAGE_ERROR).
         """
         if self.failed:
             self._raise_offline()
@@ -889,15 +1056,16 @@ class Log:
             self._lower_recovery_point(min(offset, self.start_offset))
             while self.segments:
                 self.segments.pop().remove()
-            segment = Segment(self.files, self.directory, offset, self._config, self.now_ms)
+            segment = self._new_segment(offset)
             segment.create()
             self.set_segments([segment])
-            self.start_offset = offset
+            self.start_offset = self._wanted_start = offset
             self.epochs.clear()
-            self._write_start(offset)
+            self.changes.add(self._start_writer(offset), self._adopt_tier_start)
             self._finish_truncation()
-            self.compaction.reset(0)
+            self.changes.add(partial(self.compaction.reset, 0))
             self._install_state(offset, list(epochs), list(producers))
+            self.changes.block_appends()
         except OSError as error:
             self.fail(f"reset to {offset} failed: {error}")
             self._raise_offline()
@@ -913,25 +1081,26 @@ class Log:
         if not epochs:
             return
         while self.snapshots:
-            self.disk.remove(snapshot_path(self.directory, self.snapshots.pop()))
+            self._remove_snapshot(self.snapshots.pop())
         self.producers.load(producers, offset, self.now_ms)
         self.take_snapshot()
         self.sync()
         for epoch, start in epochs:
             if start < offset:
                 self.epochs.assign(epoch, start)
-        self.epochs.truncate_from_start(self.tier.log_start if self.tier is not None else offset)
+        self.epochs.truncate_from_start(self.tier.wanted_start if self.tier is not None else offset)
         self.sync()
         if self.keeper is not None:
             # Recovery ignores snapshots above the recorded recovery point.
-            self.keeper.store_recovery_point(self, offset)
+            self.changes.add(partial(self.keeper.store_recovery_point, self, offset))
 
     # -- the log start ---------------------------------------------------------------------------------------
 
-    def advance_start(self, offset: int) -> None:
-        """Durably advance the log start (DeleteRecords). The next retention check deletes the segments below it.
+    def advance_start(self, offset: int, then: Callable[[], object] | None = None) -> None:
+        """Advance the log start as soon as it is durable, and call `then`. Retention deletes the segments below it.
 
-        Raises KafkaError OFFSET_OUT_OF_RANGE beyond the log end, KAFKA_STORAGE_ERROR.
+        If the write fails, the log start is unchanged and `then` is not called. Raises KafkaError OFFSET_OUT_OF_RANGE
+        beyond the log end, KAFKA_STORAGE_ERROR.
         """
         if self.failed:
             self._raise_offline()
@@ -939,29 +1108,78 @@ class Log:
             raise KafkaError(
                 ErrorCode.OFFSET_OUT_OF_RANGE, f"offset {offset} is beyond the log end {self.end_offset}"
             )
-        if offset <= self.start_offset:
+        if offset <= self._wanted_start:
+            if then is not None:
+                self.changes.after(lambda: offset <= self.start_offset and then())
             return
-        try:
-            self._write_start(offset)
-        except OSError as error:
-            raise self._storage_error(error) from error
-        self.start_offset = offset
-        self.epochs.truncate_from_start(offset if self.tier is None else self.tier.log_start)
+        sync_round = self.sync_round
 
-    def _write_start(self, offset: int) -> None:
-        """Record the log start durably. Raises DiskError."""
-        self.disk.write_atomic(f"{self.directory}/{LOG_START_CHECKPOINT}", encode_single_offset(offset))
+        def done() -> None:
+            self._adopt_tier_start()
+            if sync_round == self.sync_round:  # otherwise a truncation or a reset has decided the log start
+                self._set_start(offset)
+                if then is not None:
+                    then()
+
+        self._wanted_start = offset
+        self._store_start(self._start_writer(offset), done)
+
+    def advance_tier_start(self, offset: int) -> None:
+        """Advance the log start of both tiers as soon as it is durable. Raises KafkaError(KAFKA_STORAGE_ERROR)."""
+        tier = self.tier
+        assert tier is not None, "the log is tiered"
+        if offset > tier.wanted_start:
+            tier.wanted_start = offset
+            self._store_start(partial(tier.store, offset), self._adopt_tier_start)
 
     def start_tiering(self) -> LogTier:
-        """Durably mark the log as tiered, unless it already is. Raises KafkaError."""
+        """Mark the log as tiered, unless it already is. The mark is durable before any deletion. Raises KafkaError."""
         if self.tier is None:
             if self.failed:
                 self._raise_offline()
-            try:
-                self.tier = LogTier.create(self.disk, self.directory, self.start_offset)
-            except OSError as error:
-                raise self._storage_error(error) from error
+            tier = LogTier(self.disk, self.directory, self._wanted_start, is_stored=False)
+            self._store_start(partial(tier.store, tier.log_start))
+            self.tier = tier
         return self.tier
+
+    def _store_start(self, job: Callable[[], None], done: Callable[[], None] | None = None) -> None:
+        """Add a step that writes a log start. Its failure leaves the log in service. Raises KafkaError if inline."""
+
+        def failed(error: OSError) -> None:
+            logger.error("%s: cannot record the log start offset: %s", self.directory, error)
+            if self._wanted_start == wanted_start:
+                self._wanted_start = self.start_offset
+            if self.tier is not None and self.tier.wanted_start == wanted_tier_start:
+                self.tier.wanted_start = self.tier.log_start
+
+        wanted_start = self._wanted_start
+        wanted_tier_start = self.tier.wanted_start if self.tier is not None else -1
+        if (error := self.changes.add(job, done, failed, background=True)) is not None:
+            raise self._storage_error(error) from error
+
+    def _start_writer(self, offset: int) -> Callable[[], None]:
+        """Return a job that records the local log start, after the start of both tiers if its own step has failed."""
+        tier = self.tier
+        tier_start = tier.wanted_start if tier is not None else 0
+
+        def write() -> None:
+            if tier is not None:
+                tier.store(tier_start)
+            self.disk.write_atomic(f"{self.directory}/{LOG_START_CHECKPOINT}", encode_single_offset(offset))
+
+        return write
+
+    def _set_start(self, offset: int) -> None:
+        self.start_offset = offset
+        self._wanted_start = max(self._wanted_start, offset)
+        self.epochs.truncate_from_start(offset if self.tier is None else self.tier.log_start)
+
+    def _adopt_tier_start(self) -> None:
+        tier = self.tier
+        if tier is not None and tier.stored_start > tier.log_start:
+            tier.log_start = tier.stored_start
+            tier.wanted_start = max(tier.wanted_start, tier.log_start)
+            self.epochs.truncate_from_start(tier.log_start)
 
     # -- durability ------------------------------------------------------------------------------------------
 
@@ -1007,71 +1225,98 @@ class Log:
         return True
 
     def sync(self) -> None:
-        """Make all changes durable on the calling thread. Raises DiskError."""
-        # Include the work of syncs in flight, because they may finish after this one.
-        for earlier in self._in_flight:
-            self._dirty_files.extend(earlier.files)
-            self.dirty_directories.update(earlier.directories)
-            self.epochs.dirty = self.epochs.dirty or bool(earlier.small_files)
-            earlier.small_files = ()  # superseded by the files written here
-        work = self.begin_sync()
-        if work is not None:
-            work.run(attempts=1)  # the event loop must not wait
+        """Add a step that makes all changes durable. Raises DiskError if inline."""
+        work = self._begin_full_sync()
+        if work is None:
+            return
+        if self.changes.is_inline:
+            work.run(attempts=1)
             if not self.finish_sync(work):
                 assert work.error is not None
                 raise work.error
+        else:
+            work.is_step = True
+            self.changes.add(work.perform, partial(self.finish_sync, work))
+
+    def _begin_full_sync(self) -> SyncWork | None:
+        """Like `begin_sync`, but include the work of the flusher's syncs in flight, because they may finish later."""
+        for earlier in self._in_flight:
+            if not earlier.is_step:
+                self._dirty_files.extend(earlier.files)
+                self.dirty_directories.update(earlier.directories)
+                self.epochs.dirty = self.epochs.dirty or bool(earlier.small_files)
+                earlier.small_files = ()  # superseded by the files written here
+                earlier.round = -1
+        return self.begin_sync()
 
     # -- closing ---------------------------------------------------------------------------------------------
 
     def close(self, *, clean: bool = True) -> None:
         """Close the log. A clean close syncs everything, so that the next open can skip recovery.
 
-        Raises KafkaError(KAFKA_STORAGE_ERROR) if the sync fails, in which case the shutdown is unclean.
+        The close is complete when its steps have finished, and it is clean unless `changes.error` is set. Raises
+        KafkaError(KAFKA_STORAGE_ERROR) if the log has failed or an inline sync fails.
         """
-        # A log that never held a record needs no work. This is true of most internal partitions.
-        if clean and (self.failed or self.wants_sync or self.end_offset > 0):
-            if self.failed:
-                self._forget_files()
-                self._raise_offline()
-            assert not self.staged
-            try:
-                self.take_snapshot()
-                if not self.flush_transactions():
-                    raise DiskError(errno.ENOSPC, "cannot write the transaction index", self.directory)
-                self._active_dirty = False
-                self._dirty_files.extend(self.active.seal())
-                self.dirty_directories.add(self.directory)
+        try:
+            if clean and self._write_for_close():
                 self.sync()
-            except OSError as error:
-                self.fail(f"close failed: {error}")
-                self._forget_files()
-                self._raise_offline()
-        self.failed = self.failed or "closed"
-        self._forget_files()
+        except OSError as error:
+            self.fail(f"close failed: {error}")
+            self._raise_offline()
+        finally:
+            self.failed = self.failed or "closed"
+            self._forget_files()
+
+    def begin_close(self) -> SyncWork | None:
+        """Write the files of a clean close, and return the sync that must precede `close(clean=False)`.
+
+        `changes` must be inline. Raises DiskError, KafkaError(KAFKA_STORAGE_ERROR).
+        """
+        return self._begin_full_sync() if self._write_for_close() else None
+
+    def _write_for_close(self) -> bool:
+        """Write the snapshot and the indexes, and return whether a sync is needed. Raises DiskError, KafkaError."""
+        if self.failed:
+            self._raise_offline()
+        # A log that never held a record needs no work. This is true of most internal partitions.
+        if not self.wants_sync and self.end_offset == 0:
+            return False
+        assert not self.staged
+        self.take_snapshot()
+        self.changes.add(self.transaction_check())
+        self._active_dirty = False
+        self._dirty_files.extend(map(self.files.to_sync, self.active.seal()))
+        self.dirty_directories.add(self.directory)
+        return True
 
     def reopen(self, now_ms: int) -> None:
         """Bring a failed log back online, truncated to its synced end because later data may exist only in the page cache.
 
-        Raises KafkaError(KAFKA_STORAGE_ERROR) if the disk still fails.
+        Blocks. Raises KafkaError(KAFKA_STORAGE_ERROR) if the disk still fails.
         """
-        synced_end = self.synced_end
-        self._forget_files()
-        self.sync_round += 1
-        try:
-            self._load(now_ms, clean=False, recovery_point=synced_end, start_offset=self.start_offset)
-            if self.end_offset > synced_end:
-                self.truncate_to(synced_end)
-            elif self.end_offset < synced_end and self.keeper is not None:
-                self.keeper.store_recovery_point(self, self.end_offset)
-        except OSError as error:
-            self.fail(f"reopening failed: {error}")
-            self.files.forget_directory(self.directory)
-            self._raise_offline()
+        with self.changes.inline():
+            self.changes.error = None
+            self._in_flight = [work for work in self._in_flight if not work.is_step]
+            synced_end, recovery_point = self.synced_end, self.recovery_point
+            self._forget_files()
+            self.sync_round += 1
+            try:
+                self._load(now_ms, recovery_point, self.start_offset, clean=False, names_synced=False)
+                if self.end_offset > synced_end:
+                    self.truncate_to(synced_end)
+                elif self.keeper is not None:
+                    # A skipped step may have been about to lower the recorded recovery point.
+                    self.keeper.store_recovery_point(self, self.end_offset)
+            except OSError as error:
+                self.fail(f"reopening failed: {error}")
+                self.files.forget_directory(self.directory)
+                self._raise_offline()
 
     def abandon(self, reason: str) -> None:
-        """Release all files without writing anything. The log is unusable afterwards."""
+        """Release all files without writing anything more. The log is unusable afterwards. Blocks."""
         with self.small_files_lock:
             self.failed = reason
+        self.changes.cancel(DiskError(errno.ECANCELED, reason, self.directory))
         self._forget_files()
 
     def delete(self) -> None:
@@ -1092,17 +1337,23 @@ def _corrupt(error: CorruptBatch) -> KafkaError:
     return KafkaError(ErrorCode.CORRUPT_MESSAGE, str(error))
 
 
-_ATTEMPTS: Final = 50
-_ATTEMPT_INTERVAL_S: Final = 0.1
-
-
 class SyncWork:
     """One sync of one log: the files and directories to sync, the small files to replace and the resulting synced end.
 
     It is captured on the event loop and run in another thread. Running it does not modify the `Log` object.
     """
 
-    __slots__ = ("directories", "end_offset", "error", "files", "log", "round", "small_files")
+    __slots__ = (
+        "after_step",
+        "directories",
+        "end_offset",
+        "error",
+        "files",
+        "is_step",
+        "log",
+        "round",
+        "small_files",
+    )
 
     def __init__(
         self,
@@ -1117,36 +1368,53 @@ class SyncWork:
         self.directories = directories
         self.end_offset = log.end_offset
         self.round = log.sync_round
+        self.after_step = log.changes.needed_for_sync
+        """The step that must run first, such as the rename of a spare."""
+        self.is_step = False
+        """Whether the sync is itself a step of the log, instead of a job of the flusher."""
         self.error: OSError | None = None
 
-    def run(self, attempts: int = _ATTEMPTS) -> None:
-        """Perform the sync. Blocks. A failure is stored in `error` for `finish_sync`, never raised.
+    def run(self, attempts: int = ATTEMPTS) -> None:
+        """Perform the sync. Blocks. A failure is stored in `error` for `finish_sync`, never raised."""
+        changes = self.log.changes
+        changes.run(self.after_step)
+        self.error = changes.error or attempt(self.perform, attempts)
 
-        Running out of file descriptors loses no data, so that error is retried, for up to `attempts` attempts in total.
-        """
-        for left in reversed(range(attempts)):
-            try:
-                self._sync()
-            except OSError as error:
-                if left and is_out_of_descriptors(error):
-                    time.sleep(_ATTEMPT_INTERVAL_S)
-                    continue
-                self.error = error
-            except Exception as error:
-                # The flusher must get a result, or it would never sync again.
-                logger.exception("%s: unexpected error during sync", self.log.directory)
-                self.error = OSError(f"{error!r}")
-            return
-
-    def _sync(self) -> None:
+    def perform(self) -> None:
+        """Make the disk calls. Blocks. Raises DiskError."""
         for file in self.files:
             file.datasync()
         disk = self.log.disk
-        with self.log.small_files_lock:
-            # Read `small_files` under the lock, because an inline sync clears it and writes newer contents.
-            for path, data in self.small_files:
-                if self.log.failed:
-                    return  # deleted or moved meanwhile: the path may belong to a new log of that name
-                disk.write_atomic(path, data)
+        if self.small_files:
+            with self.log.small_files_lock:
+                # Read `small_files` again under the lock, because a later sync clears it and writes newer contents.
+                for path, data in self.small_files:
+                    if self.log.failed and not self.is_step:
+                        return  # deleted or moved meanwhile: the path may belong to a new log of that name
+                    disk.write_atomic(path, data)
         for directory in self.directories:
             disk.sync_dir(directory)
+
+
+def sync_together(disk: Disk, works: Sequence[SyncWork]) -> None:
+    """Run the syncs of many idle logs with two syncs of the file system. Blocks. Failures are stored as in `run`."""
+    small_files = [entry for work in works for entry in work.small_files]
+
+    def sync() -> None:
+        for path, data in small_files:
+            write_file(disk, path + TEMPORARY_SUFFIX, data)
+        disk.sync_all()
+        for work in works:
+            # Before Linux 5.8, `sync_all` reports no write errors, so unsynced records still get their own sync.
+            if work.end_offset > work.log.synced_end:
+                for file in work.files:
+                    if file.path.endswith(LOG_SUFFIX):
+                        file.datasync()
+        for path, _ in small_files:
+            disk.rename(path + TEMPORARY_SUFFIX, path)
+        if small_files:
+            disk.sync_all()
+
+    error = attempt(sync) if works else None
+    for work in works:
+        work.error = error

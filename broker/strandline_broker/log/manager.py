@@ -7,7 +7,7 @@ a clean shutdown and the next start.
 A topic name can be reused, a topic id cannot, so a directory belongs to the topic id that is recorded in it. The log of a
 deleted topic moves to a `-stray` directory, where it has a `hidden_log_key`, and is deleted only when its id is purged.
 
-`open`, `create`, `open_or_create`, `purge`, `Checkpoint.write` and `close` block on the disk and may run in a thread, one
+`open`, `create`, `open_or_create`, `purge`, `Checkpoint.write` and `close` block on the disk and must run in a thread, one
 call at a time. As an exception, several threads may call `open_or_create` or `close_logs` for different logs. All other
 methods belong to the event loop.
 """
@@ -18,7 +18,9 @@ import json
 import logging
 import threading
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING
 from uuid import UUID
 
@@ -38,7 +40,7 @@ from strandline_broker.log.checkpoints import (
 )
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.files import DEFAULT_MAX_OPEN_FILES, ClosedFile, FileCache
-from strandline_broker.log.log import Log
+from strandline_broker.log.log import Log, sync_together
 from strandline_broker.log.names import (
     DELETE_DIR_SUFFIX,
     LOG_SUFFIX,
@@ -54,6 +56,7 @@ from strandline_broker.log.names import (
 )
 from strandline_broker.log.producers import DEFAULT_EXPIRATION_MS, MAX_ALL_PRODUCERS, evict_excess_producers
 from strandline_broker.log.retention import apply_retention
+from strandline_broker.log.spares import Spares
 
 if TYPE_CHECKING:
     from strandline_broker.seams.clock import Clock
@@ -61,6 +64,8 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 CLEAN_SHUTDOWN = ".kafka_cleanshutdown"
+SYNC_TOGETHER_FROM_LOGS = 16
+"""From this many logs on, one sync of the file system replaces theirs. It also waits for other programs' writes."""
 _CLOCK_STEP_MS = 1000
 """A smaller change between the wall clock and the monotonic clock is drift or scheduling delay."""
 
@@ -124,6 +129,9 @@ class LogManager:
         """Called when an append to any log fails with a disk error."""
         self.request_sync: Callable[[Log], object] = _ignore
         """Schedules syncs for the logs that are opened from now on, normally `Flusher.request`."""
+        self.request_changes: Callable[[Log], object] | None = None
+        """Schedules the file changes of the logs that are opened from now on. Without it, they are made inline."""
+        self.spares = Spares(disk, root)
         self.checkpoint_lock = threading.Lock()
         # Serializes the threads that open logs while they check or change which topic id owns a directory name.
         self._names_lock = threading.Lock()
@@ -158,6 +166,11 @@ class LogManager:
         self._starts = self._read_offsets(LOG_STARTS, present)
         self._high_watermarks = self._read_offsets(HIGH_WATERMARKS, present)
         self.cleaned = self._read_offsets(CLEANER_OFFSETS, present)
+        self.spares.remove_all()
+        # A killed process may have left unsynced names in any directory.
+        names_synced = not self.clean_start and len(present) >= SYNC_TOGETHER_FROM_LOGS
+        if names_synced:
+            self._disk.sync_all()
         for name, key in keys.items():
             if name.endswith(DELETE_DIR_SUFFIX):
                 self._remove_in_background(self._path(name))
@@ -165,7 +178,7 @@ class LogManager:
                 continue
             config = config_of(key[0]) if config_of is not None else LogConfig()
             try:
-                self._open(key, config, clean=self.clean_start)
+                self._open(key, config, clean=self.clean_start, names_synced=names_synced)
             except (OSError, KafkaError, CorruptCheckpoint) as error:
                 logger.error("cannot open %s: %s", name, error)
                 self.offline[key] = str(error)
@@ -192,7 +205,9 @@ class LogManager:
             logger.warning("ignoring a corrupt checkpoint file: %s", error)
             return {}
 
-    def _open(self, key: TopicPartition, config: LogConfig, *, clean: bool) -> Log:
+    def _open(
+        self, key: TopicPartition, config: LogConfig, *, clean: bool, names_synced: bool = False
+    ) -> Log:
         directory = self._path(log_directory(*key))
         topic_id = self._read_topic_id(directory)
         if topic_id is not None:
@@ -208,6 +223,7 @@ class LogManager:
             files=self._files,
             producer_expiration_ms=self._producer_expiration_ms,
             high_watermark=self._high_watermarks.get(key, 0),
+            names_synced=names_synced,
         )
         cleaned = self.cleaned.get(key, 0)
         if cleaned > max(log.compaction.offsets.compacted_below, log.start_offset):
@@ -221,6 +237,9 @@ class LogManager:
         log.keeper = self
         log.in_background = self._in_background
         log.request_sync = self.request_sync
+        if self.request_changes is not None:
+            log.changes.schedule = partial(self.request_changes, log)
+            log.spares = self.spares
         self.logs[key] = log
         return log
 
@@ -379,7 +398,9 @@ class LogManager:
 
     def _rename(self, old: TopicPartition, new: TopicPartition, topic_id: UUID) -> None:
         """Close a log and move its directory and its checkpointed offsets to another key. Raises DiskError."""
-        self.set_aside(*old)
+        if (log := self.logs.get(old)) is not None:
+            with log.changes.inline():
+                self.set_aside(*old)
         self._disk.rename(self._path(log_directory(*old)), self._path(log_directory(*new)))
         self._names_dirty = self._checkpoints_stale = True
         self._topic_ids.pop(old, None)
@@ -401,16 +422,26 @@ class LogManager:
         logger.info("moved %s to %s", log_directory(*old), log_directory(*new))
 
     def set_aside(self, topic: str, partition: int, high_watermark: int | None = None) -> bool:
-        """Close a log but keep its data, so that it can be reopened. Return whether all its records are durable."""
-        log = self.logs.pop((topic, partition), None)
+        """Close a log but keep its data. Return False if the close is known to be unclean (see `Log.close`).
+
+        The log must not be reopened, renamed or deleted until its steps have finished.
+        """
+        key = (topic, partition)
+        log = self.logs.get(key)
         if log is None:
             return True
-        clean = self.close_logs([log])
+
+        def keep_offsets() -> None:
+            self._recovery_points[key] = log.recovery_point
+            self._starts[key] = log.start_offset
+
+        keep_offsets()
+        del self.logs[key]
+        clean = _close(log)
+        log.changes.after(keep_offsets)
         if high_watermark is not None:
-            self._high_watermarks[(topic, partition)] = high_watermark
-        self._recovery_points[(topic, partition)] = log.synced_end
-        self._starts[(topic, partition)] = log.start_offset
-        self._last_epochs[(topic, partition)] = log.last_epoch
+            self._high_watermarks[key] = high_watermark
+        self._last_epochs[key] = log.last_epoch
         return clean
 
     @property
@@ -567,6 +598,18 @@ class LogManager:
             except KafkaError as error:
                 logger.error("retention failed for %s: %s", log.directory, error)
 
+    @contextmanager
+    def appends_paused(self) -> Iterator[None]:
+        """Make all logs reject appends in the block."""
+        logs = tuple(self)
+        for log in logs:
+            log.is_paused = True
+        try:
+            yield
+        finally:
+            for log in logs:
+                log.is_paused = False
+
     def set_producer_expiration(self, expiration_ms: int) -> None:
         """Set `producer.id.expiration.ms` for all current and future logs."""
         self._producer_expiration_ms = expiration_ms
@@ -606,7 +649,8 @@ class LogManager:
         with self.checkpoint_lock:
             self.checkpoint_round += 1
             points = dict(self._recovery_points) | {
-                key: offset if entry is log else entry.synced_end for key, entry in self.logs.copy().items()
+                key: offset if entry is log else entry.recovery_point
+                for key, entry in self.logs.copy().items()
             }
             self.write_offsets(RECOVERY_POINTS, points)
             # Records that are appended after the truncation will be dirty.
@@ -631,13 +675,28 @@ class LogManager:
 
     def close_logs(self, logs: Iterable[Log]) -> bool:
         """Close logs and return whether all closed cleanly. Several threads may call this for different logs."""
-        clean = True
+        logs = tuple(logs)
+        with ExitStack() as stack:
+            for log in logs:
+                stack.enter_context(log.changes.inline())
+            if len(logs) >= SYNC_TOGETHER_FROM_LOGS:
+                return self._close_together(logs)
+            return all([_close(log) for log in logs])  # noqa: C419 # every log must be closed
+
+    def _close_together(self, logs: Sequence[Log]) -> bool:
+        works = []
         for log in logs:
             try:
-                log.close()
-            except KafkaError as error:
-                logger.error("%s", error)
-                clean = False
+                if (work := log.begin_close()) is not None:
+                    works.append(work)
+            except (OSError, KafkaError) as error:
+                log.fail(f"close failed: {error}")
+        sync_together(self._disk, works)
+        for work in works:
+            work.log.finish_sync(work)
+        clean = not any(log.failed for log in logs)
+        for log in logs:
+            log.close(clean=False)
         return clean
 
     def close(
@@ -660,6 +719,15 @@ class LogManager:
         return clean
 
 
+def _close(log: Log) -> bool:
+    try:
+        log.close()
+    except KafkaError as error:
+        logger.error("%s", error)
+        return False
+    return True
+
+
 def _ignore(_: object) -> None:
     """Do nothing. This is the default for callbacks."""
 
@@ -676,7 +744,7 @@ class Checkpoint:
         points, starts = manager.offsets_of_closed()
         self._manager = manager
         self._round = manager.checkpoint_round
-        self._recovery_points = points | {key: log.synced_end for key, log in logs}
+        self._recovery_points = points | {key: log.recovery_point for key, log in logs}
         self._starts = starts | {key: log.start_offset for key, log in logs}
         self._high_watermarks = dict(high_watermarks)
 

@@ -57,6 +57,7 @@ from strandline_broker.log.segment import MAX_RELATIVE_OFFSET, Segment
 from strandline_broker.log.tier import LogTier
 
 if TYPE_CHECKING:
+    from strandline_broker.log.changes import FileChanges
     from strandline_broker.log.config import LogConfig
     from strandline_broker.log.files import FileCache
     from strandline_broker.log.transactions import AbortedTransaction
@@ -100,6 +101,7 @@ class LoadedLog:
 
 def load_log(
     files: FileCache,
+    changes: FileChanges,
     directory: str,
     config: LogConfig,
     producers: ProducerState,
@@ -108,19 +110,29 @@ def load_log(
     clean: bool,
     recovery_point: int,
     start_offset: int,
+    names_synced: bool,
 ) -> LoadedLog:
     """Open or create the log in `directory`, and load its producer state into `producers`.
 
-    All recovered records are durable on return. Raises DiskError.
+    `changes` must be inline. `names_synced` means that the directory's entries are known to be durable. All recovered
+    records are durable on return. Raises DiskError.
     """
-    loader = _Loader(files, directory, config, now_ms, RecoveryReport(clean, recovery_point))
-    return loader.load(producers, start_offset)
+    assert changes.is_inline, "recovery reads what it has written"
+    loader = _Loader(files, changes, directory, config, now_ms, RecoveryReport(clean, recovery_point))
+    return loader.load(producers, start_offset, names_synced=names_synced)
 
 
 class _Loader:
     def __init__(
-        self, files: FileCache, directory: str, config: LogConfig, now_ms: int, report: RecoveryReport
+        self,
+        files: FileCache,
+        changes: FileChanges,
+        directory: str,
+        config: LogConfig,
+        now_ms: int,
+        report: RecoveryReport,
     ) -> None:
+        self.changes = changes
         self.files = files
         self.disk = files.disk
         self.directory = directory
@@ -140,10 +152,11 @@ class _Loader:
         self.transaction_indexes: set[int] = set()
         """Base offsets of the segments that have a transaction index."""
 
-    def load(self, producers: ProducerState, start_offset: int) -> LoadedLog:
+    def load(self, producers: ProducerState, start_offset: int, *, names_synced: bool) -> LoadedLog:
         is_new = not self.disk.exists(self.directory)
-        self.disk.makedirs(self.directory)
-        if not self.report.clean and not is_new:
+        if is_new:
+            self.disk.makedirs(self.directory)
+        elif not (self.report.clean or names_synced):
             # A killed process may have left unsynced directory entries, and recovery relies on them being durable.
             self.disk.sync_dir(self.directory)
         recorded_start = self._recorded_start()
@@ -201,19 +214,17 @@ class _Loader:
                 self.report.recovery_point,
                 self.report.reason or "segments are missing",
             )
-        return LoadedLog(
-            self.segments,
-            epochs,
-            self.snapshots,
-            start_offset,
-            tier,
-            self.report,
-            not self.report.clean and not self.synced,
+        names_dirty = not (self.report.clean or self.synced or names_synced)
+        return LoadedLog(self.segments, epochs, self.snapshots, start_offset, tier, self.report, names_dirty)
+
+    def _segment(self, base_offset: int) -> Segment:
+        return Segment(
+            self.files, self.directory, base_offset, self.config, self.now_ms, changes=self.changes
         )
 
     def _ensure_segment(self, start_offset: int) -> None:
         if not self.segments:
-            segment = Segment(self.files, self.directory, start_offset, self.config, self.now_ms)
+            segment = self._segment(start_offset)
             segment.create()
             segment.update_roll_limits()
             self.segments.append(segment)
@@ -245,7 +256,7 @@ class _Loader:
         self.snapshots.sort()
         # Remove segments that retention or DeleteRecords deleted and that a crash brought back.
         while len(bases) > 1 and bases[1] <= start_offset:
-            Segment(self.files, self.directory, bases.pop(0), self.config, self.now_ms).remove()
+            self._segment(bases.pop(0)).remove()
             self.names_changed = True
         known = set(bases)
         for offset, name in indexes:
@@ -254,7 +265,7 @@ class _Loader:
             elif name.endswith(TXN_INDEX_SUFFIX):
                 self.transaction_indexes.add(offset)
         for base in bases:
-            segment = Segment(self.files, self.directory, base, self.config, self.now_ms)
+            segment = self._segment(base)
             segment.size = segment.file.size()
             if self.segments:
                 self.segments[-1].next_offset = base

@@ -16,8 +16,8 @@ gigabytes in that time, so `LocalRetention` also checks tiered logs once a secon
 detects both with two comparisons. If the disk still fills up, `LocalRetention.make_room` deletes released segments
 regardless of the retention settings.
 
-Each deletion syncs the new log start on the event loop. To limit the share of time that this takes, `LocalRetention` pauses
-after each log for `PAUSE_FACTOR` times the duration of the deletion.
+**Pace.** Segments leave the log only when a thread has synced the new log start. These syncs compete with those of
+producers, so `LocalRetention` handles one log at a time and then pauses for `PAUSE_FACTOR` times as long as the log took.
 
 Source: Kafka `UnifiedLog.deletableSegments` and its predicates; KIP-405.
 """
@@ -27,15 +27,17 @@ from __future__ import annotations
 import asyncio
 import heapq
 import logging
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from strandline_broker.errors import KafkaError
+from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.config import LONG_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from strandline_broker.log.log import Log
+    from strandline_broker.log.segment import Segment
     from strandline_broker.seams.clock import Clock
     from strandline_broker.seams.disk import Disk
 
@@ -43,11 +45,11 @@ logger = logging.getLogger(__name__)
 
 
 def apply_retention(log: Log, now_ms: int, high_watermark: int) -> int:
-    """Delete the segments that time, size or the log start make obsolete; return the bytes freed.
+    """Start deleting the segments that time, size or the log start make obsolete; return their size.
 
     Does nothing during a cleaning; the cleaner calls it afterwards. Raises KafkaError(KAFKA_STORAGE_ERROR).
     """
-    if log.failed or log.staged or log.cleaning is not None:
+    if log.failed or log.staged or log.cleaning is not None or log.is_moving_start:
         return 0
     count = obsolete_segments(log, now_ms, high_watermark)
     if count == 0:
@@ -56,15 +58,7 @@ def apply_retention(log: Log, now_ms: int, high_watermark: int) -> int:
         count -= 1
         if count == 0:
             return 0
-    freed = _remove_first(log, count)
-    logger.info(
-        "%s: deleted segments: %d (%d bytes), log start is %d",
-        log.directory,
-        count,
-        freed,
-        log.start_offset,
-    )
-    return freed
+    return _remove_first(log, count)
 
 
 def obsolete_segments(log: Log, now_ms: int, high_watermark: int) -> int:
@@ -105,26 +99,41 @@ def _ages_from(log: Log, index: int) -> int:
 
 
 def _remove_first(log: Log, count: int) -> int:
-    """Remove the oldest `count` segments, never the active one; return the bytes freed.
+    """Start removing the oldest `count` segments, never the active one; return their size.
 
     The new log start is synced first, so a crash cannot bring back some of the segments.
     """
     segments = log.segments
     assert 0 < count < len(segments)
-    log.advance_start(max(segments[count].base_offset, log.start_offset))
-    log.set_segments(segments[count:])
-    freed = 0
-    retired_paths: list[str] = []
-    for segment in segments[:count]:
-        freed += segment.size
-        try:
-            retired_paths.extend(segment.retire())
-        except OSError as error:
-            logger.warning("cannot remove %s until the next start: %s", segment.path, error)
-    disk = log.disk
-    # Unlinking a big file can take tens of milliseconds.
-    log.in_background(lambda: _remove_all(disk, retired_paths))
-    return freed
+    size = sum(segment.size for segment in segments[:count])
+    log.advance_start(max(segments[count].base_offset, log.start_offset), partial(_remove_below_start, log))
+    return size
+
+
+def _remove_below_start(log: Log) -> None:
+    """Remove the segments below the log start. If a cleaning has begun in the meantime, the cleaner does that later."""
+    count = log.segment_of(log.start_offset)
+    if log.failed or log.cleaning is not None or count == 0:
+        return
+    removed = log.segments[:count]
+    log.set_segments(log.segments[count:])
+    for segment in removed:
+        log.changes.add(
+            partial(_delete, log, segment.retire()), failed=partial(_warn_kept, segment.path), background=True
+        )
+    size = sum(segment.size for segment in removed)
+    logger.info(
+        "%s: deleted segments: %d (%d bytes), log start is %d", log.directory, count, size, log.start_offset
+    )
+
+
+def _delete(log: Log, retire: Callable[[], list[str]]) -> None:
+    # Unlinking a big file can take tens of milliseconds, which the log's later steps should not wait for.
+    log.in_background(partial(_remove_all, log.disk, retire()))
+
+
+def _warn_kept(path: str, error: OSError) -> None:
+    logger.warning("cannot remove %s until the next start: %s", path, error)
 
 
 def _remove_all(disk: Disk, paths: list[str]) -> None:
@@ -133,11 +142,13 @@ def _remove_all(disk: Disk, paths: list[str]) -> None:
         try:
             disk.remove(path)
         except OSError as error:
-            logger.warning("cannot remove %s until the next start: %s", path, error)
+            _warn_kept(path, error)
 
 
 CHECK_INTERVAL_S: Final = 1.0
-PAUSE_FACTOR: Final = 9.0
+PAUSE_FACTOR: Final = 3.0
+MAX_PAUSE_S: Final = 0.1
+"""Limits the pause on a slow disk, where deletions could otherwise fall behind the producers."""
 RETRY_MS: Final = 10_000
 """Delay before retrying a log whose new start offset could not be written."""
 _CHECK_INTERVAL_PER_LOG_S: Final = 0.0005
@@ -171,8 +182,11 @@ class LocalRetention:
             if not may_delete_released(log, now_ms):
                 continue
             started_s = self._clock.monotonic()
-            if self._apply_to(log):
-                await asyncio.sleep((self._clock.monotonic() - started_s) * PAUSE_FACTOR)
+            if await self._apply_to(log):
+                await self._pause(started_s)
+
+    async def _pause(self, started_s: float) -> None:
+        await asyncio.sleep(min((self._clock.monotonic() - started_s) * PAUSE_FACTOR, MAX_PAUSE_S))
 
     async def make_room(self, wanted_bytes: int) -> int:
         """Free `wanted_bytes` by deleting released segments, ignoring `local.retention.*`. Return the bytes freed."""
@@ -184,16 +198,17 @@ class LocalRetention:
             count = min(count, plan_room([log], wanted_bytes, self._high_watermark_of).get(log, 0))
             if count:
                 try:
-                    freed += delete_oldest(log, count)
+                    freed += await _freed(log, log.segments[0], delete_oldest(log, count))
                 except KafkaError as error:
                     logger.error("cannot free disk space in %s: %s", log.directory, error)
-                await asyncio.sleep((self._clock.monotonic() - started_s) * PAUSE_FACTOR)
+                await self._pause(started_s)
         self.freed_bytes += freed
         return freed
 
-    def _apply_to(self, log: Log) -> int:
+    async def _apply_to(self, log: Log) -> int:
+        now_ms, oldest = self._clock.now_ms(), log.segments[0]
         try:
-            freed = delete_released(log, self._clock.now_ms(), self._high_watermark_of(log))
+            freed = await _freed(log, oldest, delete_released(log, now_ms, self._high_watermark_of(log)))
         except KafkaError as error:
             logger.error("local retention failed for %s: %s", log.directory, error)
             assert log.tier is not None, "it was looked at because it is tiered"
@@ -204,10 +219,19 @@ class LocalRetention:
         return freed
 
 
+async def _freed(log: Log, oldest: Segment, size: int) -> int:
+    """Wait for a deletion of `size` bytes that begins with `oldest`, and return `size`. Raises KafkaError if it fails."""
+    if size:
+        await log.changes.wait()
+        if log.segments[0] is oldest and log.cleaning is None:
+            raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "the new log start was not recorded")
+    return size
+
+
 def may_delete_released(log: Log, now_ms: int) -> bool:
     """Return whether a tiered log may have become eligible for deletions since the last `delete_released`."""
     tier = log.tier
-    if tier is None or log.failed:
+    if tier is None or log.failed or log.is_moving_start:
         return False
     return tier.deletable_end > tier.swept_through or now_ms >= tier.sweep_at_ms
 
@@ -244,7 +268,7 @@ def plan_room(
     """
     oldest: list[tuple[int, int, Log, int]] = []
     for number, log in enumerate(logs):
-        if log.tier is not None and not (log.failed or log.staged or log.cleaning):
+        if log.tier is not None and not (log.failed or log.staged or log.cleaning or log.is_moving_start):
             end = min(log.tier.deletable_end, high_watermark_of(log))
             if _is_released(log, 0, end):
                 heapq.heappush(oldest, (log.segments[0].age_timestamp, number, log, end))
@@ -265,7 +289,7 @@ def _is_released(log: Log, index: int, end: int) -> bool:
 
 
 def delete_oldest(log: Log, count: int) -> int:
-    """Delete the first segments that `plan_room` chose; return the bytes freed. Raises KafkaError(KAFKA_STORAGE_ERROR)."""
+    """Start deleting the first segments that `plan_room` chose; return their size. Raises KafkaError."""
     freed = _remove_first(log, count)
-    logger.info("%s: deleted %d bytes of tiered segments to free disk space", log.directory, freed)
+    logger.info("%s: deleting %d bytes of tiered segments to free disk space", log.directory, freed)
     return freed

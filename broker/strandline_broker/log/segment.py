@@ -20,6 +20,8 @@ largest timestamp, which time-based retention uses.
 New entries are buffered in memory and written in blocks. They are synced only when the segment is sealed or the log is
 closed, because an index can always be rebuilt from its segment. Lookups search the buffer first, since most readers are
 near the log end, and then the file with a few small reads. An index is never memory-mapped or loaded whole.
+
+Appends and reads use the disk directly. Every other change of a file is a step of the log's `FileChanges`.
 """
 
 from __future__ import annotations
@@ -27,11 +29,16 @@ from __future__ import annotations
 import errno
 import logging
 import struct
+import threading
 import zlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, cast
 
-from strandline_broker.log.files import ClosedFile
+from strandline_broker.log.changes import FileChanges
+from strandline_broker.log.files import ClosedFile, write_file
+from strandline_broker.log.index_file import IndexFile
 from strandline_broker.log.names import (
     DELETED_SUFFIX,
     INDEX_SUFFIX,
@@ -61,6 +68,7 @@ MIN_BACKFILL_SEGMENT_BYTES = 1 << 20
 """Minimum size at which a segment of backfilled records is rolled because of their timestamps."""
 _ALLOCATE_FROM_BYTES = 1 << 20
 _MAX_ALLOCATE_AHEAD_BYTES = 16 << 20
+_STAGGER_FROM_BYTES = 1 << 20
 # More entries than can be added to an index between two checks of its size.
 _INDEX_MARGIN = 4096
 Batch = tuple["Buffer", int, int, int, int]
@@ -76,7 +84,9 @@ class Segment:
     """
 
     __slots__ = (
+        "_allocate_at",
         "_allocated",
+        "_changes",
         "_file",
         "_files",
         "_indexes_loaded",
@@ -86,6 +96,7 @@ class Segment:
         "_offset_index",
         "_suffix",
         "_time_index",
+        "_trim_lock",
         "base_offset",
         "bytes_since_index",
         "config",
@@ -112,23 +123,31 @@ class Segment:
         now_ms: int,
         *,
         suffix: str = "",
+        changes: FileChanges | None = None,
     ) -> None:
-        """`suffix` (`.cleaned` or `.swap`) is appended to the file names of a segment that will replace others."""
+        """`suffix` (`.cleaned` or `.swap`) is appended to the file names of a segment that will replace others.
+
+        Without `changes`, the calling thread changes the files.
+        """
         self._files = files
+        self._changes = changes = changes or FileChanges()
         self._suffix = suffix
         self.directory = directory
         self.base_offset = base_offset
         self.config = config
         self.created_ms = now_ms
         self.path = self._sibling(LOG_SUFFIX)
-        index_bytes = config.segment_index_bytes
-        self._offset_index = OffsetIndex(files, self._sibling(INDEX_SUFFIX), base_offset, index_bytes)
-        self._time_index = TimeIndex(files, self._sibling(TIME_INDEX_SUFFIX), base_offset, index_bytes)
+        sizing = (base_offset, config.segment_index_bytes)
+        self._offset_index = OffsetIndex(files, changes, self._sibling(INDEX_SUFFIX), *sizing)
+        self._time_index = TimeIndex(files, changes, self._sibling(TIME_INDEX_SUFFIX), *sizing)
         self._indexes_loaded = False
         self.transactions: TransactionIndex | None = None
         """The index of aborted transactions, or None if there are none."""
         self._file: File | None = None
         self._allocated = 0
+        self._allocate_at = _ALLOCATE_FROM_BYTES
+        # Keeps appends from resuming while a thread frees the preallocated blocks, which would cut the new records off.
+        self._trim_lock = threading.Lock()
         self.size = 0
         self.next_offset = base_offset
         self.max_next_offset = base_offset + MAX_RELATIVE_OFFSET + 1
@@ -173,20 +192,22 @@ class Segment:
         return self._file or ClosedFile(self._files.disk, self.path)
 
     def create(self) -> None:
-        """Create an empty log file. Raises DiskError."""
-        file = self._files.open(self.path, create=True)
-        if file.size():
-            file.truncate(0)
+        """Create an empty log file. Appends must wait for that step. Raises DiskError."""
+        self._files.forget(self.path)
+        self._changes.add(partial(write_file, self.disk, self.path, b""))
+        self.start_indexing()
+
+    def begin_in(self, spare: str) -> None:
+        """Use the empty file `spare` as the log file. Appends need not wait for its rename."""
+        self._rename(spare, self.path, may_be_missing=False)
         self._indexes_loaded = True
         self._max_timestamp = NO_TIMESTAMP
-        self._offset_index.clear()
-        self._time_index.clear()
 
     def hold(self) -> File:
         """Keep the file open until `release`."""
         if self._file is None:
-            self._file = self._files.open_uncached(self.path)
-            self._allocated = 0
+            with self._trim_lock:
+                self._file = self._files.open_uncached(self.path)
         return self._file
 
     def _hold_for_appends(self) -> File:
@@ -195,13 +216,27 @@ class Segment:
         return self.hold()
 
     def release(self) -> None:
-        """Free the preallocated blocks and stop holding the file. Written data may still need a sync."""
-        file = self._file
-        if file is not None:
-            self._drop_file()
-            if self._allocated > self.size:
-                file.truncate(self.size)
-            self._allocated = 0
+        """Stop holding the file, and free the preallocated blocks. Written data may still need a sync."""
+        self._drop_file()
+        if self._allocated > self.size:
+            self._changes.add(partial(self._trim, self.path), failed=self._warn_untrimmed, background=True)
+        self._forget_allocation()
+
+    def _trim(self, path: str) -> None:
+        """Free the blocks beyond the end of the file, unless appends have resumed. Blocks."""
+        with self._trim_lock:
+            if self._file is None:
+                file = self.disk.open(path)
+                try:
+                    file.truncate(file.size())
+                finally:
+                    file.close()
+
+    def _warn_untrimmed(self, error: OSError) -> None:
+        logger.warning("cannot free the preallocated blocks of %s: %s", self.path, error)
+
+    def _forget_allocation(self) -> None:
+        self._allocated, self._allocate_at = 0, _ALLOCATE_FROM_BYTES
 
     def _drop_file(self) -> None:
         if self._file is not None:
@@ -270,7 +305,7 @@ class Segment:
 
     def load_transactions(self) -> bool:
         """Load the index of aborted transactions, if there is one. Return False if it is corrupt. Raises DiskError."""
-        index = TransactionIndex(self._files, self._sibling(TXN_INDEX_SUFFIX))
+        index = TransactionIndex(self._files, self._changes, self._sibling(TXN_INDEX_SUFFIX))
         try:
             is_valid = index.load(self.base_offset)
         except FileNotFoundError:
@@ -281,7 +316,7 @@ class Segment:
     def index_for_transactions(self) -> TransactionIndex:
         """Return the index of aborted transactions, creating it if necessary."""
         if self.transactions is None:
-            self.transactions = TransactionIndex(self._files, self._sibling(TXN_INDEX_SUFFIX))
+            self.transactions = TransactionIndex(self._files, self._changes, self._sibling(TXN_INDEX_SUFFIX))
         return self.transactions
 
     def start_indexing(self) -> None:
@@ -345,7 +380,22 @@ class Segment:
     def _update_safe_size(self) -> None:
         """Set `safe_size`. If an index is nearly full, every append must call `should_roll`."""
         room = self._time_index.max_entries - max(len(self._offset_index), len(self._time_index))
-        self.safe_size = min(self.config.segment_bytes, MAX_POSITION) if room > _INDEX_MARGIN else 0
+        self.safe_size = self._size_limit() if room > _INDEX_MARGIN else 0
+
+    def _size_limit(self) -> int:
+        """Return the size at which the segment rolls.
+
+        The first segment of a partition rolls at between half and all of `segment.bytes`. Partitions that fill at the same
+        rate therefore roll at different times from then on, and the replicas of one partition still agree.
+        """
+        limit = min(self.config.segment_bytes, MAX_POSITION)
+        if self.base_offset == 0 and limit >= _STAGGER_FROM_BYTES:
+            limit -= zlib.crc32(self.directory.encode()) % 1024 * limit // 2048
+        return limit
+
+    def can_hold(self, last_offset: int, byte_count: int) -> bool:
+        """Return whether the index format can address `byte_count` more bytes that end with `last_offset`."""
+        return self.size + byte_count <= MAX_POSITION and last_offset < self.max_next_offset
 
     def force_roll_check(self) -> None:
         """Force a full roll check on the next append, without reading the file now."""
@@ -364,7 +414,7 @@ class Segment:
         filled = self.size + pending_bytes
         if filled == 0:
             return last_offset - self.base_offset > MAX_RELATIVE_OFFSET
-        if filled + size > min(self.config.segment_bytes, MAX_POSITION):
+        if filled + size > self._size_limit():
             return True
         if last_offset - self.base_offset > MAX_RELATIVE_OFFSET:
             return True
@@ -386,9 +436,8 @@ class Segment:
         """
         file = self._file or self._hold_for_appends()
         position = self.size
-        end = position + byte_count
-        if end > self._allocated and end >= _ALLOCATE_FROM_BYTES:
-            self._allocate(file, end)
+        if position + byte_count >= self._allocate_at:
+            self._allocate(file, position + byte_count)
         try:
             file.append([batch[0] for batch in batches])
         except OSError:
@@ -422,27 +471,32 @@ class Segment:
             del marks[next(iter(marks))]
 
     def _allocate(self, file: File, end: int) -> None:
-        ahead = min(end, _MAX_ALLOCATE_AHEAD_BYTES)
-        self._allocated = max(end, min(end + ahead, self.config.segment_bytes))
-        file.allocate(self._allocated)
+        """Preallocate blocks beyond `end`. The next step follows when half of them are used, so it is ready in time."""
+        limit = self._size_limit()
+        self._allocated = min(end + min(end, _MAX_ALLOCATE_AHEAD_BYTES), limit)
+        self._allocate_at = (end + self._allocated) // 2 if self._allocated < limit else MAX_OFFSET
+        self._changes.add(partial(file.allocate, self._allocated), background=True)
 
     def _restore(self, file: File, position: int) -> None:
-        try:
-            if file.size() > position:
+        def truncate() -> None:
+            try:
                 file.truncate(position)
                 # Otherwise a crash could bring back rejected batches among those that overwrite them.
                 file.datasync()
-        except OSError as error:
-            raise TornAppend(
-                f"{self.path}: cannot truncate a failed append to position {position}: {error}"
-            ) from error
-        self._allocated = 0
+            except OSError as error:
+                raise TornAppend(
+                    f"{self.path}: cannot truncate a failed append to position {position}: {error}"
+                ) from error
 
-    def seal(self) -> list[File]:
-        """Complete and write the indexes, release the file, and return the files that need a sync."""
+        if file.size() > position:
+            self._changes.add(truncate)
+            self._changes.block_appends()
+            self._forget_allocation()
+
+    def seal(self) -> list[File | ClosedFile]:
+        """Complete and write the indexes, release the file, and return the files that need a sync, the log file first."""
         self._time_index.maybe_append(self.max_timestamp, self.max_timestamp_offset)
-        log_file = self.hold()
-        files = [log_file]
+        files = [self.unsynced_file]
         for index in (self._offset_index, self._time_index, self.transactions):
             file = index.flush() if index is not None else None
             if file is not None:
@@ -452,13 +506,16 @@ class Segment:
         return files
 
     def truncate_to(self, offset: int) -> None:
-        """Drop all batches that end at or above `offset`. Raises DiskError, CorruptBatch."""
+        """Drop all batches that end at or above `offset`. Appends must wait for that step.
+
+        Raises DiskError, CorruptBatch.
+        """
         position = self.position_of(offset)
         self.marks.clear()
         self.hints.clear()
         offsets, times = self.offset_index, self.time_index
-        self.file.truncate(position)
-        self._allocated = 0
+        self._changes.add(partial(self.file.truncate, position))
+        self._forget_allocation()
         self.size = position
         self.next_offset = min(self.next_offset, offset)
         offsets.truncate_to(offset)
@@ -590,24 +647,28 @@ class Segment:
         ]
 
     def remove(self) -> None:
-        """Remove the files. Responses that are still sending from them are unaffected."""
-        self._drop_file()
+        """Remove the files. Responses that are still sending from them are unaffected. Raises DiskError."""
+        self.forget_files()
         for path in self.paths():
-            self._files.forget(path)
-            self._files.disk.remove(path)
+            self._changes.add(partial(self.disk.remove, path))
 
-    def retire(self) -> list[str]:
-        """Rename the files to `.deleted`, which is fast and frees their names, and return the paths to remove."""
-        self._drop_file()
-        retired_paths = []
-        for path in self.paths():
-            self._files.forget(path)
-            try:
-                self._files.disk.rename(path, path + DELETED_SUFFIX)
-            except FileNotFoundError:
-                continue
-            retired_paths.append(path + DELETED_SUFFIX)
-        return retired_paths
+    def retire(self) -> Callable[[], list[str]]:
+        """Give up the files, and return a job that renames them to `.deleted` and returns the paths to remove.
+
+        The rename is fast and frees the names. The job blocks and raises DiskError.
+        """
+        self.forget_files()
+        disk, paths = self.disk, self.paths()
+
+        def rename() -> list[str]:
+            retired_paths = []
+            for path in paths:
+                with suppress(FileNotFoundError):
+                    disk.rename(path, path + DELETED_SUFFIX)
+                    retired_paths.append(path + DELETED_SUFFIX)
+            return retired_paths
+
+        return rename
 
     @property
     def suffix(self) -> str:
@@ -621,17 +682,19 @@ class Segment:
             index.path = self._rename(index.path, self._sibling(kind))
         if self.transactions is not None:
             self.transactions.path = self._rename(self.transactions.path, self._sibling(TXN_INDEX_SUFFIX))
-        self.path = self._rename(self.path, self._sibling(LOG_SUFFIX))
+        self.path = self._rename(self.path, self._sibling(LOG_SUFFIX), may_be_missing=False)
 
-    def _rename(self, path: str, target: str) -> str:
-        if path != target:
+    def _rename(self, path: str, target: str, *, may_be_missing: bool = True) -> str:
+        def rename() -> None:
             try:
-                self._files.disk.rename(path, target)
+                self.disk.rename(path, target)
             except FileNotFoundError:
-                if path == self.path:
+                if not may_be_missing:
                     raise
-            self._files.forget(path)
-            self._files.forget(target)
+
+        if path != target:
+            self._files.expect_rename(path, target)
+            self._changes.add(rename, partial(self._files.end_rename, path, target))
         return target
 
     def forget_files(self) -> None:
@@ -650,36 +713,24 @@ _BLOCK_ENTRIES = 512
 IndexEntry = tuple[int, int]
 
 
-class SparseIndex:
+class SparseIndex(IndexFile[IndexEntry]):
     """A list of pairs that is sorted by both columns. Subclasses define the format of an entry."""
 
-    __slots__ = (
-        "_block",
-        "_block_end",
-        "_block_start",
-        "_files",
-        "_stored",
-        "_tail",
-        "base_offset",
-        "max_entries",
-        "path",
-    )
+    __slots__ = ("_block", "_block_end", "_block_start", "base_offset", "max_entries")
 
-    entry_format: struct.Struct
-
-    def __init__(self, files: FileCache, path: str, base_offset: int, max_bytes: int) -> None:
-        self._files = files
-        self.path = path
+    def __init__(
+        self, files: FileCache, changes: FileChanges, path: str, base_offset: int, max_bytes: int
+    ) -> None:
+        super().__init__(files, changes, path)
         self.base_offset = base_offset
         self.max_entries = max_bytes // self.entry_format.size
-        self._stored = 0
-        self._tail: list[IndexEntry] = []
         # The block that was last read from the file. It serves many lookups of a sequential reader.
         self._block = b""
         self._block_start = self._block_end = 0
 
-    def __len__(self) -> int:
-        return self._stored + len(self._tail)
+    def _encode(self, entries: Sequence[IndexEntry]) -> bytes:
+        pack = self.entry_format.pack
+        return b"".join([pack(*entry) for entry in entries])
 
     def load(self) -> bool:
         """Load the size of the index file. Return False if the file is missing or corrupt and must be rebuilt."""
@@ -735,8 +786,7 @@ class SparseIndex:
         stored = self._files.open(self.path).pread(size, 0) if size else b""
         if len(stored) != size:
             raise DiskError(errno.EIO, "the index file was truncated unexpectedly", self.path)
-        pack = self.entry_format.pack
-        return stored + b"".join([pack(*entry) for entry in self._tail])
+        return stored + self._encode(self._tail)
 
     def _count_at_most(self, column: int, limit: int) -> int:
         """Return how many entries have at most `limit` in a column."""
@@ -793,54 +843,15 @@ class SparseIndex:
         if len(self._tail) >= _SPILL_AT_ENTRIES and len(self._tail) % _SPILL_AT_ENTRIES == 0:
             self._spill(len(self._tail) // 2)
 
-    def _spill(self, count: int) -> bool:
-        """Write the oldest `count` buffered entries to the file. On a disk error, keep them and return False."""
-        pack = self.entry_format.pack
-        data = b"".join([pack(*entry) for entry in self._tail[:count]])
-        expected = self._stored * self.entry_format.size
-        try:
-            file = self._files.open(self.path, create=True)
-            if file.size() != expected:
-                file.truncate(expected)
-            file.append([data])
-        except OSError as error:
-            logger.warning(
-                "%s: cannot write the index, keeping its entries in memory (%d): %s",
-                self.path,
-                len(self._tail),
-                error,
-            )
-            return False
-        self._stored += count
-        del self._tail[:count]
+    def _truncate_file(self) -> None:
         self._forget_block()
-        return True
-
-    def flush(self) -> File | None:
-        """Write all buffered entries, and return the file to sync, or None if the write failed."""
-        if not self._spill(len(self._tail)):
-            return None
-        return self._files.open(self.path, create=True)
-
-    def _cut(self, count: int) -> None:
-        """Keep the first `count` entries."""
-        if count >= self._stored:
-            del self._tail[count - self._stored :]
-            return
-        self._tail.clear()
-        self._stored = count
-        self._forget_block()
-        self._files.open(self.path, create=True).truncate(count * self.entry_format.size)
+        super()._truncate_file()
 
     def clear(self) -> None:
-        """Remove all entries from the buffer and the file."""
+        """Remove all entries from the buffer and the file. Raises DiskError."""
         self._stored = 0
         self._tail.clear()
-        self._forget_block()
-        try:
-            self._files.open(self.path).truncate(0)
-        except FileNotFoundError:
-            pass
+        self._truncate_file()
 
 
 class OffsetIndex(SparseIndex):

@@ -26,11 +26,23 @@ if TYPE_CHECKING:
 class LogTier:
     """The boundaries of a log's two tiers. `tiered_through` is the first offset that must stay on the local disk."""
 
-    __slots__ = ("_disk", "_path", "log_start", "sweep_at_ms", "swept_through", "tiered_through")
+    __slots__ = (
+        "_disk",
+        "_path",
+        "log_start",
+        "stored_start",
+        "sweep_at_ms",
+        "swept_through",
+        "tiered_through",
+        "wanted_start",
+    )
 
-    def __init__(self, disk: Disk, directory: str, log_start: int) -> None:
+    def __init__(self, disk: Disk, directory: str, log_start: int, *, is_stored: bool) -> None:
         self._disk = disk
         self._path = f"{directory}/{TIER_LOG_START}"
+        # A new log start passes through these three fields, in this order.
+        self.wanted_start = log_start
+        self.stored_start = log_start if is_stored else -1
         self.log_start = log_start
         self.tiered_through = 0
         # How far `retention.delete_released` last checked, and when the next local segment expires.
@@ -44,25 +56,13 @@ class LogTier:
         Raises CorruptCheckpoint, DiskError.
         """
         log_start = read_single_offset(disk, f"{directory}/{TIER_LOG_START}")
-        return cls(disk, directory, log_start) if log_start is not None else None
+        return cls(disk, directory, log_start, is_stored=True) if log_start is not None else None
 
-    @classmethod
-    def create(cls, disk: Disk, directory: str, log_start: int) -> LogTier:
-        """Durably mark a log that begins at `log_start` as tiered. Raises DiskError."""
-        tier = cls(disk, directory, log_start)
-        tier._write(log_start)
-        return tier
-
-    def raise_log_start(self, offset: int) -> bool:
-        """Durably advance the log start to `offset`, and return whether it moved.
-
-        Raises DiskError, in which case `log_start` is unchanged.
-        """
-        if offset <= self.log_start:
-            return False
-        self._write(offset)
-        self.log_start = offset
-        return True
+    def store(self, log_start: int) -> None:
+        """Write the file durably, unless it already has this log start or a later one. Blocks. Raises DiskError."""
+        if log_start > self.stored_start:
+            self._disk.write_atomic(self._path, encode_single_offset(log_start))
+            self.stored_start = log_start
 
     def raise_tiered_through(self, offset: int) -> None:
         """Allow local deletion below `offset`. An authorization is permanent, so a lower offset is ignored."""
@@ -72,6 +72,3 @@ class LogTier:
     def deletable_end(self) -> int:
         """The offset below which local segments may be deleted, because they are tiered or below the log start."""
         return max(self.tiered_through, self.log_start)
-
-    def _write(self, log_start: int) -> None:
-        self._disk.write_atomic(self._path, encode_single_offset(log_start))

@@ -27,22 +27,21 @@ Source: Kafka `ProducerStateManager` (`ongoingTxns`, `unreplicatedTxns`), `Abort
 from __future__ import annotations
 
 import errno
-import logging
 import struct
 from bisect import bisect_left
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from strandline_broker.errors import DecodeError
+from strandline_broker.log.index_file import IndexFile
 from strandline_broker.seams.disk import DiskError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    from strandline_broker.log.files import FileCache
-    from strandline_broker.seams.disk import Buffer, File
-
-logger = logging.getLogger(__name__)
+    from strandline_broker.log.changes import FileChanges
+    from strandline_broker.log.files import ClosedFile, FileCache
+    from strandline_broker.seams.disk import Buffer
 
 ALL_SETTLED: Final = (1 << 63) - 1
 """The first unstable offset of a log that has no unsettled transaction."""
@@ -78,21 +77,24 @@ def decode_aborted(data: Buffer) -> list[AbortedTransaction]:
     return entries
 
 
-class TransactionIndex:
+class TransactionIndex(IndexFile[AbortedTransaction]):
     """The aborted transactions whose markers lie in one segment."""
 
-    __slots__ = ("_files", "_stored", "_tail", "is_dirty", "path")
+    __slots__ = ("_has_changed",)
 
-    def __init__(self, files: FileCache, path: str) -> None:
-        self._files = files
-        self.path = path
-        self.is_dirty = False
-        """Whether the index has changed since the last `flush`."""
-        self._stored = 0
-        self._tail: list[AbortedTransaction] = []
+    entry_format = _ENTRY
 
-    def __len__(self) -> int:
-        return self._stored + len(self._tail)
+    def __init__(self, files: FileCache, changes: FileChanges, path: str) -> None:
+        super().__init__(files, changes, path)
+        self._has_changed = False
+
+    @property
+    def is_dirty(self) -> bool:
+        """Whether the index needs a `flush`."""
+        return self._has_changed or self.write_failed
+
+    def _encode(self, entries: Sequence[AbortedTransaction]) -> bytes:
+        return encode_aborted(entries)
 
     def load(self, base_offset: int) -> bool:
         """Load the size of the index file. Return False if it is not a valid index for a segment at `base_offset`."""
@@ -143,10 +145,10 @@ class TransactionIndex:
 
     def add(self, transactions: Iterable[AbortedTransaction]) -> None:
         """Append transactions whose markers follow all indexed ones."""
-        self.is_dirty = True
+        self._has_changed = True
         self._tail += transactions
         if len(self._tail) >= _BLOCK_ENTRIES:
-            self._write()
+            self._spill(len(self._tail))
 
     def merge(self, transactions: Sequence[AbortedTransaction]) -> None:
         """Add the transactions that are not yet indexed, keeping the order. Raises DiskError."""
@@ -156,43 +158,18 @@ class TransactionIndex:
             missing = sorted([*known.values(), *missing], key=lambda entry: entry.last_offset)
             self.truncate_to(0)
         if missing:
-            self.is_dirty = True
+            self._has_changed = True
             self._tail += missing
 
-    def flush(self) -> File | None:
-        """Write all buffered entries, and return the file to sync, or None if the write failed."""
-        file = self._write()
-        self.is_dirty = file is None
-        return file
-
-    def _write(self) -> File | None:
-        expected = self._stored * _ENTRY.size
-        try:
-            file = self._files.open(self.path, create=True)
-            if file.size() != expected:
-                file.truncate(expected)
-            if self._tail:
-                file.append([encode_aborted(self._tail)])
-        except OSError as error:
-            logger.warning(
-                "%s: cannot write the index, keeping its entries in memory (%d): %s",
-                self.path,
-                len(self._tail),
-                error,
-            )
-            return None
-        self._stored += len(self._tail)
-        self._tail = []
-        return file
+    def flush(self) -> ClosedFile | None:
+        """See `IndexFile.flush`."""
+        self._has_changed = False
+        return super().flush()
 
     def truncate_to(self, offset: int) -> None:
         """Drop the entries of markers at or above an offset. Raises DiskError."""
-        count = self._first_from(offset) if offset else 0
-        del self._tail[max(count - self._stored, 0) :]
-        if count < self._stored:
-            self._files.open(self.path).truncate(count * _ENTRY.size)
-            self._stored = count
-            self.is_dirty = True  # without a sync, a power loss could bring the entries back
+        if self._cut(self._first_from(offset) if offset else 0):
+            self._has_changed = True  # without a sync, a power loss could bring the entries back
 
     def to_bytes(self) -> bytes:
         """Return the complete index in its file format, including buffered entries. Raises DiskError."""

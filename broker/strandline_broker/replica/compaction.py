@@ -10,6 +10,7 @@ not start over repeatedly. A timeout that expires too early costs another copy, 
 from __future__ import annotations
 
 import logging
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from strandline_broker.errors import ErrorCode, KafkaError
@@ -54,14 +55,40 @@ def has_unverifiable_gaps(log: Log, leader_epoch: int) -> bool:
 
 
 def learn_compaction(log: Log, leader: CompactionOffsets, leader_epoch: int) -> None:
-    """Record the leader's offsets before appending its records. Raises KafkaError(KAFKA_STORAGE_ERROR)."""
-    try:
-        log.compaction.learn(leader, leader_epoch, log.end_offset)
-    except OSError as error:
+    """Record the leader's offsets, and block appends until that is done. Raises KafkaError(KAFKA_STORAGE_ERROR)."""
+    history = log.compaction
+    history.leader_removed_below = leader.removed_below
+    if not history.must_learn(leader, leader_epoch, log.end_offset):
+        return
+
+    def failed(error: OSError) -> None:
+        logger.error("%s: cannot record the leader's compaction offsets: %s", log.directory, error)
+
+    error = log.changes.add(partial(history.learn, leader, leader_epoch), failed=failed)
+    if error is not None:
         raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, f"{log.directory}: {error}") from error
+    log.changes.block_appends()
 
 
 # -- leader ------------------------------------------------------------------------------------------------------------
+
+
+def prepare_adoption(log: Log) -> None:
+    """Record the offsets that `adopt_incomplete_log` needs, if any, and block appends until that is done."""
+    history, end = log.compaction, log.end_offset
+    if log.failed or end >= history.offsets.compacted_below or history.was_reset_to(end + 1):
+        return
+    logger.warning(
+        "%s: elected with a log that ends at %d but was compacted up to %d; all followers will copy it again",
+        log.directory,
+        end,
+        history.offsets.compacted_below,
+    )
+    try:
+        log.changes.add(partial(history.reset, end + 1))
+    except OSError as error:
+        log.fail(f"cannot record that followers must start over: {error}")
+    log.changes.block_appends()
 
 
 def adopt_incomplete_log(log: Log, leader_epoch: int) -> None:
@@ -73,17 +100,11 @@ def adopt_incomplete_log(log: Log, leader_epoch: int) -> None:
     end = log.end_offset
     if end >= log.compaction.offsets.compacted_below:
         return
-    logger.warning(
-        "%s: elected with a log that ends at %d but was compacted up to %d; all followers will copy it again",
-        log.directory,
-        end,
-        log.compaction.offsets.compacted_below,
-    )
+    prepare_adoption(log)
     try:
-        log.compaction.reset(end + 1)
         batch = build_batch((), base_offset=end, last_offset=end, leader_epoch=leader_epoch)
         log.append_follower(memoryview(batch))
-    except (OSError, KafkaError) as error:
+    except KafkaError as error:
         log.fail(f"cannot record that followers must start over: {error}")
     else:
         log.sync_soon()

@@ -63,6 +63,8 @@ _SLOW_SYNC_S = 0.1
 """How long a round waits for syncs."""
 _SLOW_SYNC_POLL_MS = 50
 """Maximum wait of a Fetch while some partitions are left out until their sync completes."""
+_DISK_POLL_MS = 10
+"""Maximum wait of a Fetch while a thread truncates a log or writes its start offset, which the leader must learn soon."""
 _SESSION_ERRORS = (
     ErrorCode.FETCH_SESSION_ID_NOT_FOUND,
     ErrorCode.INVALID_FETCH_SESSION_EPOCH,
@@ -271,6 +273,8 @@ class LeaderFetcher:
         self._unsynced: dict[FetchKey, None] = {}
         # Unsynced partitions that are left out of fetches until their sync completes.
         self._slow: set[FetchKey] = set()
+        # Partitions whose fetch entry will change when a thread has finished.
+        self._awaiting_disk: list[FetchKey] = []
         self._wake = asyncio.Event()
         self._failure_logged = False
 
@@ -361,12 +365,14 @@ class LeaderFetcher:
         await self._until_durable()
         wait_ms = self._resume_delayed()
         entries = self._entries()
+        if self._awaiting_disk:
+            wait_ms = min(wait_ms, _DISK_POLL_MS)
         if len(self._followed) == len(self._delayed):
             await self._pause(wait_ms / 1000)
             return
         settings = self._settings
         session_id, session_epoch, topics, forgotten = self._session.request(entries, self._dropped)
-        self._changed.clear()
+        self._changed = dict.fromkeys(self._awaiting_disk)
         self._dropped.clear()
         body = encode_fetch_request(
             FETCH_VERSION,
@@ -399,6 +405,7 @@ class LeaderFetcher:
         followed = self._followed
         max_bytes = self._settings.partition_max_bytes
         entries: dict[FetchKey, FetchPartition] = {}
+        self._awaiting_disk.clear()
         for key in list(self._changed) if self._session.established else list(followed):
             if key in self._delayed:
                 continue
@@ -409,12 +416,19 @@ class LeaderFetcher:
                 continue
             if (
                 not one.requested
+                and not log.changes.blocks_appends
                 and has_unverifiable_gaps(log, one.epoch)
                 and not self._copy_again(one, _GAPS)
             ):
                 continue
+            if log.changes.blocks_appends:
+                self._awaiting_disk.append(key)
+                self._delay(one, 0.0)
+                continue
             if self._hold_back(one):
                 continue
+            if log.changes.pending and log.is_moving_start:
+                self._awaiting_disk.append(key)
             one.requested = True
             log_start, most = one.partition.log_start_offset, max_bytes
             if self._limit is not None:
@@ -534,6 +548,10 @@ class LeaderFetcher:
             else:
                 if row.compaction is not None:
                     learn_compaction(partition.log, row.compaction, one.epoch)
+                    if partition.log.changes.blocks_appends:
+                        # The records are fetched again. The backoff grows if the offsets cannot be written.
+                        self._delay(one, one.backoff.next_s())
+                        return
                 if row.tier is not None:
                     # Ages count from the request, because a delayed response must not make records look younger.
                     elapsed_ms = round((self._clock.monotonic() - sent_at) * 1000)

@@ -40,6 +40,7 @@ from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.manager import NewLog
 from strandline_broker.log.names import hidden_log_key
+from strandline_broker.replica.compaction import prepare_adoption
 from strandline_broker.replica.former_copies import may_delete
 from strandline_broker.replica.partition import Partition, Recovery, recovery_of
 from strandline_broker.seams.threads import quick_switches
@@ -156,6 +157,9 @@ class ReplicaManager:
         # For partitions that are closed only to rename their logs: the epoch in which this broker must not lead again.
         self._unfit_epochs: dict[TopicIdPartition, int] = {}
         self._inheriting: dict[TopicIdPartition, None] = {}
+        # Logs that a thread is closing, and partitions that will be led when a thread has changed their files.
+        self._closing: dict[TopicIdPartition, _Closing] = {}
+        self._awaiting_disk: dict[TopicIdPartition, Log] = {}
 
     # -- lookups -------------------------------------------------------------------------------------------------------
 
@@ -227,8 +231,10 @@ class ReplicaManager:
 
         It may not if this broker has stepped down in a current epoch or has retired, because it would not remember that.
         """
-        stepped_down = self._unfit_epochs or any(
-            partition.has_stepped_down for partition in self._open.values()
+        stepped_down = (
+            self._unfit_epochs
+            or any(log.changes.error is not None for log, _ in self._closing.values())
+            or any(partition.has_stepped_down for partition in self._open.values())
         )
         return not self.has_retired and not stepped_down
 
@@ -402,13 +408,15 @@ class ReplicaManager:
             if gone:
                 self._close(gone)
                 self._notify_roles(gone)
+            await self._finish_closing()
             await self._purge()
 
     async def _reconcile_once(self) -> bool:
         """Apply one cluster state. Return whether a newer state has arrived and needs another pass."""
         if self._view.version != self._persisted_version:
             await self._take_state()
-        self._take_roles()
+        await self._take_all_roles()
+        await self._finish_closing()
         missing = self._missing()
         while missing and self._opens_logs:
             # Internal topics are opened last and in small groups, so that clients do not wait for their many unused logs.
@@ -418,7 +426,7 @@ class ReplicaManager:
             next_logs = users or missing[:_INTERNAL_LOGS_PER_PASS]
             await self._open_logs(next_logs)
             del missing[: len(next_logs)]
-            self._take_roles()
+            await self._take_all_roles()
             if self._view.version != self._persisted_version:
                 return True  # each pass opens some logs, so frequent changes cannot starve them
         if self._view.version != self._persisted_version:
@@ -523,6 +531,16 @@ class ReplicaManager:
         missing.sort(key=urgency)
         return missing
 
+    async def _take_all_roles(self) -> None:
+        """Apply the roles that are due, and then those that had to wait for a change of their log's files."""
+        self._take_roles()
+        while self._awaiting_disk:
+            key, log = next(iter(self._awaiting_disk.items()))
+            await log.changes.wait()
+            del self._awaiting_disk[key]
+            self._due[key] = None
+            self._take_roles()
+
     def _take_roles(self) -> None:
         """Apply the roles of the partitions that are due, and notify `on_roles`."""
         due, self._due = self._due, {}
@@ -556,8 +574,8 @@ class ReplicaManager:
             except (OSError, KafkaError, ValueError) as error:
                 return _Opened(topic, index, late, error)
             if self._has_bucket and config.tierable:
-                # This syncs the disk, so it runs off the event loop. After a failure, `_apply` retries and logs the error.
-                with suppress(KafkaError):
+                # After a failure, `_apply` retries and logs the error.
+                with suppress(KafkaError), log.changes.inline():
                     log.start_tiering()
             return _Opened(topic, index, late, log)
 
@@ -679,6 +697,18 @@ class ReplicaManager:
         self._fetchers.unfollow(partition)
         self._waiting.discard((partition.topic_id, index))
         begins = not partition.is_leader or partition.leader_epoch != state.leader_epoch
+        recovery = recovery_of(
+            state,
+            has_bucket=self._has_bucket,
+            is_tiered=partition.tier is not None or partition.log.config.tierable,
+            has_group_offsets=topic.topic_name == CONSUMER_OFFSETS,
+        )
+        if begins and recovery is not Recovery.LOG and not partition.log.changes.blocks_appends:
+            prepare_adoption(partition.log)
+        if begins and partition.log.changes.blocks_appends:
+            partition.resign(-1, partition.leader_epoch)
+            self._awaiting_disk[topic.topic_id, index] = partition.log
+            return
         partition.lead(
             self._own_ref,
             state,
@@ -691,12 +721,7 @@ class ReplicaManager:
                 if attempt.leader_epoch == state.leader_epoch
                 and attempt.partition_epoch > state.partition_epoch
             ],
-            recovery_of(
-                state,
-                has_bucket=self._has_bucket,
-                is_tiered=partition.tier is not None or partition.log.config.tierable,
-                has_group_offsets=topic.topic_name == CONSUMER_OFFSETS,
-            ),
+            recovery,
         )
         if begins and _may_have_been_hidden(topic):
             partition.inherit_transactions()
@@ -752,7 +777,7 @@ class ReplicaManager:
             other.log.config = served.log_config
 
     def _close(self, keys: Iterable[TopicIdPartition]) -> None:
-        """Stop serving partitions and close their logs, which stay on disk. Those that are still wanted are reopened."""
+        """Stop serving partitions and start closing their logs, which stay on disk. Wanted ones are reopened later."""
         for key in keys:
             self._unopened.opened(key)
             self._closed.pop(key, None)
@@ -767,6 +792,7 @@ class ReplicaManager:
             partition.resign(-1, partition.leader_epoch)
             self._unlist(partition)
             clean = self._logs.set_aside(*_log_key(partition), partition.high_watermark)
+            self._closing[key] = _Closing(partition.log, -1)
             if key not in self._wanted:
                 continue
             self._closed[key] = None
@@ -776,6 +802,17 @@ class ReplicaManager:
                 self._unfit_epochs[key] = leadership.epoch
             elif partition.has_stepped_down:
                 self._unfit_epochs[key] = partition.unfit_epoch
+            elif leadership is not None:
+                self._closing[key] = _Closing(partition.log, leadership.epoch)
+
+    async def _finish_closing(self) -> None:
+        """Wait until the closed logs are synced, so that their directories may be reopened, renamed or deleted."""
+        for key, (log, led_epoch) in tuple(self._closing.items()):
+            while log.changes.pending:
+                await log.changes.wait()
+            del self._closing[key]
+            if log.changes.error is not None and led_epoch >= 0:
+                self._unfit_epochs[key] = led_epoch
 
     def _unlist(self, partition: Partition) -> None:
         self._partition_of.pop(partition.log, None)
@@ -960,6 +997,13 @@ def _log_key(partition: Partition) -> TopicPartition:
     if partition.hidden:
         return hidden_log_key(partition.topic, partition.index, UUID(bytes=partition.topic_id))
     return partition.topic, partition.index
+
+
+class _Closing(NamedTuple):
+    """A log that is being closed, and the epoch in which this broker must not lead again if that fails, or -1."""
+
+    log: Log
+    led_epoch: int
 
 
 class _Opened(NamedTuple):

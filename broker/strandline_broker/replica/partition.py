@@ -23,8 +23,8 @@ epoch, in which the replicas compare their logs.
 The older records of a tiered partition are in the bucket, so timestamp lookups search the bucket first. Until the leader
 has loaded the manifest, requests that need it fail with the retriable LEADER_NOT_AVAILABLE (design section 7.3).
 
-All code here runs on the event loop's thread and blocks only to truncate a log or to advance its start offset. Appends
-go to the page cache, and the flusher makes them durable.
+All code here runs on the event loop's thread and never waits for the disk. Appends go to the page cache, and the flusher
+makes them durable. Truncations and new log start offsets complete in threads (design section 6.4).
 """
 
 from __future__ import annotations
@@ -180,6 +180,7 @@ class Partition:
         self.topic_id = topic_id
         self.index = index
         self.log = log
+        log.on_written = self.synced
         self.tier = PartitionTier(log, self._notify_followers) if log.tier is not None else None
         """The remote tier, or None if the partition is not tiered."""
         self._fsync = flush is FlushMode.FSYNC
@@ -540,7 +541,7 @@ class Partition:
         fsync = self._fsync
         # The original of a duplicate batch may already be committed, in which case the duplicate does not wait.
         high_watermark = self.high_watermark
-        durable_end = self.log.synced_end if fsync else self.log.end_offset
+        durable_end = self.log.synced_end if fsync else self.log.written_end
         for entry in staged:
             waiter, row, offset = entry
             if waiter.acks == -1:
@@ -561,9 +562,9 @@ class Partition:
         return False
 
     def synced(self) -> None:
-        """Acknowledge the appends that are now durable. Called when the log's synced end advances."""
+        """Acknowledge the appends that are now complete. Called when a thread has advanced `replicated_end`."""
         waiters = self._until_synced
-        synced_end = self.log.synced_end
+        synced_end = self.log.synced_end if self._fsync else self.log.written_end
         while waiters and waiters[0][2] <= synced_end:
             waiter, row, _ = waiters.popleft()
             waiter.partition_done(row)
@@ -611,7 +612,7 @@ class Partition:
         leadership = self.leadership
         if leadership is None or leadership.frozen or self.recovery is Recovery.LOG:
             return
-        end = self.log.synced_end if self._fsync else self.log.end_offset
+        end = self.log.synced_end if self._fsync else self.log.written_end
         if not leadership.alone:
             end = leadership.committed_end(end)
         if 0 <= leadership.recovered_end <= end:
@@ -689,12 +690,13 @@ class Partition:
     @property
     def replicated_end(self) -> int:
         """The log end that this replica may report to its leader: the synced end with `Fsync` (design section 3.4)."""
-        return self.log.synced_end if self._fsync else self.log.end_offset
+        return self.log.synced_end if self._fsync else self.log.written_end
 
     @property
     def wants_sync(self) -> bool:
-        """Whether a follower has to wait for a sync before it may fetch again."""
-        return self._fsync and self.log.end_offset > self.log.synced_end
+        """Whether a follower has to wait for a sync, or the rename of a new segment, before it may fetch again."""
+        log = self.log
+        return log.end_offset > (log.synced_end if self._fsync else log.written_end)
 
     @property
     def lag(self) -> int:
@@ -878,13 +880,19 @@ class Partition:
         return self.tier
 
     def raise_log_start(self, offset: int) -> None:
-        """Advance the log start offset in both tiers and notify followers. `offset` must not exceed the log end.
+        """Advance the log start offset in both tiers once it is durable, and then notify followers.
 
-        Raises KafkaError(KAFKA_STORAGE_ERROR).
+        `offset` must not exceed the log end. Raises KafkaError(KAFKA_STORAGE_ERROR).
         """
         if self.tier is not None:
             self.tier.raise_log_start(offset)
         self.log.advance_start(offset)
+        if self.log.is_moving_start:
+            self.log.changes.after(self._log_start_moved)
+        else:
+            self._log_start_moved()
+
+    def _log_start_moved(self) -> None:
         self._wake_stable()
         self._notify_followers()
 
@@ -892,7 +900,7 @@ class Partition:
         """Discard the log and restart it at `offset`. `tail` is the state of the earlier records in the bucket.
 
         A follower gets `offset` from its leader. A recovering leader gets it from the manifest and starts its epoch there.
-        Raises KafkaError(KAFKA_STORAGE_ERROR).
+        The log rejects appends until the change is durable. Raises KafkaError(KAFKA_STORAGE_ERROR).
         """
         logger.warning("%r: discarding the log [%d, %d) and starting over at %d", self,
                        self.log.start_offset, self.log.end_offset, offset)  # fmt: skip
@@ -925,6 +933,10 @@ class Partition:
             self.tier.ask_log_start(offset)
         else:
             self.raise_log_start(offset)
+            await self.log.changes.wait()
+            self.check_leader()
+            if self.log.start_offset < offset:
+                raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "the new log start offset cannot be written")
         while (low := self.low_watermark()) < offset:
             moved = asyncio.get_running_loop().create_future()
             self._deletions[moved] = None

@@ -195,13 +195,8 @@ class PartitionTier:
                 self.on_wanted()
 
     def raise_log_start(self, offset: int) -> None:
-        """Durably advance the log start offset of both tiers. Raises KafkaError(KAFKA_STORAGE_ERROR)."""
-        try:
-            moved = self._bounds.raise_log_start(offset)
-        except OSError as error:
-            raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, f"{self._log.directory}: {error}") from error
-        if moved:
-            self._log.epochs.truncate_from_start(offset)
+        """Advance the log start offset of both tiers once it is durable. Raises KafkaError(KAFKA_STORAGE_ERROR)."""
+        self._log.advance_tier_start(offset)
 
     def loaded(self) -> RemoteLog:
         """Return the remote log. Raises the retriable KafkaError(LEADER_NOT_AVAILABLE) until the manifest is loaded.

@@ -7,7 +7,11 @@ The durability contract is the weakest that POSIX allows:
 
 - Written bytes are durable once `datasync` of their file has returned.
 - A created, renamed or removed *name* is durable once `sync_dir` of its directory has returned.
+- `sync_all` does both for everything on the disk.
 - There is no other ordering. A crash may keep any subset of the unsynced changes, and may tear writes.
+
+The event loop may open existing files, read them and append to them. Only threads may create, preallocate, rename,
+truncate, sync or delete (design section 6.4). `SimDisk` fails the test in which a broker's event loop makes such a call.
 """
 
 from __future__ import annotations
@@ -118,6 +122,10 @@ class Disk(Protocol):
 
     def sync_dir(self, path: str) -> None:
         """Make the names in a directory durable. Raises DiskError."""
+        ...
+
+    def sync_all(self) -> None:
+        """Make all contents and names on the file system durable. Raises DiskError."""
         ...
 
     def read_bytes(self, path: str) -> bytes:

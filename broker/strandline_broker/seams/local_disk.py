@@ -9,8 +9,12 @@ from __future__ import annotations
 import ctypes
 import errno
 import os
+import queue
 import shutil
+import threading
 from collections.abc import Sequence
+from contextlib import suppress
+from functools import cache
 from pathlib import Path
 
 from strandline_broker.seams.disk import Buffer, DiskError
@@ -24,6 +28,22 @@ _libc = ctypes.CDLL(None, use_errno=True)
 _fallocate = getattr(_libc, "fallocate64", None) or getattr(_libc, "fallocate", None)
 if _fallocate is not None:
     _fallocate.argtypes = (ctypes.c_int, ctypes.c_int, ctypes.c_int64, ctypes.c_int64)
+_syncfs = getattr(_libc, "syncfs", None)
+
+# Descriptors of deleted files, each with the set that counts it. Unlike an executor, this queue is safe in a finalizer.
+_to_close: queue.SimpleQueue[tuple[int, set[int]]] = queue.SimpleQueue()
+
+
+@cache
+def _start_closing_thread() -> None:
+    def close_forever() -> None:
+        while True:
+            fd, open_descriptors = _to_close.get()
+            open_descriptors.discard(fd)
+            with suppress(OSError):  # the file is deleted, so no data depends on the result
+                os.close(fd)
+
+    threading.Thread(target=close_forever, name="disk-closes", daemon=True).start()
 
 
 def _disk_error(error: OSError, path: str) -> DiskError:
@@ -44,7 +64,17 @@ class LocalFile:
         self.path = path
 
     def __del__(self) -> None:
-        self.close()
+        # The last close of a deleted file frees its blocks, and the last reference is often a response on the event loop.
+        if self._fd >= 0 and self._is_deleted():
+            _to_close.put((self._fd, self._open))
+        else:
+            self.close()
+
+    def _is_deleted(self) -> bool:
+        try:
+            return os.fstat(self._fd).st_nlink == 0
+        except OSError:
+            return True  # network file systems report a deleted file as an error
 
     def fileno(self) -> int:
         """Return the descriptor."""
@@ -168,7 +198,9 @@ class LocalDisk:
     def __init__(self, root: str | Path) -> None:
         self._root = str(Path(root).absolute())
         self._open: set[int] = set()
-        Path(self._root).mkdir(mode=_MODE_DIR, parents=True, exist_ok=True)
+        if not Path(self._root).is_dir():
+            Path(self._root).mkdir(mode=_MODE_DIR, parents=True, exist_ok=True)
+        _start_closing_thread()
 
     @property
     def root(self) -> str:
@@ -252,6 +284,22 @@ class LocalDisk:
                 os.close(fd)
         except OSError as error:
             raise _disk_error(error, path) from error
+
+    def sync_all(self) -> None:
+        """Make all contents and names on the file system durable."""
+        if _syncfs is None:
+            os.sync()
+            return
+        try:
+            fd = os.open(self._root, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+            try:
+                if _syncfs(fd) != 0:
+                    code = ctypes.get_errno()
+                    raise OSError(code, os.strerror(code))
+            finally:
+                os.close(fd)
+        except OSError as error:
+            raise _disk_error(error, self._root) from error
 
     def read_bytes(self, path: str) -> bytes:
         """Return the contents of a small file. Raises FileNotFoundError."""

@@ -25,6 +25,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import logging
+from contextlib import nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -44,6 +45,7 @@ from strandline_broker.coordinator.orphans import ORPHAN_CHECK_INTERVAL_S
 from strandline_broker.coordinator.producer_ids import ProducerIds
 from strandline_broker.log.cleaner import CleanerConfig, LogCleaner, RemovalLimit
 from strandline_broker.log.cleaner_worker import ChildWorker, InlineWorker, Worker
+from strandline_broker.log.file_worker import FileWorker, SpareSupply
 from strandline_broker.log.flusher import Flusher
 from strandline_broker.log.manager import LogManager
 from strandline_broker.net.server import Server
@@ -164,13 +166,7 @@ class Broker:
         self.storage = self._watch_storage()
         self.disk_threads.on_error = self.storage.out_of_space
         self.logs.on_write_failed = self.storage.write_failed
-        self.flusher = Flusher(
-            self._loop,
-            self.disk_threads.syncs,
-            on_synced=lambda logs: self.replicas.synced(logs),  # noqa: PLW0108 - `replicas` is created in `start`
-            on_failed=self._sync_failed,
-        )
-        self.logs.request_sync = self.flusher.request
+        self._connect_log_threads()
         self._producer_ids = ProducerIds(store, config.cluster_name, disk, rng, self.disk_threads.run)
         self._inter_broker: InterBroker | None = None
         self._peers = peers
@@ -179,6 +175,18 @@ class Broker:
         self.keeper: BucketKeeper | None = None
         self.cleaning: CleaningService | None = None
         self.ready = False
+
+    def _connect_log_threads(self) -> None:
+        self.flusher = Flusher(
+            self._loop,
+            self.disk_threads.syncs,
+            on_synced=lambda logs: self.replicas.synced(logs),  # noqa: PLW0108 - `replicas` is created in `start`
+            on_failed=self._sync_failed,
+        )
+        self.logs.request_sync = self.flusher.request
+        self.file_worker = FileWorker(self._loop, self.disk_threads.changes, on_failed=self._sync_failed)
+        self.logs.request_changes = self.file_worker.request
+        self._spare_supply = SpareSupply(self._loop, self.disk_threads.spares, self.logs.spares)
 
     def _watch_storage(self) -> DiskHealthWatch:
         return DiskHealthWatch(
@@ -238,6 +246,7 @@ class Broker:
         if (path := config.termination_message_file) is not None:
             # Lets the supervisor identify which incarnation has exited.
             await self.disk_threads.run(lambda: write_incarnation(path, self._volume.incarnation))
+        self.tasks.keep(self._spare_supply.run)
         await self._open_inter_broker()
         self._make_replication()
         knows_cluster = self._volume.load_view(self.view)
@@ -490,8 +499,11 @@ class Broker:
     async def _free_space(self) -> None:
         """Apply retention and purges from the newest cluster state, even though a full disk cannot persist that state."""
         self.replicas.configure()
-        self.storage.release_reserve()
-        self.logs.apply_retention(self.clock.now_ms(), self.replicas.high_watermark_of)
+        # Appends would use up the reserve before the threads have written the new log starts.
+        with self.logs.appends_paused() if self.storage.has_reserve else nullcontext():
+            await self.storage.release_reserve()
+            self.logs.apply_retention(self.clock.now_ms(), self.replicas.high_watermark_of)
+            await self.file_worker.wait()
         await self.replicas.purge()
 
     async def _retire(self) -> None:
@@ -528,6 +540,8 @@ class Broker:
         await self._producer_ids.close()
         self._endpoints.close()
         await self.flusher.drain()
+        await self.file_worker.drain()
+        await self._spare_supply.remove_all()
         await self.log_failures.before_stop()
         await self.disk_threads.opened()
         clean = await self._close_logs()
@@ -679,6 +693,8 @@ class Upkeep:
             unsynced = self._logs.sweep(self._clock.now_ms(), self._replicas.high_watermark_of, some)
             for log in unsynced:
                 log.sync_soon()
+            for log in some:
+                await log.changes.wait()
             # Partitions that were created together roll together, and keep their files open until they are synced.
             await asyncio.sleep(_SYNC_PAUSE_S if unsynced else 0)
 

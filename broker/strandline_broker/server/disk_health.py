@@ -156,10 +156,15 @@ class DiskHealthWatch:
             except OSError as error:
                 logger.info("cannot free all expendable disk space: %s", error)
 
-    def release_reserve(self) -> None:
-        """Delete the reserve file. Use the space in the same loop iteration, before other writes consume it."""
+    @property
+    def has_reserve(self) -> bool:
+        """Whether the reserve file exists."""
+        return self._disk.exists(RESERVE_FILE)
+
+    async def release_reserve(self) -> None:
+        """Delete the reserve file. The caller keeps other writes from consuming the space."""
         try:
-            self._disk.remove(RESERVE_FILE)
+            await self._run_blocking(lambda: self._disk.remove(RESERVE_FILE))
         except OSError as error:
             logger.info("cannot delete %s: %s", RESERVE_FILE, error)
 

@@ -20,8 +20,9 @@ import asyncio
 import json
 import logging
 from dataclasses import asdict, dataclass, replace
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 from uuid import UUID
 
 import orjson
@@ -97,11 +98,12 @@ class Volume:
         cluster_id = config.cluster_id or (known.cluster_id if known is not None else "")
         if not cluster_id:
             cluster_id = await _cluster_id(store, config.cluster_name)
-        identity, _ = Identity.open(
-            disk, cluster_id=cluster_id, broker_id=config.broker_id, rng=rng, boot_id=boot_id
+        opening = partial(
+            Identity.open, disk, cluster_id=cluster_id, broker_id=config.broker_id, rng=rng, boot_id=boot_id
         )
+        identity, _ = cast("tuple[Identity, bool]", await blocking(opening))
         await _check_bucket(identity, config)
-        resumable = _take_clean_stop(disk, identity.generation)
+        resumable = cast("str | None", await blocking(partial(_take_clean_stop, disk, identity.generation)))
         await blocking(logs.open)
         before = identity.generation
         identity = identity.after_start(
@@ -115,7 +117,7 @@ class Volume:
             logger.warning(
                 "this volume may have lost acknowledged records: log generation %d", identity.generation
             )
-        identity.save(disk)
+        await blocking(partial(identity.save, disk))
         if identity.generation != before or not logs.clean_start:
             resumable = None
         return cls(disk, identity, new_uuid(rng).hex[:12], resumable)

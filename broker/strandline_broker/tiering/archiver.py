@@ -558,6 +558,7 @@ class Archiver:
                     return
                 self._tier.raise_log_start(effect.log_start)
                 self.partition.start_over(effect.start_offset, tail)
+                await self.partition.log.wait_for_changes()
                 break
             except (RemoteError, KafkaError) as error:
                 self.problem = f"the local log is not replaced yet: {error}"

@@ -29,9 +29,12 @@ from __future__ import annotations
 import errno
 import os
 import random
+import traceback
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum
+
+from tests.simulation.loop import process_on_event_loop
 
 from strandline_broker.seams.disk import Buffer, DiskError
 
@@ -255,8 +258,25 @@ def _tear(image: bytearray, offset: int, data: bytes, rng: random.Random, durabl
 DEFAULT_CAPACITY_BYTES = 1 << 40
 # The operations that `on_operation` sees. A crash before a read is the same as one before the next of these.
 MUTATIONS = frozenset(
-    {"append", "create", "datasync", "makedirs", "pwrite", "remove", "rename", "sync_dir", "truncate"}
+    {
+        "append",
+        "create",
+        "datasync",
+        "makedirs",
+        "pwrite",
+        "remove",
+        "rename",
+        "sync_all",
+        "sync_dir",
+        "truncate",
+    }
 )
+BLOCKING = (MUTATIONS - {"append"}) | {"allocate"}
+"""The operations that only threads may perform (design section 6.4)."""
+
+
+class BlockedEventLoopError(AssertionError):
+    """The event loop of a simulated process made a call that waits for the disk."""
 
 
 class PowerLoss(BaseException):
@@ -416,6 +436,11 @@ class SimDisk:
         """Account one operation; raise when the machine is off, is to stop here, or a fault is due."""
         if self._off:
             raise PowerLoss(f"{operation} {path} after the power was lost")
+        if operation in BLOCKING and (process := process_on_event_loop()) is not None:
+            message = f"the event loop of {process.name} waits for the disk: {operation} {path}"
+            error = BlockedEventLoopError(f"{message}\n{''.join(traceback.format_stack(limit=12))}")
+            # Raising the error is not enough, because the broker survives and logs most exceptions.
+            process.loop.call_exception_handler({"message": message, "exception": error})
         if operation in MUTATIONS:
             self.operations += 1
             if self.on_operation is not None:
@@ -537,6 +562,14 @@ class SimDisk:
         except FileNotFoundError:
             raise _error(errno.ENOENT, path) from None
         self._journal.settle(directory)
+
+    def sync_all(self) -> None:
+        """Make all contents and names durable."""
+        self._step("sync_all", "")
+        for _, inode in self.files():
+            inode.settle()
+        while self._journal.changes:
+            self._journal.settle(self._journal.changes[0][0][0])
 
     def read_bytes(self, path: str) -> bytes:
         """Return a file whole."""

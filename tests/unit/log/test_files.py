@@ -10,7 +10,7 @@ import pytest
 from tests.harness.doubles.sim_disk import SimDisk
 from tests.harness.log.support import NOW_MS, make_batch
 
-from strandline_broker.log import log as log_module
+from strandline_broker.log import changes
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
 from strandline_broker.log.manager import LogManager
@@ -108,7 +108,7 @@ def test_slow_readers_leave_files_to_writers(tmp_path: Path) -> None:
 
 
 def test_a_sync_waits_for_a_descriptor(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(log_module, "_ATTEMPT_INTERVAL_S", 0.0)
+    monkeypatch.setattr(changes, "_ATTEMPT_INTERVAL_S", 0.0)
     disk = SimDisk()
     _, (log,) = many_logs(disk, 1)
     append(log)

@@ -7,6 +7,7 @@ import errno
 import pytest
 from tests.harness.log.support import NOW_MS, FailingDisk, OpenLog, append, make_batch, offsets
 
+from strandline_broker.errors import KafkaError
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
 from strandline_broker.log.producers import ProducerEntry
@@ -29,8 +30,8 @@ def test_the_log_start_is_durable_and_never_falls(open_log: OpenLog) -> None:
     tier = log.start_tiering()
     assert log.start_tiering() is tier
     assert (tier.log_start, open_log(SMALL).tier is not None) == (0, True)
-    assert tier.raise_log_start(9)
-    assert not tier.raise_log_start(5)
+    log.advance_tier_start(9)
+    log.advance_tier_start(5)
     again = open_log(SMALL)
     assert again.tier is not None
     assert again.tier.log_start == 9
@@ -48,8 +49,8 @@ def test_a_log_start_that_cannot_be_written_does_not_move(
         raise DiskError(errno.EIO, "broken by the test", path)
 
     monkeypatch.setattr(FailingDisk, "write_atomic", fails)
-    with pytest.raises(DiskError):
-        tier.raise_log_start(5)
+    with pytest.raises(KafkaError):
+        log.advance_tier_start(5)
     assert tier.log_start == 0
 
 
@@ -110,7 +111,7 @@ class TestRetention:
         fill(log, 20)
         tier = log.start_tiering()
         third = log.segments[2].base_offset
-        tier.raise_log_start(third + 1)
+        log.advance_tier_start(third + 1)
         log.advance_start(third + 1)
         assert apply_retention(log, NOW_MS, 20) > 0
         assert (log.segments[0].base_offset, log.start_offset) == (third, third + 1)
@@ -128,7 +129,7 @@ class TestEpochs:
         for known in (log, open_log(SMALL)):
             assert known.epochs.entries == [(0, 0), (1, 7), (2, 14)]
             assert known.epoch_end_offset(0) == (0, 7)
-        tier.raise_log_start(8)
+        log.advance_tier_start(8)
         log.advance_start(20)
         again = open_log(SMALL)
         assert again.epochs.entries == [(1, 8), (2, 14)]

@@ -1,0 +1,118 @@
+"""The storage that all indexes of a segment share: fixed-size entries in a file, followed by a buffer in memory.
+
+An entry leaves the buffer only after a step of the log's `FileChanges` has written it, so lookups never wait for a write.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING, ClassVar, Generic, TypeVar
+
+from strandline_broker.log.files import ClosedFile
+
+if TYPE_CHECKING:
+    import struct
+    from collections.abc import Sequence
+
+    from strandline_broker.log.changes import FileChanges
+    from strandline_broker.log.files import FileCache
+
+logger = logging.getLogger(__name__)
+Entry = TypeVar("Entry")
+
+
+class IndexFile(Generic[Entry]):
+    """The first `_stored` entries are in the file, and the others are in `_tail`."""
+
+    __slots__ = ("_changes", "_cuts", "_files", "_stored", "_tail", "_writes", "path", "write_failed")
+
+    entry_format: ClassVar[struct.Struct]
+
+    def __init__(self, files: FileCache, changes: FileChanges, path: str) -> None:
+        self._files = files
+        self._changes = changes
+        self.path = path
+        self._stored = 0
+        self._tail: list[Entry] = []
+        self._writes = 0
+        # Counts truncations, each of which invalidates the unfinished writes.
+        self._cuts = 0
+        self.write_failed = False
+        """Whether the last write failed. The writing thread sets it, so that later steps can read it."""
+
+    def __len__(self) -> int:
+        return self._stored + len(self._tail)
+
+    def _encode(self, entries: Sequence[Entry]) -> bytes:
+        raise NotImplementedError
+
+    def flush(self) -> ClosedFile | None:
+        """Write all buffered entries. Return the file to sync afterwards, or None if an inline write failed."""
+        return ClosedFile(self._files.disk, self.path) if self._write(len(self._tail)) else None
+
+    def _spill(self, count: int) -> None:
+        """Write the oldest `count` buffered entries, unless a write is in progress."""
+        if not self._writes:
+            self._write(count)
+
+    def _write(self, count: int) -> bool:
+        disk, path, cuts = self._files.disk, self.path, self._cuts
+        position, data = self._stored * self.entry_format.size, self._encode(self._tail[:count])
+        stored = self._stored + count
+
+        def write() -> None:
+            self.write_failed = True
+            file = disk.open(path, create=True)
+            try:
+                if file.size() != position:
+                    # An earlier write has entries here that readers may be using, so overwrite before truncating.
+                    file.pwrite(data, position)
+                    file.truncate(position + len(data))
+                elif data:
+                    file.append([data])
+            finally:
+                file.close()
+            self.write_failed = False
+
+        def done() -> None:
+            self._writes -= 1
+            self._files.evict(path)  # the cached file has the former size
+            if cuts == self._cuts:
+                del self._tail[: stored - self._stored]
+                self._stored = stored
+
+        def failed(error: OSError) -> None:
+            self._writes -= 1
+            logger.warning(
+                "%s: cannot write the index, keeping its entries in memory (%d): %s", path, count, error
+            )
+
+        self._writes += 1
+        return self._changes.add(write, done, failed, background=True) is None
+
+    def _cut(self, count: int) -> bool:
+        """Keep the first `count` entries, and return whether the file changes. Raises DiskError."""
+        changes_file = count < self._stored or self._writes > 0
+        del self._tail[max(count - self._stored, 0) :]
+        self._stored = min(self._stored, count)
+        if changes_file:
+            self._truncate_file()
+        return changes_file
+
+    def _truncate_file(self) -> None:
+        """Remove everything after the stored entries from the file, if the file exists. Raises DiskError."""
+        disk, path, length = self._files.disk, self.path, self._stored * self.entry_format.size
+
+        def truncate() -> None:
+            try:
+                file = disk.open(path)
+            except FileNotFoundError:
+                return
+            try:
+                if file.size() > length:
+                    file.truncate(length)
+            finally:
+                file.close()
+
+        self._cuts += 1
+        self._changes.add(truncate, lambda: self._files.evict(path))

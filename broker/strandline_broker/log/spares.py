@@ -1,0 +1,78 @@
+"""Empty files that a thread creates in advance, so that a roll on the event loop needs no new file (design section 6.4).
+
+All logs share one small pool, and a spare is not open, so the cost does not depend on the number of partitions. A roll
+appends to the spare at once and has a thread rename it. No record in a spare is acknowledged before that, so recovery never
+reads a spare and deletes those that it finds. Earlier versions ignore them.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from typing import TYPE_CHECKING, Final
+
+from strandline_broker.log.names import SPARE_PREFIX, TEMPORARY_SUFFIX
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from strandline_broker.seams.disk import Disk
+
+logger = logging.getLogger(__name__)
+
+SPARE_FILES: Final = 32
+
+
+class Spares:
+    """The pool of spare files. `fill` and `remove_all` block, and the other methods belong to the event loop."""
+
+    def __init__(self, disk: Disk, root: str = "", size: int = SPARE_FILES) -> None:
+        self._disk = disk
+        self._root = root
+        self._size = size
+        self._ready: deque[str] = deque()
+        self._created = 0
+        self._waiting: dict[Callable[[], None], None] = {}
+        self.request_fill: Callable[[], object] = lambda: None
+        """Asks a thread to call `fill`, and the event loop to call `wake` afterwards."""
+        self.misses = 0
+        """Metric: how often a log was due to roll while there was no spare."""
+
+    def take(self, retry: Callable[[], None]) -> str | None:
+        """Return the path of a spare. If there is none, return None and call `retry` when there is one."""
+        path = self._ready.popleft() if self._ready else None
+        if path is None and retry not in self._waiting:
+            self.misses += 1
+            self._waiting[retry] = None
+        self.request_fill()
+        return path
+
+    def wake(self) -> None:
+        """Let the waiting logs roll, for as long as there are spares."""
+        while self._waiting and self._ready:
+            retry = next(iter(self._waiting))
+            del self._waiting[retry]
+            retry()
+
+    def fill(self) -> bool:
+        """Create the missing spares, and return False if that fails."""
+        for _ in range(self._size - len(self._ready)):
+            self._created += 1
+            path = self._path(f"{SPARE_PREFIX}{self._created}{TEMPORARY_SUFFIX}")
+            try:
+                self._disk.open(path, create=True).close()
+            except OSError as error:
+                logger.warning("cannot create a file for the next segment, so rolls may be late: %s", error)
+                return False
+            self._ready.append(path)
+        return True
+
+    def remove_all(self) -> None:
+        """Delete all spares, including those of an earlier process, which may hold records. Raises DiskError."""
+        self._ready.clear()
+        for name in self._disk.listdir(self._root):
+            if name.startswith(SPARE_PREFIX) and name.endswith(TEMPORARY_SUFFIX):
+                self._disk.remove(self._path(name))
+
+    def _path(self, name: str) -> str:
+        return f"{self._root}/{name}" if self._root else name
