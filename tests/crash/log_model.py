@@ -155,6 +155,9 @@ class LogModel:
         for base in [base for base in self.attempted if base < log.end_offset]:
             del self.attempted[base]
         self._check_epochs(log)
+        for segment in log.segments:
+            newest = max((header.max_timestamp for _, header in segment.headers()), default=-1)
+            demand(segment.max_timestamp == newest, f"{segment}: the time index lacks {newest}")
         self.rewind_producers()
         demand(not log.verify(), f"{log}: {log.verify()}")
         demand(log.size_bytes >= sum(len(batch.content) for batch in found), f"{log}: size {log.size_bytes}")

@@ -4,6 +4,9 @@ A `World` holds what survives a crash: the simulated disk and the model of what 
 process: a LogManager, the logs it opened, and the flusher's work in between its two halves (captured, then finished
 while appends go on). `run_seed` lets several sessions follow each other on one disk; each ends by a clean stop, by
 `kill -9` (the page cache stays) or by a power failure at a random step, often inside an operation.
+
+Most sessions queue their file changes, as a broker does. The steps then run, and their results are applied, at random later
+times, and the pool of spare files is often empty.
 """
 
 from __future__ import annotations
@@ -13,15 +16,18 @@ import random
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from unittest import mock
 from uuid import UUID
 
 from tests.crash.log_model import LogModel, ProducerModel, Violation, demand, make_batch
 from tests.harness.doubles.sim_disk import DEFAULT_CAPACITY_BYTES, PowerLoss, SimDisk
 
 from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.log import manager
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log, SyncWork
 from strandline_broker.log.manager import LogManager
+from strandline_broker.log.spares import Spares
 from strandline_broker.seams.clock import ManualClock
 from strandline_broker.wire.batch import read_header, set_base_offset, set_leader_epoch
 
@@ -55,6 +61,8 @@ class World:
     was_clean: bool = False
     pages_dropped: bool = False
     """A sync failed, so that the page cache shows what is not on the disk, and the log was not reopened since."""
+    written_ends: dict[str, int] = field(default_factory=dict)
+    """By topic, the end of the records that `flush: Replicated` has acknowledged. They survive `kill -9`."""
     history: list[str] = field(default_factory=list)
     counts: dict[str, int] = field(default_factory=dict)
 
@@ -87,7 +95,12 @@ class Session:
         was_clean, world.was_clean = world.was_clean, False
         configs = {topic.name: topic.config for topic in world.topics.values()}
         self.manager = LogManager(world.disk, world.clock)
-        self.manager.open(lambda name: configs.get(name, LogConfig()))
+        self.queues_changes = self.rng.random() < 0.75
+        if self.queues_changes:
+            self.manager.request_changes = lambda log: None
+            self.manager.spares = Spares(world.disk, size=4)
+        with mock.patch.object(manager, "SYNC_TOGETHER_FROM_LOGS", self.rng.choice((1, 100))):
+            self.manager.open(lambda name: configs.get(name, LogConfig()))
         demand(not self.manager.offline, f"offline: {self.manager.offline}")
         demand(not self.manager.lost_synced, f"lost below a recovery point: {self.manager.lost_synced}")
         demand(self.manager.clean_start or not was_clean, "a clean stop was not recognised")
@@ -99,6 +112,9 @@ class Session:
                 demand(log.recovery.clean, f"{log} was recovered after a clean stop: {log.recovery.reason}")
             topic.model.check(log)
             topic.model.check_producers(log, world.clock.now_ms())
+            written_end = world.written_ends.get(topic.name, 0)
+            demand(log.end_offset >= written_end, f"{log}: lost records below {written_end} to a kill")
+        self.refill_spares()
 
     def open(self, topic: Topic) -> Log:
         """Open a topic's log as the replica manager does."""
@@ -121,6 +137,8 @@ class Session:
             (6, self.replicate),
             (18, self.begin_flush),
             (18, lambda _: self.finish_flush()),
+            (14, self.run_changes),
+            (5, lambda _: self.refill_spares()),
             (4, self.append_on_sick_disk),
             (3, self.roll),
             (3, lambda _: self.sweep()),
@@ -131,9 +149,62 @@ class Session:
             (2, self.fail_sync),
             (1, lambda _: self.create_topic()),
             (1, self.delete_topic),
+            (1, self.set_aside),
         ]
         self.rng.choices([action for _, action in actions], [weight for weight, _ in actions])[0](topic)
         self.world.clock.advance(self.rng.choice((0.0, 0.1, 5.0)))
+        for one in self.world.topics.values():
+            log = self.log(one)
+            self.world.written_ends[one.name] = log.written_end
+            one.model.starting_at(log.start_offset, done=True)
+
+    # ---- queued file changes
+
+    def run_changes(self, topic: Topic) -> None:
+        """Let a thread run some steps. The event loop may see their results only later."""
+        log = self.log(topic)
+        if log.changes.pending:
+            self.world.note(f"changes {topic.name}")
+            log.changes.run(log.changes.added - self.rng.randrange(log.changes.pending))
+            if self.rng.random() < 0.7:
+                log.changes.finish()
+                topic.model.check_live(log)
+
+    def complete_changes(self, log: Log) -> None:
+        """Run all steps and apply their results."""
+        while log.changes.pending:
+            log.changes.run(log.changes.added)
+            log.changes.finish()
+
+    def refill_spares(self) -> None:
+        """Create spare files, and make the rolls that waited for one."""
+        if self.queues_changes:
+            self.manager.spares.fill()
+            self.manager.spares.wake()
+
+    def writable_log(self, topic: Topic) -> Log:
+        """Return the log once it accepts appends. A caller that does not wait for that must be rejected."""
+        log = self.log(topic)
+        if log.changes.blocks_appends:
+            self.world.note(f"blocked {topic.name}")
+            log.stage(memoryview(make_batch(-1, producer=None)), max(0, log.last_epoch), 0)
+            try:
+                log.commit()
+            except KafkaError:
+                self.complete_changes(log)
+            else:
+                raise Violation(f"{log}: accepted an append before its truncation was durable")
+        return log
+
+    def set_aside(self, topic: Topic) -> None:
+        """Close a log and open it again, as hiding a topic or moving a partition away and back does."""
+        self.finish_flush()
+        log = self.log(topic)
+        self.world.note(f"setaside {topic.name}")
+        demand(self.manager.set_aside(topic.name, 0), f"{log}: a close without any fault was not clean")
+        self.complete_changes(log)
+        topic.model.acknowledged(log.end_offset)
+        topic.model.check(self.open(topic))
 
     # ---- appends
 
@@ -187,7 +258,7 @@ class Session:
 
     def append(self, topic: Topic) -> None:
         """Stage and commit."""
-        log = self.log(topic)
+        log = self.writable_log(topic)
         batches = self._stage(topic, log)
         self.world.note(f"append {topic.name} {len(batches)} at {log.end_offset}")
         log.commit()
@@ -195,7 +266,7 @@ class Session:
 
     def replicate(self, topic: Topic) -> None:
         """Append as a follower does: offsets and epochs are given, now and then of a new leader."""
-        log, model = self.log(topic), topic.model
+        log, model = self.writable_log(topic), topic.model
         model.newest_epoch = max(model.newest_epoch, log.last_epoch, 0) + self.rng.choice((0, 0, 1))
         batches = self._make(topic)
         offset = log.end_offset
@@ -212,7 +283,7 @@ class Session:
 
     def append_on_sick_disk(self, topic: Topic) -> None:
         """Commit while some operation fails; the log must be as before, and work again afterwards."""
-        log, disk, rng = self.log(topic), self.world.disk, self.rng
+        log, disk, rng = self.writable_log(topic), self.world.disk, self.rng
         batches = self._stage(topic, log)
         kind = rng.choice(("append", "append", "create", "truncate", "full"))
         self.world.note(f"sick {topic.name} {kind} at {log.end_offset}")
@@ -229,6 +300,8 @@ class Session:
             demand(error.code is ErrorCode.KAFKA_STORAGE_ERROR, f"{log}: a failed write gave {error}")
         else:
             topic.model.committed(batches)
+        if rng.random() < 0.5:
+            self.complete_changes(log)
         disk.capacity = capacity
         disk.clear_faults()
         self._revive(topic)
@@ -240,6 +313,7 @@ class Session:
         log = self.log(topic)
         if log.failed:
             self.world.note(f"reopen {topic.name}")
+            self.world.written_ends.pop(topic.name, None)
             log.reopen(self.world.clock.now_ms())
             demand(not log.failed, f"{log}: still out of service")
             topic.model.check(log)
@@ -308,7 +382,8 @@ class Session:
         for topic in self.world.topics.values():
             start = self.log(topic).start_offset
             demand(start <= topic.model.acked_end, f"{self.log(topic)}: retention passed the high watermark")
-            topic.model.started_at(start)
+            if not self.queues_changes:
+                topic.model.started_at(start)
 
     def delete_records(self, topic: Topic) -> None:
         """DeleteRecords up to some acknowledged offset."""
@@ -317,15 +392,22 @@ class Session:
         self.world.note(f"deleterecords {topic.name} {offset}")
         topic.model.starting_at(offset, done=False)
         log.advance_start(offset)
-        topic.model.starting_at(offset, done=True)
+        topic.model.starting_at(offset, done=not self.queues_changes)
 
     def truncate(self, topic: Topic) -> None:
         """Truncate as a follower does, never below what was acknowledged."""
         log = self.log(topic)
         offset = self.rng.randint(topic.model.acked_end, max(topic.model.acked_end, log.end_offset))
         self.world.note(f"truncate {topic.name} {offset} of {log.end_offset}")
+        self.world.written_ends.pop(topic.name, None)
+        attempted = topic.model.attempted
+        before = dict(attempted)
         log.truncate_to(offset)
         topic.model.truncated(offset)
+        # Until the truncation is durable, a crash may bring the records back.
+        cut = {base: before[base] for base in before.keys() - attempted.keys()}
+        attempted.update(cut)
+        log.changes.after(lambda: [attempted.pop(base, None) for base in cut if base >= log.end_offset])
         topic.model.check_live(log)
         self.new_epoch(topic)
 
@@ -355,6 +437,7 @@ class Session:
         """Delete a topic; once the store says so it is gone, whatever the disk says after a crash."""
         self.world.note(f"delete {topic.name}")
         del self.world.topics[topic.name]
+        self.world.written_ends.pop(topic.name, None)
         self.world.purged.append(topic.topic_id)
         self.manager.purge(topic.topic_id)
 
@@ -362,7 +445,8 @@ class Session:
         """Stop cleanly."""
         self.finish_flush()
         self.world.note("stop")
-        demand(self.manager.close(), "a stop without any fault was not clean")
+        with mock.patch.object(manager, "SYNC_TOGETHER_FROM_LOGS", self.rng.choice((1, 100))):
+            demand(self.manager.close(), "a stop without any fault was not clean")
         self.world.was_clean = True
         for topic in self.world.topics.values():
             topic.model.acknowledged(topic.model.end_offset)
@@ -415,6 +499,7 @@ def _run_session(world: World, operations: int) -> None:
     else:
         world.disk = disk.crash(rng, torn=rng.random() < 0.4)
         world.pages_dropped = False
+        world.written_ends.clear()
         world.note("crash")
 
 

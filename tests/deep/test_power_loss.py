@@ -23,6 +23,7 @@ from tests.harness.search import seeds
 
 from strandline_broker.log import manager as manager_module
 from strandline_broker.log import producers, recovery
+from strandline_broker.log.changes import FileChanges
 from strandline_broker.log.checkpoints import read_offsets
 from strandline_broker.log.log import Log, SyncWork
 from strandline_broker.log.manager import LogManager
@@ -59,6 +60,9 @@ def test_nothing_acknowledged_is_lost(first: int) -> None:
         "failsync",
         "truncate",
         "delete",
+        "changes",
+        "blocked",
+        "setaside",
     ):
         assert counts[what] > 0, f"no seed came to {what}"
 
@@ -83,12 +87,12 @@ def _nothing(*_: object, **__: object) -> None:
     return None
 
 
-def _sync_without(part: str) -> ExitStack:
+def _sync_without(part: str, nothing: object = ()) -> ExitStack:
     run = SyncWork.run
 
-    def broken(work: SyncWork) -> None:
-        setattr(work, part, [])
-        run(work)
+    def broken(work: SyncWork, **options: int) -> None:
+        setattr(work, part, nothing)
+        run(work, **options)
 
     return _break(SyncWork, "run", broken)
 
@@ -106,6 +110,42 @@ def _forget_files() -> ExitStack:
 def _forget_epochs() -> ExitStack:
     """The flusher does not write leader epochs."""
     return _sync_without("small_files")
+
+
+def _sync_before_the_rename() -> ExitStack:
+    """The flusher does not wait until a spare file has its name."""
+    return _sync_without("after_step", 0)
+
+
+def _count_records_in_spares() -> ExitStack:
+    """Records count as written while their segment is still a spare file."""
+    return _break(Log, "written_end", property(lambda log: log.end_offset))
+
+
+def _trust_unsynced_indexes() -> ExitStack:
+    """The recovery point passes a sealed segment before its indexes are durable."""
+    return _break(Log, "recovery_point", property(lambda log: log.synced_end))
+
+
+def _append_during_truncations() -> ExitStack:
+    """Appends continue while a truncation is queued."""
+    return _break(FileChanges, "block_appends", _nothing)
+
+
+def _report_unsynced_starts() -> ExitStack:
+    """The log start moves before its file is written."""
+    advance = Log.advance_start
+
+    def broken(log: Log, offset: int, then: Callable[[], object] | None = None) -> None:
+        advance(log, offset, then)
+        log.start_offset = max(log.start_offset, offset)
+
+    return _break(Log, "advance_start", broken)
+
+
+def _skip_the_shared_sync() -> ExitStack:
+    """Logs that are closed or opened together get no sync of the file system."""
+    return _break(SimDisk, "sync_all", _nothing)
 
 
 def _acknowledge_what_is_written() -> ExitStack:
@@ -214,6 +254,12 @@ def _inherit_checkpoints() -> ExitStack:
         _forget_new_names,
         _forget_files,
         _forget_epochs,
+        _sync_before_the_rename,
+        _count_records_in_spares,
+        _trust_unsynced_indexes,
+        _append_during_truncations,
+        _report_unsynced_starts,
+        _skip_the_shared_sync,
         _acknowledge_what_is_written,
         _trust_failed_syncs,
         _skip_checksums,

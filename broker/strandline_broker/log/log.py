@@ -659,7 +659,7 @@ class Log:
         elif self.changes.pending < _MAX_STEPS_TO_ROLL and (spare := self.spares.take(self._roll_late)):
             segment.begin_in(spare)
             self._unnamed_bases.append(old.next_offset)
-            self.changes.after(self._note_named)
+            self.changes.after(partial(self._note_named, self._unnamed_bases))
         else:
             self._late_roll = old
             return False
@@ -679,8 +679,9 @@ class Log:
             self.files, self.directory, base_offset, self._config, self.now_ms, changes=self.changes
         )
 
-    def _note_named(self) -> None:
-        if self.changes.error is None and self._unnamed_bases:
+    def _note_named(self, bases: list[int]) -> None:
+        # `reopen` replaces the list.
+        if self.changes.error is None and bases is self._unnamed_bases:
             del self._unnamed_bases[0]
             self.on_written()
 
@@ -962,9 +963,10 @@ class Log:
             return
         try:
             if self._wanted_start > self.start_offset:
-                # The new log end depends on the log start, so the start can no longer wait for its own step.
-                self._set_start(self._wanted_start)
-                self.changes.add(self._start_writer(self.start_offset), self._adopt_tier_start)
+                # The new log end depends on this log start, so its write must no longer fail.
+                self.changes.add(
+                    self._start_writer(self._wanted_start), partial(self._adopt_start, self._wanted_start)
+                )
             self._lower_recovery_point(self._end_below(offset))
             self._cut_segments(offset)
             self._finish_truncation()
@@ -1019,7 +1021,7 @@ class Log:
         """Reset the offsets, snapshots and producer state to the new log end, and sync. Raises DiskError."""
         active = self.active
         # The log start may lie within the batch that was dropped.
-        active.next_offset = max(active.next_offset, self.start_offset)
+        active.next_offset = max(active.next_offset, self._wanted_start)
         self.end_offset = self._next_offset = end = active.next_offset
         self.synced_end = min(self.synced_end, end)
         while self.snapshots and self.snapshots[-1] > end:
@@ -1099,8 +1101,8 @@ class Log:
     def advance_start(self, offset: int, then: Callable[[], object] | None = None) -> None:
         """Advance the log start as soon as it is durable, and call `then`. Retention deletes the segments below it.
 
-        If the write fails, the log start is unchanged and `then` is not called. Raises KafkaError OFFSET_OUT_OF_RANGE
-        beyond the log end, KAFKA_STORAGE_ERROR.
+        If the write fails, the log start is unchanged. Raises KafkaError OFFSET_OUT_OF_RANGE beyond the log end,
+        KAFKA_STORAGE_ERROR.
         """
         if self.failed:
             self._raise_offline()
@@ -1110,16 +1112,13 @@ class Log:
             )
         if offset <= self._wanted_start:
             if then is not None:
-                self.changes.after(lambda: offset <= self.start_offset and then())
+                self.changes.after(then)
             return
-        sync_round = self.sync_round
 
         def done() -> None:
-            self._adopt_tier_start()
-            if sync_round == self.sync_round:  # otherwise a truncation or a reset has decided the log start
-                self._set_start(offset)
-                if then is not None:
-                    then()
+            self._adopt_start(offset)
+            if then is not None:
+                then()
 
         self._wanted_start = offset
         self._store_start(self._start_writer(offset), done)
@@ -1169,10 +1168,12 @@ class Log:
 
         return write
 
-    def _set_start(self, offset: int) -> None:
-        self.start_offset = offset
-        self._wanted_start = max(self._wanted_start, offset)
-        self.epochs.truncate_from_start(offset if self.tier is None else self.tier.log_start)
+    def _adopt_start(self, offset: int) -> None:
+        """Use a log start that has become durable, unless a reset has replaced it."""
+        self._adopt_tier_start()
+        if self.start_offset < offset <= self._wanted_start:
+            self.start_offset = offset
+            self.epochs.truncate_from_start(offset if self.tier is None else self.tier.log_start)
 
     def _adopt_tier_start(self) -> None:
         tier = self.tier

@@ -109,7 +109,7 @@ class TestRetention:
     def test_below_the_log_start_of_both_tiers_everything_goes(self, open_log: OpenLog) -> None:
         log = open_log(LogConfig(segment_bytes=400, retention_ms=-1))
         fill(log, 20)
-        tier = log.start_tiering()
+        log.start_tiering()
         third = log.segments[2].base_offset
         log.advance_tier_start(third + 1)
         log.advance_start(third + 1)
