@@ -154,6 +154,7 @@ async def _run_broker(
     await starting
     logger.info("broker %d is running", config.broker_id)
     await preparation.begin()
+    broker.tasks.keep(broker.loop_delay.run)
     await ending
     if preparation.http is not None:
         await preparation.http.stop()

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 
     from strandline_broker.log.changes import FileChanges
     from strandline_broker.log.files import FileCache
+    from strandline_broker.seams.disk import Disk
 
 logger = logging.getLogger(__name__)
 Entry = TypeVar("Entry")
@@ -43,6 +44,11 @@ class IndexFile(Generic[Entry]):
     def __len__(self) -> int:
         return self._stored + len(self._tail)
 
+    @property
+    def is_unwritten(self) -> bool:
+        """Whether the last write is unfinished or has failed."""
+        return self._writes > 0 or self.write_failed
+
     def _encode(self, entries: Sequence[Entry]) -> bytes:
         raise NotImplementedError
 
@@ -61,18 +67,12 @@ class IndexFile(Generic[Entry]):
         stored = self._stored + count
 
         def write() -> None:
-            self.write_failed = True
-            file = disk.open(path, create=True)
+            has_failed = True
             try:
-                if file.size() != position:
-                    # An earlier write has entries here that readers may be using, so overwrite before truncating.
-                    file.pwrite(data, position)
-                    file.truncate(position + len(data))
-                elif data:
-                    file.append([data])
+                _write_end(disk, path, position, data)
+                has_failed = False
             finally:
-                file.close()
-            self.write_failed = False
+                self.write_failed = has_failed
 
         def done() -> None:
             self._writes -= 1
@@ -116,3 +116,17 @@ class IndexFile(Generic[Entry]):
 
         self._cuts += 1
         self._changes.add(truncate, lambda: self._files.evict(path))
+
+
+def _write_end(disk: Disk, path: str, position: int, data: bytes) -> None:
+    """Make a file end with `data` at `position`. Blocks. Raises DiskError."""
+    file = disk.open(path, create=True)
+    try:
+        if file.size() != position:
+            # An earlier write has entries here that readers may be using, so overwrite before truncating.
+            file.pwrite(data, position)
+            file.truncate(position + len(data))
+        elif data:
+            file.append([data])
+    finally:
+        file.close()

@@ -149,6 +149,7 @@ class Log:
         "_needs_roll_check",
         "_next_offset",
         "_sealed_bytes",
+        "_sealing",
         "_staged_bytes",
         "_unnamed_bases",
         "_unsynced_rolls",
@@ -282,6 +283,8 @@ class Log:
         # The offsets of the rolls whose companions are being synced, and of the segments whose files are still spares.
         self._unsynced_rolls: list[int] = []
         self._unnamed_bases: list[int] = []
+        # Sealed segments whose indexes may not be written yet, for example because the disk is full.
+        self._sealing: list[Segment] = []
         # The segment that was due to roll when there was no spare.
         self._late_roll: Segment | None = None
         self.dirty_directories: set[str] = {self.directory} if loaded.names_dirty else set()
@@ -316,7 +319,10 @@ class Log:
     @property
     def recovery_point(self) -> int:
         """The offset below which the records, the indexes of sealed segments and the snapshots are durable."""
-        return min([self.synced_end, *self._unsynced_rolls])
+        if not (self._unsynced_rolls or self._sealing):
+            return self.synced_end
+        unwritten = [segment.next_offset for segment in self._sealing if segment.has_unwritten_index]
+        return min([self.synced_end, *self._unsynced_rolls, *unwritten])
 
     @property
     def is_moving_start(self) -> bool:
@@ -666,6 +672,7 @@ class Log:
         records, *indexes = old.seal()
         self._dirty_files.append(self.files.to_sync(records))
         self._companions += indexes
+        self._sealing.append(old)
         self.dirty_directories.add(self.directory)
         self._active_dirty = False
         self._sealed_bytes += old.size
@@ -719,6 +726,11 @@ class Log:
 
         `roll_offset` is where the first segment ends that was sealed since the last snapshot, if that is not the log end.
         """
+        self._sealing = [one for one in self._sealing if one.has_unwritten_index and one in self.segments]
+        for segment in self._sealing:
+            if files := segment.retry_indexes():
+                self._companions += files
+                roll_offset = min(roll_offset, segment.next_offset)
         self._flush_transactions()
         if not self.snapshots or self.snapshots[-1] < self.end_offset:
             self._write_snapshot()

@@ -505,6 +505,16 @@ class Segment:
         self.marks.clear()
         return files
 
+    @property
+    def has_unwritten_index(self) -> bool:
+        """Whether a write of the offset index or the time index is unfinished or has failed."""
+        return self._offset_index.is_unwritten or self._time_index.is_unwritten
+
+    def retry_indexes(self) -> list[ClosedFile]:
+        """Repeat the failed writes of the offset index and the time index, and return the files that need a sync."""
+        files = [index.flush() for index in (self._offset_index, self._time_index) if index.write_failed]
+        return [file for file in files if file is not None]
+
     def truncate_to(self, offset: int) -> None:
         """Drop all batches that end at or above `offset`. Appends must wait for that step.
 

@@ -33,7 +33,7 @@ from prometheus_client.registry import Collector
 from strandline_broker import limits
 from strandline_broker.log.cleaner import CleanerMetrics
 from strandline_broker.monitoring.reports import TopicTier
-from strandline_broker.net.metrics import DURATION_BOUNDS_S
+from strandline_broker.net.metrics import DURATION_BOUNDS_S, Durations
 from strandline_broker.replica.disk_pressure import Pressure
 from strandline_broker.wire.apis import ApiKey
 from strandline_tiered.counting_store import MonthlyCost, monthly_cost
@@ -62,7 +62,7 @@ class _Row(Generic[_Source]):
     name: str
     kind: Callable[..., Any]
     help: str
-    read: Callable[[_Source], float | Mapping[Any, Any] | None]
+    read: Callable[[_Source], float | _Histogram | Mapping[Any, Any] | None]
     label: str | tuple[str, ...] = ""
 
 
@@ -74,14 +74,13 @@ _Histogram = tuple[list[tuple[str, float]], float]
 
 def _durations(metrics: NetMetrics) -> dict[str, _Histogram]:
     """Return a histogram for each API that has received requests, with only every second bucket exported."""
-    shown = {}
-    for key, durations in metrics.durations.items():
-        below = list(accumulate(durations.counts))
-        buckets = [
-            (str(bound), float(below[at])) for at, bound in enumerate(DURATION_BOUNDS_S) if at % 2 == 0
-        ]
-        shown[ApiKey(key).display_name] = ([*buckets, ("+Inf", float(below[-1]))], durations.total_s)
-    return shown
+    return {ApiKey(key).display_name: _histogram(one, 2) for key, one in metrics.durations.items()}
+
+
+def _histogram(durations: Durations, bucket_step: int = 1) -> _Histogram:
+    below = list(accumulate(durations.counts))
+    buckets = [(str(bound), float(below[at])) for at, bound in enumerate(DURATION_BOUNDS_S)]
+    return [*buckets[::bucket_step], ("+Inf", float(below[-1]))], durations.total_s
 
 
 _BROKER: Final[tuple[_Row[Broker], ...]] = (
@@ -354,6 +353,24 @@ _SERVICE: Final[tuple[_Row[Broker], ...]] = (
         _COUNTER,
         "Retried writes of transaction markers.",
         lambda broker: broker.transactions.markers.retries,
+    ),
+    _Row(
+        "strandline_event_loop_delay_seconds",
+        _HISTOGRAM,
+        "How late a timer fired on the event loop, sampled 20 times a second. Requests wait as long.",
+        lambda broker: _histogram(broker.loop_delay.delays),
+    ),
+    _Row(
+        "strandline_log_pending_file_changes",
+        _GAUGE,
+        "Renames, truncations, deletions and writes of small files that wait for the disk.",
+        lambda broker: broker.file_worker.pending,
+    ),
+    _Row(
+        "strandline_log_late_rolls",
+        _COUNTER,
+        "Times that a segment was due to roll while no file was ready for the next one.",
+        lambda broker: broker.logs.spares.misses,
     ),
     _Row(
         "strandline_log_sync_groups",
@@ -1066,7 +1083,10 @@ class _SnapshotCollector(Collector):
             readings += _by_topic(_TOPIC_TIER, snapshot.tiers)
         for row, value in [*readings, *snapshot.keeper, *snapshot.groups]:
             if not row.label:
-                yield row.kind(row.name, row.help, value)
+                if row.kind is _HISTOGRAM:
+                    yield row.kind(row.name, row.help, buckets=value[0], sum_value=value[1])
+                else:
+                    yield row.kind(row.name, row.help, value)
                 continue
             several = isinstance(row.label, tuple)
             family = row.kind(row.name, row.help, labels=row.label if several else (row.label,))

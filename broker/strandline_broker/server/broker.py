@@ -59,6 +59,7 @@ from strandline_broker.server.disk_health import DiskHealthWatch
 from strandline_broker.server.disk_space import DiskSpace
 from strandline_broker.server.endpoints import Endpoints
 from strandline_broker.server.log_failures import RETRY_INTERVAL_S, LogFailures
+from strandline_broker.server.loop_delay import LoopDelay
 from strandline_broker.server.registration import (
     Registration,
     take_lease,
@@ -167,6 +168,7 @@ class Broker:
         self.disk_threads.on_error = self.storage.out_of_space
         self.logs.on_write_failed = self.storage.write_failed
         self._connect_log_threads()
+        self.loop_delay = LoopDelay()
         self._producer_ids = ProducerIds(store, config.cluster_name, disk, rng, self.disk_threads.run)
         self._inter_broker: InterBroker | None = None
         self._peers = peers
