@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from strandline_broker.seams.disk import Disk
 
 logger = logging.getLogger(__name__)
-Entry = TypeVar("Entry")
+Entry = TypeVar("Entry", bound=tuple[int, ...])
 
 
 class IndexFile(Generic[Entry]):
@@ -50,7 +50,8 @@ class IndexFile(Generic[Entry]):
         return self._writes > 0 or self.write_failed
 
     def _encode(self, entries: Sequence[Entry]) -> bytes:
-        raise NotImplementedError
+        pack = self.entry_format.pack
+        return b"".join([pack(*entry) for entry in entries])
 
     def flush(self) -> ClosedFile | None:
         """Write all buffered entries. Return the file to sync afterwards, or None if an inline write failed."""

@@ -738,10 +738,6 @@ class SparseIndex(IndexFile[IndexEntry]):
         self._block = b""
         self._block_start = self._block_end = 0
 
-    def _encode(self, entries: Sequence[IndexEntry]) -> bytes:
-        pack = self.entry_format.pack
-        return b"".join([pack(*entry) for entry in entries])
-
     def load(self) -> bool:
         """Load the size of the index file. Return False if the file is missing or corrupt and must be rebuilt."""
         try:

@@ -111,8 +111,7 @@ class ReplicaManager:
         `run_blocking` runs jobs one at a time, and `open_blocking` may run several at once. `persist_view` returns a job
         that persists the current cluster state. With `has_bucket`, logs are tiered if their topic allows it.
         """
-        self._has_bucket = has_bucket
-        self._broker_id = broker_id
+        self._broker_id, self._has_bucket = broker_id, has_bucket
         # After a clean stop, the last incarnation's leaderships may be resumed in the same epoch (ADR 0001).
         self._incarnations = {incarnation, resumable_incarnation or incarnation}
         self._own_ref = ReplicaRef(broker_id, generation)
@@ -123,8 +122,7 @@ class ReplicaManager:
         self._flush = flush
         self._attempts = attempts
         self._former_copies = former_copies
-        self._run_blocking = run_blocking
-        self._open_blocking = open_blocking or run_blocking
+        self._run_blocking, self._open_blocking = run_blocking, open_blocking or run_blocking
         self._persist_view = persist_view
         self._persisted_version = -1
         # The partitions that the persisted cluster state assigns to this broker, and those of them that are not open.
@@ -157,7 +155,6 @@ class ReplicaManager:
         # For partitions that are closed only to rename their logs: the epoch in which this broker must not lead again.
         self._unfit_epochs: dict[TopicIdPartition, int] = {}
         self._inheriting: dict[TopicIdPartition, None] = {}
-        # Logs that a thread is closing, and partitions that will be led when a thread has changed their files.
         self._closing: dict[TopicIdPartition, _Closing] = {}
         self._awaiting_disk: dict[TopicIdPartition, Log] = {}
 
