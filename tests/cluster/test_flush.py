@@ -17,10 +17,12 @@ from tests.harness.txn.cluster import FIRST, Producer
 
 from strandline_broker.cluster.flush import ANNOTATION_REQUEST
 from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
-from strandline_broker.cluster.model import CLUSTER
+from strandline_broker.cluster.model import ACCESS_RULES, CLUSTER, CREATED_BY_KAFKA_ADMIN, AccessRules
 from strandline_broker.cluster.patches import swap_annotation
 from strandline_broker.cluster.store import retry_on_conflict
+from strandline_broker.coordinator.runtime import CoordinatorRuntime
 from strandline_broker.server import registration
+from strandline_broker.tiering import cluster_recorder
 from strandline_operator.controller.flush import request_flush
 from strandline_operator.kopf_app.deletion import (
     DEADLINE_S,
@@ -159,6 +161,45 @@ def test_an_open_transaction_is_named_and_its_markers_and_offsets_are_flushed_on
             assert snapshot.groups["g"][TopicPartition(TOPIC, 0)].offset == 7
             flush = (await cluster.record()).flush
             assert (flush.quiescent, flush.contents) == (True, await cluster.digest())
+
+    run(test())
+
+
+def test_a_flush_waits_for_the_markers_of_a_commit_that_was_acknowledged(tmp_path, monkeypatch):
+    async def test():
+        async with flushing(tmp_path) as cluster:
+            three = cluster.three
+            producer = await Producer(three).init()
+            await producer.send(TOPIC, FIRST)
+            await producer.commit_offset(await coordinator(three), "g", TOPIC, 7)
+            # The coordinator applies its marker long after the last stable offset has passed it.
+            settle_soon, loop = CoordinatorRuntime._settle_soon, asyncio.get_running_loop()
+
+            def settle_late(runtime, slot):
+                loop.call_later(
+                    3 if slot.partition.topic == CONSUMER_OFFSETS else 0, settle_soon, runtime, slot
+                )
+
+            monkeypatch.setattr(CoordinatorRuntime, "_settle_soon", settle_late)
+            await producer.end()
+            status = await cluster.flush()
+            (snapshot,) = await cluster.snapshots()
+            assert snapshot.groups["g"][TopicPartition(TOPIC, 0)].offset == 7
+            assert status.flush.quiescent
+
+    run(test())
+
+
+def test_a_flush_stores_the_access_state(tmp_path, monkeypatch):
+    monkeypatch.setattr(cluster_recorder, "SETTLE_S", 3600.0)
+
+    async def test():
+        async with flushing(tmp_path) as cluster:
+            await asyncio.sleep(2)
+            rules = AccessRules("test", CREATED_BY_KAFKA_ADMIN, ())
+            await cluster.store.create(ACCESS_RULES, rules.to_object())
+            assert (await cluster.flush()).is_complete
+            assert rules.name in (await cluster.record()).contents.access_rules
 
     run(test())
 

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 from strandline_broker.cluster.flush import (
     ANNOTATION_DELETION_MARKED,
     MAX_OPTED_OUT,
+    MAX_PROBLEM_LENGTH,
     FlushPhase,
     FlushReport,
     FlushState,
@@ -60,7 +61,8 @@ logger = logging.getLogger(__name__)
 
 POLL_INTERVAL_S = 0.25
 SLOW_POLL_INTERVAL_S = 1.0
-"""The interval after a failure, and while the broker only watches for the first write after a flush."""
+"""The interval after a failure, in a slow or blocked phase, and while watching for the first write after a flush."""
+SLOW_AFTER_S = 10.0
 PROGRESS_INTERVAL_S = 2.0
 """Minimum interval between two Lease updates that report an unfinished phase."""
 REFRESH_TIMEOUT_S = 30.0
@@ -92,6 +94,7 @@ class FlushService:
         self._progress: FlushProgress | None = None
         # The flush and phase after whose start the view's partitions were listed.
         self._listed_for = ("", "")
+        self._listed_at = 0.0
         self._duties: tuple[int, dict[int, list[Duty]]] = (-1, {})
         self._reported_at = float("-inf")
         self._marked_uid = ""
@@ -128,6 +131,8 @@ class FlushService:
             await self._begin()
         elif flush.phase in (FlushPhase.UPLOADING, FlushPhase.VERIFYING):
             await self._flush_partitions(flush)
+            if self._clock.monotonic() > self._listed_at + SLOW_AFTER_S:
+                return SLOW_POLL_INTERVAL_S
         elif flush.phase == FlushPhase.RECORDING:
             await self._record(flush)
         else:
@@ -168,7 +173,7 @@ class FlushService:
         if self._listed_for != (flush.id, flush.phase):
             # A stale view could omit a topic, or let a deposed leader report on a log that lacks committed records.
             await self._refresh(PARTITION_SET)
-            self._listed_for = (flush.id, flush.phase)
+            self._listed_for, self._listed_at = (flush.id, flush.phase), self._clock.monotonic()
         own = self._assigned().get(self._lease_keeper.lease.broker_id, [])
         await self._report(await self._progress.advance(flush, own))
         if self._keeper.record.epoch is not None:
@@ -218,7 +223,9 @@ class FlushService:
             await recorder.record()
         except (StoreError, ObjectStoreError, UnsupportedVersion) as error:
             problem = f"the cluster record, which holds the access state, cannot be written: {error}"
-            await self._report(FlushReport(flush.id, flush.phase, pending=1, problems=(problem[:300],)))
+            await self._report(
+                FlushReport(flush.id, flush.phase, pending=1, problems=(problem[:MAX_PROBLEM_LENGTH],))
+            )
             raise
         # Write, then look: a successor that is elected after this list loads the record that was just written.
         await self._refresh(PARTITION_SET)

@@ -161,7 +161,7 @@ async def request_flush(
 
 
 class _Waiter:
-    """Follows one request. Any flush that starts after the request was stored serves it, whoever asked for that flush."""
+    """Follows one request. Any flush that starts after the request was stored serves it."""
 
     def __init__(self, store: ClusterStore, cluster: str, request: str) -> None:
         self._store = store
