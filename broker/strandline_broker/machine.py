@@ -128,7 +128,8 @@ class Effects:
     """The outcome of one input.
 
     `token` is set if and only if there are records. A timer's deadline is in milliseconds on the clock of `now_ms`, and
-    None cancels the timer. Setting a timer again replaces its deadline. `notes` are messages to log.
+    None cancels the timer. Setting a timer again replaces its deadline. `notes` are messages to log. The shard may add to
+    `committed` until it has learned the outcome of the records.
     """
 
     records: list[tuple[bytes, bytes | None]] = field(default_factory=list)

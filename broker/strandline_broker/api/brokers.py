@@ -20,6 +20,8 @@ from strandline_broker.cluster.view import ClusterCache
 
 _SERVING = (BrokerPhase.RUNNING, BrokerPhase.DRAINING)
 
+_FORMAT_WITH_CONSUMER_GROUPS = 4
+
 
 class BrokerAddress(NamedTuple):
     """A broker's advertised address and rack."""
@@ -50,6 +52,11 @@ def transaction_version(view: ClusterCache) -> int:
     Stopped brokers are ignored, because they may restart with any version.
     """
     return min((lease.transaction_version for lease in view.leases.values() if lease.held), default=0)
+
+
+def group_version(view: ClusterCache) -> int:
+    """Return 1 if every broker, even one that is down, can load consumer groups (KIP-848), and 0 otherwise."""
+    return int(view.format_version >= _FORMAT_WITH_CONSUMER_GROUPS)
 
 
 def controller_id(view: ClusterCache, listener: str, own_id: int = -1) -> int:

@@ -17,12 +17,13 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
-from strandline_broker.errors import ErrorCode
+from strandline_broker.api.brokers import group_version
+from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.net.connection import Pending
 from strandline_broker.wire import cold
 
 if TYPE_CHECKING:
-    from strandline_broker.api.context import Request
+    from strandline_broker.api.context import BrokerApi, Request
     from strandline_broker.cluster.view import ClusterCache
 
 logger = logging.getLogger(__name__)
@@ -134,6 +135,19 @@ class ResponseCollector:
         self._missing -= 1
         if not self._missing:
             self._ticket.answer(self._assemble([answer for answer in self._answers if answer is not None]))
+
+
+def check_consumer_protocol(broker: BrokerApi, group_id: str) -> None:
+    """Raise KafkaError unless the APIs of KIP-848 are available for a group.
+
+    If an older broker joins the cluster, existing consumer groups keep working for as long as their coordinator stays.
+    """
+    if not group_version(broker.view) and not broker.groups.shard(group_id).is_consumer_group(group_id):
+        raise KafkaError(
+            ErrorCode.UNSUPPORTED_VERSION,
+            "The consumer group protocol needs group.version 1. Finish the upgrade of all brokers, or set "
+            "group.protocol=classic.",
+        )
 
 
 def name_of(view: ClusterCache, topic: Any) -> str | None:

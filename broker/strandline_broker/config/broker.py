@@ -620,7 +620,38 @@ class BrokerConfig(TieringConfig):
         maximum=INT_MAX,
     )
     group_max_size: int = key(
-        INT_MAX, "Maximum number of members in a group.", kafka="group.max.size", minimum=1, maximum=INT_MAX
+        INT_MAX,
+        "Maximum number of members in a classic group.",
+        kafka="group.max.size",
+        minimum=1,
+        maximum=INT_MAX,
+    )
+    group_consumer_session_timeout_ms: int = key(
+        45_000,
+        "Session timeout with `group.protocol=consumer`, unless the group sets `consumer.session.timeout.ms`.",
+        kafka="group.consumer.session.timeout.ms",
+        minimum=1,
+        maximum=INT_MAX,
+    )
+    group_consumer_heartbeat_interval_ms: int = key(
+        5_000,
+        "Heartbeat interval with `group.protocol=consumer`, unless the group sets `consumer.heartbeat.interval.ms`.",
+        kafka="group.consumer.heartbeat.interval.ms",
+        minimum=1,
+        maximum=INT_MAX,
+    )
+    group_consumer_max_size: int = key(
+        INT_MAX,
+        "Maximum number of members in a group with `group.protocol=consumer`.",
+        kafka="group.consumer.max.size",
+        minimum=1,
+        maximum=INT_MAX,
+    )
+    group_consumer_migration_policy: str = key(
+        "bidirectional",
+        "Directions in which a group with members may change between the classic and the consumer protocol.",
+        kafka="group.consumer.migration.policy",
+        choices=("bidirectional", "upgrade", "downgrade", "disabled"),
     )
     offset_metadata_max_bytes: int = key(
         4_096,
@@ -701,6 +732,11 @@ class BrokerConfig(TieringConfig):
             problems.append(
                 "connection_failed_authentication_delay_ms: must be below connections_max_idle_ms="
                 f"{self.connections_max_idle_ms}"
+            )
+        if self.group_consumer_heartbeat_interval_ms >= self.group_consumer_session_timeout_ms:
+            problems.append(
+                "group_consumer_heartbeat_interval_ms: must be below "
+                f"group_consumer_session_timeout_ms={self.group_consumer_session_timeout_ms}"
             )
         if self.replica_fetch_wait_max_ms > self.replica_lag_time_max_ms:
             problems.append(
@@ -794,6 +830,10 @@ class BrokerConfig(TieringConfig):
             max_session_timeout_ms=self.group_max_session_timeout_ms,
             initial_rebalance_delay_ms=self.group_initial_rebalance_delay_ms,
             max_size=self.group_max_size,
+            consumer_session_timeout_ms=self.group_consumer_session_timeout_ms,
+            consumer_heartbeat_interval_ms=self.group_consumer_heartbeat_interval_ms,
+            consumer_max_size=self.group_consumer_max_size,
+            consumer_migration_policy=self.group_consumer_migration_policy,
             offset_metadata_max_bytes=self.offset_metadata_max_bytes,
             offsets_retention_minutes=self.offsets_retention_minutes,
             offsets_retention_check_interval_ms=self.offsets_retention_check_interval_ms,

@@ -14,10 +14,11 @@ from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING, Protocol
 
 from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS, partition_for
-from strandline_broker.cluster.model import CLUSTER_STATE, PARTITION_SET, PartitionSet
+from strandline_broker.cluster.model import ACCESS_RULES, CLUSTER, CLUSTER_STATE, PARTITION_SET, PartitionSet
 from strandline_broker.coordinator.loading import Recoveries
 from strandline_broker.coordinator.runtime import CoordinatorRuntime
 from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.group.modern.metadata import ClusterMetadata
 from strandline_broker.limits import LimitReached
 
 if TYPE_CHECKING:
@@ -29,7 +30,7 @@ if TYPE_CHECKING:
     from strandline_broker.coordinator.slot import Slot
     from strandline_broker.group.config import GroupConfig
     from strandline_broker.group.offsets import DeletedTopics
-    from strandline_broker.group.requests import CommitRequest, JoinRequest
+    from strandline_broker.group.requests import CommitRequest, ConsumerHeartbeatRequest, JoinRequest
     from strandline_broker.group.shard import GroupShard
     from strandline_broker.log.producers import Verification
     from strandline_broker.machine import Effects, ProducerEpoch, Ticket
@@ -70,9 +71,11 @@ class GroupCoordinator:
         self._partition_count = 0
         self._limits = GroupMemoryLimits()
         self._deleted: DeletedTopics | None = None
+        self._cluster = ClusterMetadata(pattern_version=clock.now_ms())
+        self._copy_metadata(view.topics)
         self._runtime = CoordinatorRuntime(
             CONSUMER_OFFSETS,
-            lambda: _new_shard(config, rng),
+            lambda: _new_shard(config, rng, self._cluster),
             replicas=replicas,
             clock=clock,
             loop=loop,
@@ -176,6 +179,27 @@ class GroupCoordinator:
         await self._runtime.close()
 
     def _on_change(self, change: Change) -> None:
+        if not change.substantial:
+            return
+        if change.kind in (ACCESS_RULES, CLUSTER):
+            self._cluster.permissions_changed()
+        elif change.kind in (CLUSTER_STATE, PARTITION_SET):
+            parts = (change.old, change.new)
+            self._copy_metadata({part.topic_name for part in parts if isinstance(part, PartitionSet)})
+            self._track_deletions(change)
+
+    def _copy_metadata(self, topic_names: Iterable[str]) -> None:
+        """Copy the group configs and the named topics from the view to the shards' metadata."""
+        if self._view.state is not None:
+            self._cluster.group_configs = self._view.state.group_configs
+        for name in topic_names:
+            topic = self._view.topic_by_name(name)
+            if topic is None:
+                self._cluster.remove_topic(name)
+            else:
+                self._cluster.put_topic(name, topic.topic_id.bytes, topic.partition_count)
+
+    def _track_deletions(self, change: Change) -> None:
         """Remove the offsets of topics that are marked as deleted. A missing PartitionSet does not prove a deletion."""
         if change.kind == CLUSTER_STATE:
             self._deleted = None
@@ -224,11 +248,11 @@ def warm_up() -> None:
     importlib.import_module("strandline_broker.group.shard")
 
 
-def _new_shard(config: GroupConfig, rng: random.Random) -> GroupShard:
+def _new_shard(config: GroupConfig, rng: random.Random, cluster: ClusterMetadata) -> GroupShard:
     # Imported lazily to keep it off the startup path. See `warm_up`.
     from strandline_broker.group.shard import GroupShard
 
-    return GroupShard(config, rng)
+    return GroupShard(config, rng, cluster)
 
 
 MAX_MEMBER_BYTES = 1 << 20
@@ -270,20 +294,37 @@ class GroupMemoryLimits:
 
     def reserve_member(self, shard: GroupShard, join: JoinRequest) -> None:
         """Reserve memory for a joining member. Raises KafkaError MESSAGE_TOO_LARGE, GROUP_MAX_SIZE_REACHED."""
-        size = _size(join.protocols)
+        size = sum(len(name) + len(metadata) for name, metadata in join.protocols)
+        self._reserve(shard, join.group_id, join.member_id, size)
+
+    def reserve_consumer(self, shard: GroupShard, request: ConsumerHeartbeatRequest) -> None:
+        """Reserve memory for a heartbeat that adds a member or may enlarge it. Raises KafkaError like `reserve_member`."""
+        texts = (request.instance_id, request.rack_id, request.pattern)
+        if request.member_epoch < 0 or (
+            request.member_epoch > 0 and not request.topic_names and not any(texts[1:])
+        ):
+            return
+        if request.member_epoch > 0 and shard.member_bytes(request.group_id, request.member_id) is None:
+            return  # the shard rejects it
+        size = sum(len(text or "") for text in (request.member_id, request.client_id, *texts))
+        self._reserve(
+            shard, request.group_id, request.member_id, size + sum(map(len, request.topic_names or ()))
+        )
+
+    def _reserve(self, shard: GroupShard, group_id: str, member_id: str, size: int) -> None:
         if size > MAX_MEMBER_BYTES:
             raise LimitReached(
                 "member_metadata",
                 ErrorCode.MESSAGE_TOO_LARGE,
                 f"a member's metadata of {size} bytes; it may have {MAX_MEMBER_BYTES}",
             )
-        held = shard.metadata_of(join.group_id, join.member_id)
-        if held is not None and size <= _size(held):
+        held = shard.member_bytes(group_id, member_id)
+        if held is not None and size <= held:
             return
         members, total = self._members.get(shard, (0, 0))
         all_members = sum(count for count, _ in self._members.values())
         all_bytes = sum(taken for _, taken in self._members.values())
-        is_new = not shard.has_group(join.group_id)
+        is_new = not shard.has_group(group_id)
         if held is None and all_members >= MAX_MEMBERS:
             raise _limit_error(
                 "group_members", f"groups have {all_members} members here, the limit for one broker"
@@ -295,7 +336,7 @@ class GroupMemoryLimits:
         if is_new and self._groups >= MAX_GROUPS:
             raise _limit_error("groups", f"there are {self._groups} groups here, the limit for one broker")
         self._groups += is_new
-        self._members[shard] = members + (held is None), total + size + len(join.group_id)
+        self._members[shard] = members + (held is None), total + size + len(group_id)
 
     def reserve_offsets(self, shard: GroupShard, commit: CommitRequest) -> None:
         """Reserve memory for a commit. Raises KafkaError(INVALID_COMMIT_OFFSET_SIZE), which clients do not retry."""
@@ -324,10 +365,6 @@ class GroupMemoryLimits:
 
     def _names_full(self, group_id: str) -> bool:
         return sum(taken for _, taken in self._members.values()) + len(group_id) > MAX_METADATA_BYTES
-
-
-def _size(protocols: Iterable[tuple[str, bytes]]) -> int:
-    return sum(len(name) + len(metadata) for name, metadata in protocols)
 
 
 def _limit_error(limit: str, message: str) -> KafkaError:

@@ -200,6 +200,10 @@ class CoordinatorRuntime(Generic[M]):
             )
             return slot.machine.append_failed(effects.token, error.code, now_ms)
         self._commit(append)
+        if append.error is not ErrorCode.NONE and not slot.broken:
+            # The write failed, as on a full disk. The shard must roll back before another input builds on the records.
+            slot.appends.pop()
+            return slot.machine.append_failed(effects.token, append.error, now_ms)
         return None
 
     def write_marker(self, index: int, marker: Marker, ticket: Ticket) -> None:

@@ -42,6 +42,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import Enum
+from typing import TYPE_CHECKING, ClassVar
 
 from strandline_broker.errors import DecodeError, ErrorCode
 from strandline_broker.group import requests
@@ -50,6 +51,9 @@ from strandline_broker.group.records import GroupValue, MemberValue, encode_grou
 from strandline_broker.group.requests import MutableBody
 from strandline_broker.machine import Ticket
 from strandline_broker.wire import primitives as p
+
+if TYPE_CHECKING:
+    from strandline_broker.group.registry import Group
 
 #: (name, metadata) pairs in order of preference.
 Protocols = tuple[tuple[str, bytes], ...]
@@ -201,6 +205,8 @@ class ClassicGroup:
     is written.
     """
 
+    group_type: ClassVar[str] = "classic"
+
     group_id: str
     state: GroupState = GroupState.EMPTY
     previous_state: GroupState = GroupState.DEAD
@@ -217,11 +223,31 @@ class ClassicGroup:
     new_member_added: bool = False
     initial_wait: tuple[int, int] | None = None
     readable: bool = False
-    predecessor: ClassicGroup | None = None
+    predecessor: Group | None = None
     awaiting_join_count: int = 0
     _protocols: ProtocolCounts = field(default_factory=ProtocolCounts)
 
     # -- queries -------------------------------------------------------------------------------------------------
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether the group is in the state Empty."""
+        return self.state is GroupState.EMPTY
+
+    @property
+    def state_name(self) -> str:
+        """The state that ListGroups and DescribeGroups show."""
+        return self.state.value
+
+    def member_bytes(self, member_id: str) -> int | None:
+        """Return the size of a member's metadata, or None if there is no such member."""
+        member = self.members.get(member_id)
+        return None if member is None else sum(len(name) + len(data) for name, data in member.protocols)
+
+    def count_members(self) -> tuple[int, int]:
+        """Return the number of members, including pending ones, and the size of their metadata."""
+        size = sum(self.member_bytes(member_id) or 0 for member_id in self.members)
+        return len(self.members) + len(self.pending_join), size
 
     @property
     def uses_consumer_protocol(self) -> bool:
@@ -423,6 +449,10 @@ class ClassicGroup:
         )
         out.record(encode_group_key(self.group_id), encode_group_value(value))
         out.when_committed(self._became_readable)
+
+    def write_tombstones(self, out: Outbox) -> None:
+        """Append the tombstone of the group record."""
+        out.record(encode_group_key(self.group_id), None)
 
     def _became_readable(self, out: Outbox) -> None:
         self.readable = True

@@ -56,7 +56,7 @@ SYNC = "sync"
 _SKIP_ASSIGNMENT = 9
 
 #: From this version on, a dynamic member must obtain a member id before it joins (KIP-394).
-_KNOWN_MEMBER_ID_REQUIRED = 4
+KNOWN_MEMBER_ID_REQUIRED = 4
 #: Limit on members that received an id but have not joined with it, because some clients never return.
 MAX_PENDING_MEMBERS = 10_000
 _UUID_LENGTH = 36
@@ -127,7 +127,7 @@ def _join_new(
             rejoin_static(group, ticket, request, member_id, out)
         else:
             _add_member(group, ticket, request, member_id, out)
-    elif request.api_version >= _KNOWN_MEMBER_ID_REQUIRED:
+    elif request.api_version >= KNOWN_MEMBER_ID_REQUIRED:
         group.pending_join.add(member_id)
         out.arm(session_key(group, member_id), request.session_timeout_ms)
         _reject_join(ticket, request, member_id, ErrorCode.MEMBER_ID_REQUIRED, out)

@@ -12,7 +12,7 @@ _MS_PER_MINUTE = 60_000
 
 @dataclass(frozen=True, slots=True)
 class GroupConfig:
-    """Settings of the classic group protocol and of offset storage."""
+    """Settings of both group protocols and of offset storage."""
 
     min_session_timeout_ms: int = 6_000
     max_session_timeout_ms: int = 1_800_000
@@ -20,6 +20,11 @@ class GroupConfig:
     max_size: int = 2**31 - 1
     #: How long a new member's JoinGroup may stay parked (Kafka: group.new.member.join.timeout.ms).
     new_member_join_timeout_ms: int = 300_000
+    consumer_session_timeout_ms: int = 45_000
+    consumer_heartbeat_interval_ms: int = 5_000
+    consumer_max_size: int = 2**31 - 1
+    consumer_migration_policy: str = "bidirectional"
+    consumer_regex_refresh_interval_ms: int = 600_000
     offset_metadata_max_bytes: int = 4_096
     offsets_retention_minutes: int = 10_080
     offsets_retention_check_interval_ms: int = 600_000

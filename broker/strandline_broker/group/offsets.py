@@ -8,8 +8,9 @@ Offsets expire after `offsets.retention.minutes`:
 | group | retention starts |
 |---|---|
 | empty, but once had members | when the group became empty, or at the commit if an old record lacks that time |
-| stable consumer group | at the commit, for topics to which no member subscribes |
+| stable classic group of consumers | at the commit, for topics to which no member subscribes |
 | never had members (simple consumers) | at the commit |
+| consumer group (KIP-848) in any state | at the commit, for topics to which no member subscribes |
 | any other | never |
 
 An offset with its own expiry time (OffsetCommit versions 2-4) uses that instead. A group with neither members nor offsets
@@ -31,6 +32,7 @@ from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 from strandline_broker.errors import ErrorCode
 from strandline_broker.group import classic_protocol, requests
 from strandline_broker.group.classic_group import ClassicGroup, GroupState
+from strandline_broker.group.consumer.group import ConsumerGroup
 from strandline_broker.group.outbox import Outbox
 from strandline_broker.group.records import (
     MAX_STRING_BYTES,
@@ -51,6 +53,7 @@ from strandline_broker.group.requests import (
 from strandline_broker.machine import Body, Ticket
 
 if TYPE_CHECKING:
+    from strandline_broker.group.registry import Group
     from strandline_tiered.offsets_snapshot import CommittedOffset, Groups
 
 #: topic -> partition -> (write order, offset)
@@ -342,7 +345,7 @@ class OffsetStore:
                 self.committed.put(key, order, value)
 
 
-def check_commit(group: ClassicGroup | None, request: CommitRequest) -> ErrorCode:
+def check_commit(group: Group | None, request: CommitRequest) -> ErrorCode:
     """Return the error for an OffsetCommit, or NONE. Simple consumers may commit to a group that does not exist yet."""
     simple = request.generation_id < 0
     if group is None:
@@ -350,6 +353,8 @@ def check_commit(group: ClassicGroup | None, request: CommitRequest) -> ErrorCod
             return ErrorCode.NONE
         known = request.api_version >= _COMMIT_NOT_FOUND
         return ErrorCode.GROUP_ID_NOT_FOUND if known else ErrorCode.ILLEGAL_GENERATION
+    if isinstance(group, ConsumerGroup):
+        return group.check_commit(request, transactional=False)
     if simple and group.state is GroupState.EMPTY:
         return ErrorCode.NONE
     if simple and not request.member_id and request.group_instance_id is None:
@@ -365,7 +370,7 @@ def check_commit(group: ClassicGroup | None, request: CommitRequest) -> ErrorCod
     return ErrorCode.NONE
 
 
-def check_transactional_commit(group: ClassicGroup | None, request: CommitRequest) -> ErrorCode:
+def check_transactional_commit(group: Group | None, request: CommitRequest) -> ErrorCode:
     """Return the error for a TxnOffsetCommit, or NONE (KIP-447).
 
     Unlike `check_commit`, this allows commits during a rebalance. The member may finish its work, because the next owner of
@@ -374,6 +379,8 @@ def check_transactional_commit(group: ClassicGroup | None, request: CommitReques
     simple = request.generation_id < 0
     if group is None:
         return ErrorCode.NONE if simple else ErrorCode.ILLEGAL_GENERATION
+    if isinstance(group, ConsumerGroup):
+        return group.check_commit(request, transactional=True)
     is_anonymous = not request.member_id and request.group_instance_id is None
     if simple and (group.state is GroupState.EMPTY or is_anonymous):
         return ErrorCode.NONE
@@ -384,10 +391,10 @@ def check_transactional_commit(group: ClassicGroup | None, request: CommitReques
 
 
 def commit(
-    group: ClassicGroup | None, offsets: OffsetStore, ticket: Ticket, request: CommitRequest, out: Outbox
+    group: Group | None, offsets: OffsetStore, ticket: Ticket, request: CommitRequest, out: Outbox
 ) -> None:
-    """Write the offsets of a validated request. A non-transactional commit also renews the member's session."""
-    if group is not None and request.member_id in group.members and out.append.transaction < 0:
+    """Write the offsets of a validated request. A non-transactional commit also renews the session in a classic group."""
+    if isinstance(group, ClassicGroup) and request.member_id in group.members and out.append.transaction < 0:
         classic_protocol.renew_session(group, group.members[request.member_id], out)
     topics = [
         {
@@ -491,17 +498,17 @@ def _matches_topic(topic: TopicPartitions, value: OffsetValue, deleted: DeletedT
     return ZERO_UUID in (topic.topic_id, value.topic_id) or topic.topic_id == value.topic_id
 
 
-def check_delete(group: ClassicGroup | None) -> ErrorCode:
+def check_delete(group: Group | None) -> ErrorCode:
     """Return why no offsets of this group may be deleted, or NONE."""
     if group is None:
         return ErrorCode.GROUP_ID_NOT_FOUND
-    if group.state is not GroupState.EMPTY and not group.uses_consumer_protocol:
+    if isinstance(group, ClassicGroup) and not group.is_empty and not group.uses_consumer_protocol:
         return ErrorCode.NON_EMPTY_GROUP
     return ErrorCode.NONE
 
 
 def delete(
-    group: ClassicGroup, offsets: OffsetStore, ticket: Ticket, request: DeleteOffsetsRequest, out: Outbox
+    group: Group, offsets: OffsetStore, ticket: Ticket, request: DeleteOffsetsRequest, out: Outbox
 ) -> None:
     """Delete offsets of a group that passed `check_delete`, except for topics to which a member subscribes."""
     topics = []
@@ -525,9 +532,9 @@ def delete(
     out.reply_when_committed(ticket, body, requests.delete_offsets_error)
 
 
-def _retention_start_ms(group: ClassicGroup, value: OffsetValue) -> int | None:
+def _retention_start_ms(group: Group, value: OffsetValue) -> int | None:
     """Return when the offset's retention began, None while it may not expire."""
-    if group.protocol_type is None:
+    if isinstance(group, ConsumerGroup) or group.protocol_type is None:
         return value.commit_timestamp_ms
     if group.state is GroupState.EMPTY:
         return value.commit_timestamp_ms if group.state_timestamp_ms == -1 else group.state_timestamp_ms
@@ -536,7 +543,7 @@ def _retention_start_ms(group: ClassicGroup, value: OffsetValue) -> int | None:
     return None
 
 
-def _is_expired(group: ClassicGroup, value: OffsetValue, out: Outbox) -> bool:
+def _is_expired(group: Group, value: OffsetValue, out: Outbox) -> bool:
     start_ms = _retention_start_ms(group, value)
     if start_ms is None:
         return False
@@ -545,7 +552,7 @@ def _is_expired(group: ClassicGroup, value: OffsetValue, out: Outbox) -> bool:
     return out.now_ms - start_ms >= out.config.offsets_retention_ms
 
 
-def expire_group(group: ClassicGroup, offsets: OffsetStore, limit: int, out: Outbox) -> bool:
+def expire_group(group: Group, offsets: OffsetStore, limit: int, out: Outbox) -> bool:
     """Delete a group's expired offsets until `out` has `limit` records. Return True if no offsets remain."""
     emptied = True
     for key in offsets.keys_of_group(group.group_id):
@@ -556,7 +563,7 @@ def expire_group(group: ClassicGroup, offsets: OffsetStore, limit: int, out: Out
     return emptied
 
 
-def _expire_one(group: ClassicGroup, offsets: OffsetStore, key: OffsetKey, out: Outbox) -> bool:
+def _expire_one(group: Group, offsets: OffsetStore, key: OffsetKey, out: Outbox) -> bool:
     value = offsets.newest(key)
     if value is None or group.is_subscribed_to(key.topic) or offsets.in_transaction(key):
         return False

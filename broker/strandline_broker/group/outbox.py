@@ -53,14 +53,30 @@ class Append:
     """Uncommitted records, with the responses and callbacks that wait for their outcome.
 
     `on_failed` callbacks receive the error after `response_error` has mapped it. `transaction` is the producer id of the
-    transaction in which the offsets are written, or -1.
+    transaction in which the offsets are written, or -1. `replies` is the `Effects.committed` that the runtime holds. `undo`
+    reverts changes that were applied before their commit.
     """
 
+    started_ms: int
+    replies: list[tuple[Ticket, Body]]
+    undo: list[Callable[[], None]] = field(default_factory=list)
     tickets: list[tuple[Ticket, FailureBody]] = field(default_factory=list)
     offsets: list[tuple[OffsetKey, tuple[int, OffsetValue | None]]] = field(default_factory=list)
     transaction: int = -1
     on_committed: list[OnCommitted] = field(default_factory=list)
     on_failed: list[OnFailed] = field(default_factory=list)
+
+    def add_reply(self, ticket: Ticket, body: Body, failure: FailureBody) -> None:
+        """Respond with `body` once the records are committed, or with `failure(error)` if the append fails."""
+        self.replies.append((ticket, body))
+        self.tickets.append((ticket, failure))
+
+    def revert(self, error: ErrorCode, out: Outbox) -> None:
+        """Undo the changes and run the callbacks for records that are not written."""
+        for undo in reversed(self.undo):
+            undo()
+        for callback in self.on_failed:
+            callback(error, out)
 
 
 class Outbox:
@@ -72,7 +88,7 @@ class Outbox:
         self.config = config
         self.now_ms = now_ms
         self.effects = Effects()
-        self.append = Append()
+        self.append = Append(now_ms, self.effects.committed)
         self._timers = timers
 
     def note(self, sentence: str) -> None:
@@ -85,8 +101,7 @@ class Outbox:
 
     def reply_when_committed(self, ticket: Ticket, body: Body, failure: FailureBody) -> None:
         """Respond with `body` once this input's records are committed, or with `failure(error)` if the append fails."""
-        self.effects.committed.append((ticket, body))
-        self.append.tickets.append((ticket, failure))
+        self.append.add_reply(ticket, body, failure)
 
     def record(self, key: bytes, value: bytes | None) -> None:
         """Append one record."""
@@ -104,6 +119,21 @@ class Outbox:
     def when_failed(self, callback: OnFailed) -> None:
         """Call back when this input's records were not written."""
         self.append.on_failed.append(callback)
+
+    def on_undo(self, undo: Callable[[], None]) -> None:
+        """Register how to revert a change if this input's records are not written. Changes are reverted newest first."""
+        self.append.undo.append(undo)
+
+    def abort(self, error: ErrorCode) -> None:
+        """Drop the records of an input that was rejected halfway, and revert its changes."""
+        aborted, self.append = self.append, Append(self.now_ms, self.effects.committed)
+        self.effects.records.clear()
+        self.effects.notes.clear()
+        aborted.revert(error, self)
+
+    def is_armed(self, key: TimerKey) -> bool:
+        """Whether the timer `key` is set."""
+        return key in self._timers
 
     def arm(self, key: TimerKey, delay_ms: int) -> None:
         """Set the timer `key` to fire in `delay_ms`."""

@@ -8,7 +8,7 @@ fields. A tombstone deletes the key. This package's state machines write the rec
 | 0, 1 | group, topic, partition | 0-4 | 4; 1 when the client asked for a retention of its own |
 | 2 | group | 0-4 | 3 |
 
-All other types (KIP-848 members, share groups and streams groups) are skipped.
+`consumer.records` has the types of consumer groups (KIP-848). All other types are skipped.
 
 Source: Kafka 4.2, `GroupCoordinatorRecordHelpers`, `OffsetCommitKey/Value.json`, `GroupMetadataKey/Value.json`.
 """
@@ -89,7 +89,9 @@ class GroupValue(NamedTuple):
 
 def encode_offset_key(group_id: str, topic: str, partition: int) -> bytes:
     """Encode an OffsetCommitKey."""
-    return p.INT16.pack(_OFFSET_KEY) + _string(group_id) + _string(topic) + p.INT32.pack(partition)
+    return (
+        p.INT16.pack(_OFFSET_KEY) + encode_string(group_id) + encode_string(topic) + p.INT32.pack(partition)
+    )
 
 
 def encode_offset_value(value: OffsetValue) -> bytes:
@@ -98,7 +100,7 @@ def encode_offset_value(value: OffsetValue) -> bytes:
         head = _OFFSET_V1_HEAD.pack(1, value.offset)
         return (
             head
-            + _string(value.metadata)
+            + encode_string(value.metadata)
             + _TWO_INT64.pack(value.commit_timestamp_ms, value.expire_timestamp_ms)
         )
     head = _OFFSET_V3_HEAD.pack(_FIRST_FLEXIBLE_VERSION, value.offset, value.leader_epoch)
@@ -111,14 +113,14 @@ def encode_offset_value(value: OffsetValue) -> bytes:
 
 def encode_group_key(group_id: str) -> bytes:
     """Encode a GroupMetadataKey."""
-    return p.INT16.pack(_GROUP_KEY) + _string(group_id)
+    return p.INT16.pack(_GROUP_KEY) + encode_string(group_id)
 
 
 def encode_group_value(value: GroupValue) -> bytes:
     """Encode a GroupMetadataValue, version 3."""
     parts = [
         p.INT16.pack(_GROUP_VALUE_VERSION),
-        _string(value.protocol_type),
+        encode_string(value.protocol_type),
         p.INT32.pack(value.generation),
         _nullable_string(value.protocol),
         _nullable_string(value.leader),
@@ -127,10 +129,10 @@ def encode_group_value(value: GroupValue) -> bytes:
     ]
     for member in value.members:
         parts += (
-            _string(member.member_id),
+            encode_string(member.member_id),
             _nullable_string(member.group_instance_id),
-            _string(member.client_id),
-            _string(member.client_host),
+            encode_string(member.client_id),
+            encode_string(member.client_host),
             _TWO_INT32.pack(member.rebalance_timeout_ms, member.session_timeout_ms),
             p.INT32.pack(len(member.subscription)),
             member.subscription,
@@ -254,7 +256,8 @@ def _version(data: bytes) -> int:
     return int(version)
 
 
-def _string(value: str) -> bytes:
+def encode_string(value: str) -> bytes:
+    """Encode a string with an int16 length. Raises EncodeError."""
     # Not primitives.encode_string: its cache is for names that many responses share.
     data = value.encode()
     if len(data) > MAX_STRING_BYTES:
@@ -263,4 +266,4 @@ def _string(value: str) -> bytes:
 
 
 def _nullable_string(value: str | None) -> bytes:
-    return b"\xff\xff" if value is None else _string(value)
+    return b"\xff\xff" if value is None else encode_string(value)

@@ -7,12 +7,12 @@ the wire. Responses are bodies with the field names of the newest version (see `
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, TypeAlias
 from uuid import UUID
 
-from strandline_broker.errors import ErrorCode
+from strandline_broker.errors import ErrorCode, KafkaError
 
 UNKNOWN_MEMBER_ID = ""
 NO_GENERATION = -1
@@ -83,6 +83,29 @@ class LeaveRequest:
 
 
 @dataclass(frozen=True, slots=True)
+class ConsumerHeartbeatRequest:
+    """One ConsumerGroupHeartbeat request. None and -1 mean that a field is unchanged since the last heartbeat.
+
+    `owned` has the member's partitions by topic id. `may_describe` tells whether the client may see a topic.
+    """
+
+    group_id: str
+    member_id: str
+    member_epoch: int
+    instance_id: str | None = None
+    rack_id: str | None = None
+    rebalance_timeout_ms: int = -1
+    topic_names: frozenset[str] | None = None
+    pattern: str | None = None
+    assignor: str | None = None
+    owned: Mapping[bytes, frozenset[int]] | None = None
+    client_id: str = ""
+    client_host: str = ""
+    may_describe: Callable[[str], bool] = lambda _: True
+    api_version: int = 1
+
+
+@dataclass(frozen=True, slots=True)
 class PartitionCommit:
     """The offset a client commits for one partition."""
 
@@ -149,6 +172,8 @@ _JOIN_NULLABLE_PROTOCOL = 7
 _LEAVE_MANY = 3
 #: DescribeGroups returns GROUP_ID_NOT_FOUND from this version on (KIP-1043).
 _DESCRIBE_NOT_FOUND = 6
+#: Error messages quote ids that the client chose, and clients reject very long strings.
+_MAX_MESSAGE_LENGTH = 4_096
 
 
 def join_error(member_id: str, error: ErrorCode) -> MutableBody:
@@ -220,12 +245,53 @@ def delete_offsets_error(error: ErrorCode) -> MutableBody:
     return {"error_code": error, "topics": []}
 
 
-def describe_missing(group_id: str, api_version: int) -> MutableBody:
-    """Return the DescribeGroups entry for a group that does not exist."""
+def consumer_heartbeat(
+    member_id: str, epoch: int, interval_ms: int, assignment: Mapping[bytes, Iterable[int]] | None
+) -> MutableBody:
+    """Return a ConsumerGroupHeartbeat response. An `assignment` of None means that it is unchanged."""
+    topics = [{"topic_id": key, "partitions": sorted(found)} for key, found in (assignment or {}).items()]
+    return {
+        "error_code": ErrorCode.NONE,
+        "error_message": None,
+        "member_id": member_id,
+        "member_epoch": epoch,
+        "heartbeat_interval": interval_ms,
+        "assignment": None if assignment is None else {"topic_partitions": topics},
+    }
+
+
+def consumer_heartbeat_error(error: ErrorCode, message: str = "") -> MutableBody:
+    """Return a ConsumerGroupHeartbeat error response."""
+    return {
+        "error_code": error,
+        "error_message": message[:_MAX_MESSAGE_LENGTH] or None,
+        "member_id": None,
+        "member_epoch": 0,
+        "heartbeat_interval": 0,
+        "assignment": None,
+    }
+
+
+def consumer_describe_error(group_id: str, error: KafkaError) -> MutableBody:
+    """Return the ConsumerGroupDescribe entry for a group that cannot be described."""
+    return {
+        "error_code": error.code,
+        "error_message": error.message[:_MAX_MESSAGE_LENGTH] or None,
+        "group_id": group_id,
+        "group_state": "",
+        "group_epoch": 0,
+        "assignment_epoch": 0,
+        "assignor_name": "",
+        "members": [],
+    }
+
+
+def describe_missing(group_id: str, api_version: int, problem: str = "not found") -> MutableBody:
+    """Return the DescribeGroups entry for a group that does not exist or is not a classic group."""
     found = api_version < _DESCRIBE_NOT_FOUND
     return {
         "error_code": ErrorCode.NONE if found else ErrorCode.GROUP_ID_NOT_FOUND,
-        "error_message": None if found else f"Group {group_id} not found.",
+        "error_message": None if found else f"Group {group_id} {problem}.",
         "group_id": group_id,
         "group_state": "Dead",
         "protocol_type": "",

@@ -3,37 +3,41 @@
 This is the coordinator layer's entry point to the package. It uses no clock and no I/O: every input carries `now_ms` and
 returns an `Effects`.
 
-`GroupRegistry` holds the groups by id, including those whose creation or deletion is not committed yet. Writers see a group
-from its creation until its deletion is decided. Readers see it from its first committed record until its tombstone is
-committed.
+Consumer groups apply their records before the commit. Their responses therefore wait for the newest pending append of the
+shard, even if the request writes nothing, so that no member acts on a state that a failover could lose.
 """
 
 from __future__ import annotations
 
 import random
 from collections import deque
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
-from strandline_broker.errors import ErrorCode
+from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.group import classic_group, classic_protocol, offsets, requests
-from strandline_broker.group.classic_group import ClassicGroup, GroupState, Member, Protocols
+from strandline_broker.group.classic_group import ClassicGroup
 from strandline_broker.group.config import GroupConfig
+from strandline_broker.group.consumer import classic_members, heartbeat, membership
+from strandline_broker.group.consumer import records as consumer_records
+from strandline_broker.group.consumer.group import ConsumerGroup
+from strandline_broker.group.modern.metadata import ClusterMetadata
 from strandline_broker.group.offsets import Cut, DeletedTopics, OffsetStore
-from strandline_broker.group.outbox import Append, Outbox, response_error
+from strandline_broker.group.outbox import Append, FailureBody, Outbox, response_error
 from strandline_broker.group.records import (
     MAX_STRING_BYTES,
     GroupKey,
-    GroupValue,
     OffsetKey,
     decode_group_value,
     decode_key,
     decode_offset_value,
-    encode_group_key,
 )
+from strandline_broker.group.registry import GroupRegistry
 from strandline_broker.group.requests import (
     CommitRequest,
+    ConsumerHeartbeatRequest,
     DeleteOffsetsRequest,
     FetchOffsetsRequest,
     HeartbeatRequest,
@@ -44,12 +48,16 @@ from strandline_broker.group.requests import (
 from strandline_broker.machine import Body, Effects, ProducerEpoch, Ticket, TimerKey, TimerTable
 from strandline_tiered.offsets_snapshot import Groups
 
-#: Keys of the shard's own timers. Those of groups are in `classic_protocol`.
+#: Keys of the shard's own timers. Those of groups have the group id in second place.
 EXPIRY: TimerKey = ("expiry",)
 DELETED_TOPICS: TimerKey = ("deleted-topics",)
 #: Housekeeping runs in slices, so that batches stay small and no input blocks the event loop for long.
 _SLICE_RECORDS = 500
 _SLICE_GROUPS = 200
+#: Limit on the responses that wait for one append. It is reached only if clients keep retrying while nothing commits.
+_MAX_WAITING_REPLIES = 50_000
+#: The shard proves this many times per session timeout that it can still commit. See `_confirm_leadership`.
+_CONFIRMATIONS_PER_SESSION = 3
 
 
 class GroupShard:
@@ -60,16 +68,19 @@ class GroupShard:
     (one entry of `results`).
     """
 
-    def __init__(self, config: GroupConfig, rng: random.Random) -> None:
+    def __init__(
+        self, config: GroupConfig, rng: random.Random, cluster: ClusterMetadata | None = None
+    ) -> None:
         self.config = config
         self._rng = rng
-        self._groups = GroupRegistry()
+        self._groups = GroupRegistry(cluster or ClusterMetadata())
         self._offsets = OffsetStore()
         self._timers = TimerTable()
         self._appends: dict[Append, None] = {}
         self._to_sweep: deque[str] = deque()
         self._to_remove: deque[OffsetKey] = deque()
         self._deleted = DeletedTopics()
+        self._confirmed_ms = 0
 
     # -- loading -------------------------------------------------------------------------------------------------
 
@@ -88,6 +99,9 @@ class GroupShard:
             self._offsets.replay(subject, stored, offset, producer_id)
         elif isinstance(subject, GroupKey):
             self._groups.replay(subject.group_id, None if value is None else decode_group_value(value))
+        elif (named := consumer_records.decode_key(key)) is not None:
+            decoded = None if value is None else consumer_records.decode_value(named.part, value)
+            self._groups.replay_consumer(named, decoded)
 
     def replay_end_transaction(self, producer_id: int, *, committed: bool) -> None:
         """Apply a transaction marker, which commits or discards the pending offsets of `producer_id`."""
@@ -103,7 +117,11 @@ class GroupShard:
     def loaded(self, now_ms: int) -> Effects:
         """Finish loading: restart member sessions, rebalance oversized groups and schedule the expiry sweep."""
         out = self._outbox(now_ms)
+        self._confirmed_ms = now_ms
         for group in self._groups.all():
+            if isinstance(group, ConsumerGroup):
+                membership.start_timers(group, group.members, out)
+                continue
             for member in group.members.values():
                 classic_protocol.renew_session(group, member, out)
             if len(group.members) > self.config.max_size:
@@ -120,10 +138,10 @@ class GroupShard:
         """
         tickets = [ticket for append in self._appends for ticket, _ in append.tickets]
         for group in self._groups.all():
-            for member in group.members.values():
+            for member in group.members.values() if isinstance(group, ClassicGroup) else ():
                 waiters = (member.awaiting_join, member.awaiting_sync)
                 tickets += [waiter.ticket for waiter in waiters if waiter is not None]
-        self._groups = GroupRegistry()
+        self._groups = GroupRegistry(self._groups.cluster)
         self._offsets = OffsetStore()
         self._timers.clear()
         self._appends.clear()
@@ -133,6 +151,57 @@ class GroupShard:
 
     # -- requests of members -------------------------------------------------------------------------------------
 
+    def consumer_heartbeat(self, ticket: Ticket, request: ConsumerHeartbeatRequest, now_ms: int) -> Effects:
+        """Handle a ConsumerGroupHeartbeat that has passed `heartbeat.validate`."""
+        out = self._outbox(now_ms)
+        try:
+            body = heartbeat.heartbeat(self._groups, request, self._rng, out)
+        except KafkaError as error:
+            out.abort(error.code)
+            out.reply(ticket, requests.consumer_heartbeat_error(error.code, error.message))
+            return self._finish(out)
+        if self._confirm_leadership(request.group_id, out):
+            # A full disk or a small ISR rejects the record at once, and is no evidence of a successor.
+            out.reply_when_committed(ticket, body, lambda _: body)
+        else:
+            self._reply_when_durable(ticket, body, requests.consumer_heartbeat_error, out)
+        return self._finish(out)
+
+    def _confirm_leadership(self, group_id: str, out: Outbox) -> bool:
+        """Append a record that changes nothing if the shard has not written for a while. Return whether it did.
+
+        A coordinator that is cut off from the cluster store does not learn that it has a successor. Its followers then
+        fetch elsewhere, so this record never commits. Heartbeats time out and members look for the new coordinator,
+        before their sessions expire there.
+        """
+        group = self._groups.get(group_id)
+        if out.effects.records or self._appends or not isinstance(group, ConsumerGroup):
+            return False
+        interval_ms = membership.session_timeout_ms(group, out) // _CONFIRMATIONS_PER_SESSION
+        if abs(out.now_ms - self._confirmed_ms) < interval_ms:
+            return False
+        self._confirmed_ms = out.now_ms
+        group.rewrite_epoch(out)
+        return True
+
+    def _reply_when_durable(self, ticket: Ticket, body: Body, failure: FailureBody, out: Outbox) -> None:
+        """Respond once the records of this input and of all earlier inputs are committed."""
+        append = out.append if out.effects.records else next(reversed(self._appends), out.append)
+        if len(append.tickets) < _MAX_WAITING_REPLIES:
+            append.add_reply(ticket, body, failure)
+        else:
+            out.reply(ticket, failure(ErrorCode.COORDINATOR_NOT_AVAILABLE))
+
+    def _serve_classic_member(
+        self, ticket: Ticket, handle: Callable[[], Body], failure: FailureBody, out: Outbox
+    ) -> None:
+        """Run one of the functions of `classic_members`, and respond with its result or error."""
+        try:
+            self._reply_when_durable(ticket, handle(), failure, out)
+        except KafkaError as error:
+            out.abort(error.code)
+            out.reply(ticket, failure(error.code))
+
     def join_group(self, ticket: Ticket, request: JoinRequest, now_ms: int) -> Effects:
         """Handle JoinGroup. The request is parked if it must wait for the next generation."""
         out = self._outbox(now_ms)
@@ -140,13 +209,21 @@ class GroupShard:
             request, self.config.min_session_timeout_ms, self.config.max_session_timeout_ms
         )
         group = self._groups.get(request.group_id)
-        if error is ErrorCode.NONE and group is None and request.member_id:
+        is_new = group is None or (isinstance(group, ConsumerGroup) and group.is_empty)
+        if error is ErrorCode.NONE and is_new and request.member_id:
             error = ErrorCode.UNKNOWN_MEMBER_ID
+
+        def failure(error: ErrorCode) -> Body:
+            return requests.for_join_version(
+                requests.join_error(request.member_id, error), request.api_version
+            )
+
         if error is not ErrorCode.NONE:
-            body = requests.join_error(request.member_id, error)
-            out.reply(ticket, requests.for_join_version(body, request.api_version))
+            out.reply(ticket, failure(error))
             return self._finish(out)
-        if group is None:
+        if is_new:
+            if group is not None:
+                self._groups.delete(group, out)
             group = self._groups.create_with_record(request.group_id, out)
         timeout_ms = request.rebalance_timeout_ms
         request = replace(
@@ -154,7 +231,11 @@ class GroupShard:
             protocols=classic_protocol.unique_protocols(request.protocols),
             rebalance_timeout_ms=request.session_timeout_ms if timeout_ms < 0 else timeout_ms,
         )
-        classic_protocol.join(group, ticket, request, self._rng, out)
+        if isinstance(group, ClassicGroup):
+            classic_protocol.join(group, ticket, request, self._rng, out)
+        elif group is not None:
+            join = partial(classic_members.join, self._groups, group, request, self._rng, out)
+            self._serve_classic_member(ticket, join, failure, out)
         return self._finish(out)
 
     def sync_group(self, ticket: Ticket, request: SyncRequest, now_ms: int) -> Effects:
@@ -165,18 +246,25 @@ class GroupShard:
             out.reply(ticket, requests.sync_error(ErrorCode.INVALID_GROUP_ID))
         elif group is None:
             out.reply(ticket, requests.sync_error(ErrorCode.UNKNOWN_MEMBER_ID))
+        elif isinstance(group, ConsumerGroup):
+            sync = partial(classic_members.sync, group, request, out)
+            self._serve_classic_member(ticket, sync, requests.sync_error, out)
         else:
             classic_protocol.sync(group, ticket, request, out)
         return self._finish(out)
 
     def heartbeat(self, ticket: Ticket, request: HeartbeatRequest, now_ms: int) -> Effects:
-        """Handle Heartbeat, which never waits."""
+        """Handle Heartbeat, which never waits in a classic group."""
         out = self._outbox(now_ms)
         group = self._groups.get(request.group_id)
         if not request.group_id:
             error = ErrorCode.INVALID_GROUP_ID
         elif group is None:
             error = ErrorCode.UNKNOWN_MEMBER_ID
+        elif isinstance(group, ConsumerGroup):
+            renew = partial(classic_members.heartbeat, group, request, out)
+            self._serve_classic_member(ticket, renew, requests.error_only, out)
+            return self._finish(out)
         else:
             error = classic_protocol.heartbeat(group, request, out)
         out.reply(ticket, requests.error_only(error))
@@ -192,6 +280,9 @@ class GroupShard:
             unknown = ErrorCode.UNKNOWN_MEMBER_ID
             leavers = ((leaver.member_id, leaver.group_instance_id, unknown) for leaver in request.members)
             out.reply(ticket, requests.leave(leavers, request.api_version))
+        elif isinstance(group, ConsumerGroup):
+            leave = partial(classic_members.leave, self._groups, group, request, out)
+            self._serve_classic_member(ticket, leave, requests.leave_error, out)
         else:
             classic_protocol.leave(group, ticket, request, out)
         return self._finish(out)
@@ -230,6 +321,11 @@ class GroupShard:
 
         With `require_stable`, partitions with pending offsets get UNSTABLE_OFFSET_COMMIT, which clients retry.
         """
+        group = self._groups.get(request.group_id)
+        if isinstance(group, ConsumerGroup):
+            error = group.check_fetch(request.member_id, request.member_epoch)
+            if error is not ErrorCode.NONE:
+                return {"group_id": request.group_id, "error_code": error, "topics": []}
         return offsets.fetch(self._offsets, request, self._deleted)
 
     def delete_offsets(self, ticket: Ticket, request: DeleteOffsetsRequest, now_ms: int) -> Effects:
@@ -264,21 +360,23 @@ class GroupShard:
         """Return the number of members, including pending ones, and the size of their metadata and the group ids."""
         count = size = 0
         for group in self._groups.all():
-            count += len(group.members) + len(group.pending_join)
-            size += len(group.group_id)
-            for member in group.members.values():
-                size += sum(len(name) + len(metadata) for name, metadata in member.protocols)
+            members, member_bytes = group.count_members()
+            count += members
+            size += member_bytes + len(group.group_id)
         return count, size
 
     def has_group(self, group_id: str) -> bool:
         """Whether there is such a group."""
         return self._groups.get(group_id) is not None
 
-    def metadata_of(self, group_id: str, member_id: str) -> Protocols | None:
-        """Return the protocols of a member, None if there is no such member."""
+    def is_consumer_group(self, group_id: str) -> bool:
+        """Whether there is such a group, and it uses the consumer protocol."""
+        return isinstance(self._groups.get(group_id), ConsumerGroup)
+
+    def member_bytes(self, group_id: str, member_id: str) -> int | None:
+        """Return the size of a member's metadata, or None if there is no such member."""
         group = self._groups.get(group_id)
-        member = None if group is None else group.members.get(member_id)
-        return None if member is None else member.protocols
+        return None if group is None else group.member_bytes(member_id)
 
     def growth_by(self, request: CommitRequest) -> tuple[int, int]:
         """Return how many offsets and how many characters of metadata a commit would add."""
@@ -324,7 +422,7 @@ class GroupShard:
         group = self._groups.get(group_id)
         if group is None:
             out.reply(ticket, result(ErrorCode.GROUP_ID_NOT_FOUND))
-        elif group.state is not GroupState.EMPTY:
+        elif not group.is_empty:
             out.reply(ticket, result(ErrorCode.NON_EMPTY_GROUP))
         else:
             for key in self._offsets.keys_of_group(group_id):
@@ -336,26 +434,34 @@ class GroupShard:
     def describe_group(self, group_id: str, api_version: int = 6) -> Body:
         """One entry of DescribeGroups' `groups`, without authorized operations."""
         group = self._groups.get_readable(group_id)
-        return (
-            requests.describe_missing(group_id, api_version)
-            if group is None
-            else classic_group.describe(group)
-        )
+        if group is None:
+            return requests.describe_missing(group_id, api_version)
+        if not isinstance(group, ClassicGroup):
+            return requests.describe_missing(group_id, api_version, "is not a classic group")
+        return classic_group.describe(group)
+
+    def describe_consumer_group(self, group_id: str) -> Body:
+        """Return one entry of ConsumerGroupDescribe's `groups`. Raises KafkaError(GROUP_ID_NOT_FOUND)."""
+        group = self._groups.get_readable(group_id)
+        if not isinstance(group, ConsumerGroup):
+            problem = "not found" if group is None else "is not a consumer group"
+            raise KafkaError(ErrorCode.GROUP_ID_NOT_FOUND, f"Group {group_id} {problem}.")
+        return group.describe()
 
     def list_groups(self, states: Collection[str] = (), types: Collection[str] = ()) -> list[dict[str, Any]]:
         """Return the entries of ListGroups. Filters are case-insensitive, and an empty filter matches everything."""
         wanted_states = {state.strip().lower() for state in states}
-        if types and "classic" not in {name.strip().lower() for name in types}:
-            return []
+        wanted_types = {name.strip().lower() for name in types}
         return [
             {
                 "group_id": group.group_id,
                 "protocol_type": group.protocol_type or "",
-                "group_state": group.state.value,
-                "group_type": "classic",
+                "group_state": group.state_name,
+                "group_type": group.group_type,
             }
             for group in self._groups.all_readable()
-            if not wanted_states or group.state.value.lower() in wanted_states
+            if (not wanted_types or group.group_type in wanted_types)
+            and (not wanted_states or group.state_name.lower() in wanted_states)
         ]
 
     # -- outcomes of appends -------------------------------------------------------------------------------------
@@ -365,6 +471,7 @@ class GroupShard:
         out = self._outbox(now_ms)
         if isinstance(token, Append) and token in self._appends:
             del self._appends[token]
+            self._confirmed_ms = token.started_ms
             self._offsets.committed_changes(token.offsets, token.transaction)
             for key, (_, value) in token.offsets:
                 if value is not None:
@@ -374,16 +481,20 @@ class GroupShard:
         return self._finish(out)
 
     def append_failed(self, token: object, error: ErrorCode, now_ms: int) -> Effects:
-        """Roll back the `Effects` with this token, whose records could not be written."""
+        """Roll back the `Effects` with this token, whose records could not be written.
+
+        Raises RuntimeError if later appends may depend on them. The runtime then loads the shard again.
+        """
         out = self._outbox(now_ms)
         if isinstance(token, Append) and token in self._appends:
+            if token.undo and token is not next(reversed(self._appends)):
+                raise RuntimeError("a change of a consumer group failed after later records were appended")
             del self._appends[token]
             self._offsets.failed_changes(token.offsets)
             error = response_error(error)
             for ticket, failure in token.tickets:
                 out.reply(ticket, failure(error))
-            for callback in token.on_failed:
-                callback(error, out)
+            token.revert(error, out)
         return self._finish(out)
 
     # -- time and topics -----------------------------------------------------------------------------------------
@@ -401,6 +512,8 @@ class GroupShard:
             group = self._groups.get(key[1])
             if group is None:
                 pass  # deleted meanwhile
+            elif isinstance(group, ConsumerGroup):
+                membership.on_timer(self._groups, group, key, out)
             elif key[0] == classic_protocol.SESSION:
                 classic_protocol.on_session_timer(group, key[2], out)
             elif key[0] == classic_protocol.JOIN:
@@ -439,7 +552,7 @@ class GroupShard:
             if group is None:
                 continue
             emptied = offsets.expire_group(group, self._offsets, _SLICE_RECORDS, out)
-            if emptied and group.state is GroupState.EMPTY:
+            if emptied and group.is_empty:
                 self._groups.delete(group, out)
             elif len(out.effects.records) >= _SLICE_RECORDS:
                 self._to_sweep.appendleft(group.group_id)  # it may have more than fits into one batch
@@ -464,143 +577,3 @@ class GroupShard:
         if append is not None:
             self._appends[append] = None
         return effects
-
-
-class GroupRegistry:
-    """Groups of one shard."""
-
-    __slots__ = ("_deleting", "_groups")
-
-    def __init__(self) -> None:
-        self._groups: dict[str, ClassicGroup] = {}
-        # Groups whose tombstone is on its way, oldest first: an id may be deleted and used again several times.
-        self._deleting: dict[str, list[ClassicGroup]] = {}
-
-    def __len__(self) -> int:
-        return len(self._groups)
-
-    def get(self, group_id: str) -> ClassicGroup | None:
-        """Return the group as writers see it."""
-        return self._groups.get(group_id)
-
-    def ids(self) -> list[str]:
-        """Return the ids of all groups that writers see."""
-        return list(self._groups)
-
-    def all(self) -> Iterator[ClassicGroup]:
-        """Iterate over the groups that writers see."""
-        return iter(self._groups.values())
-
-    def get_readable(self, group_id: str) -> ClassicGroup | None:
-        """Return the group as readers see it."""
-        group = self._groups.get(group_id)
-        if group is not None and group.readable:
-            return group
-        return next((group for group in self._deleting.get(group_id, ()) if group.readable), None)
-
-    def all_readable(self) -> Iterator[ClassicGroup]:
-        """Iterate over the groups that readers see."""
-        for group_id in dict.fromkeys((*self._groups, *self._deleting)):
-            group = self.get_readable(group_id)
-            if group is not None:
-                yield group
-
-    def record_offset_commit(self, group_id: str) -> None:
-        """Record that an offset was committed, which makes its group visible to readers."""
-        deleting = self._deleting.get(group_id)
-        if deleting:
-            deleting[0].readable = True  # any pending tombstone was written after this offset
-        elif group_id in self._groups:
-            self._groups[group_id].readable = True
-        else:
-            self._groups[group_id] = ClassicGroup(group_id, readable=True)
-
-    # -- creating ------------------------------------------------------------------------------------------------
-
-    def create(self, group_id: str, now_ms: int) -> ClassicGroup:
-        """Create an empty group. The caller appends a record for it, and calls `not_created` if that fails."""
-        group = ClassicGroup(group_id, state_timestamp_ms=now_ms)
-        self._groups[group_id] = group
-        return group
-
-    def create_with_record(self, group_id: str, out: Outbox) -> ClassicGroup:
-        """Create an empty group and append its record."""
-        group = self.create(group_id, out.now_ms)
-        group.write({}, out)
-        out.when_failed(lambda error, out: self.not_created(group, error, out))
-        return group
-
-    def create_simple(self, group_id: str, out: Outbox) -> ClassicGroup:
-        """Create a group without a group record, for the offsets that this input appends."""
-        group = self.create(group_id, out.now_ms)
-        out.when_failed(lambda error, out: self.not_created(group, error, out))
-        return group
-
-    def not_created(self, group: ClassicGroup, error: ErrorCode, out: Outbox) -> None:
-        """Drop a group whose first record was not written, unless it has written another one since."""
-        if self._groups.get(group.group_id) is not group or group.readable or group.generation:
-            return
-        for member in list(group.members.values()):
-            group.respond_to_join(member, out, requests.join_error("", error))
-            out.cancel(classic_protocol.session_key(group, member.member_id))
-        for member_id in group.pending_join:
-            out.cancel(classic_protocol.session_key(group, member_id))
-        out.cancel(classic_protocol.join_key(group))
-        group.transition_to(GroupState.DEAD, out.now_ms)
-        del self._groups[group.group_id]
-        if group.predecessor is not None:
-            self._groups[group.group_id] = group.predecessor
-
-    # -- deleting ------------------------------------------------------------------------------------------------
-
-    def delete(self, group: ClassicGroup, out: Outbox) -> None:
-        """Append a tombstone for an empty group. Writers stop seeing the group immediately."""
-        assert group.state is GroupState.EMPTY, group.state
-        group_id = group.group_id
-        for member_id in group.pending_join:
-            out.cancel(classic_protocol.session_key(group, member_id))
-        group.pending_join.clear()
-        out.record(encode_group_key(group_id), None)
-        del self._groups[group_id]
-        self._deleting.setdefault(group_id, []).append(group)
-
-        def deleted(out: Outbox) -> None:
-            deleting = self._deleting[group_id]
-            deleting.remove(group)
-            if not deleting:
-                del self._deleting[group_id]
-
-        def not_deleted(error: ErrorCode, out: Outbox) -> None:
-            deleted(out)
-            # A group that is still not readable was never written, so the log has its predecessor.
-            survivor = group if group.readable else group.predecessor
-            successors = [*self._deleting.get(group_id, ()), *filter(None, [self._groups.get(group_id)])]
-            if successors:
-                successors[0].predecessor = survivor
-            elif survivor is not None:
-                self._groups[group_id] = survivor
-
-        out.when_committed(deleted)
-        out.when_failed(not_deleted)
-
-    # -- replaying -----------------------------------------------------------------------------------------------
-
-    def replay(self, group_id: str, value: GroupValue | None) -> None:
-        """Apply a group record from the log."""
-        if value is None:
-            self._groups.pop(group_id, None)
-            return
-        group = ClassicGroup(
-            group_id,
-            GroupState.STABLE if value.members else GroupState.EMPTY,
-            state_timestamp_ms=value.current_state_timestamp_ms,
-            generation=value.generation,
-            protocol_type=value.protocol_type or None,
-            protocol_name=value.protocol,
-            leader_id=value.leader,
-            readable=True,
-        )
-        for member in value.members:
-            group.add(Member.from_record(member, value.protocol_type, value.protocol))
-        group.subscribed_topics = group.compute_subscribed_topics()
-        self._groups[group_id] = group

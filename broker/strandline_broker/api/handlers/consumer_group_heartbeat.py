@@ -1,0 +1,71 @@
+"""ConsumerGroupHeartbeat (key 68), versions 0-1 (KIP-848).
+
+Differences from Kafka: a large group's target assignment is computed after the heartbeat, so the member receives it with a
+later one. A static member may rejoin with epoch 0 under its current member id. Regular expressions are also resolved again
+when ACLs change.
+
+Version notes: v1 regular expressions, and member ids that the client generates (KIP-1082).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import partial
+from typing import Any
+
+from strandline_broker.api.authorization import DESCRIBE_TOPIC, READ_GROUP
+from strandline_broker.api.context import BrokerApi, Request
+from strandline_broker.api.groups import PendingGroupRequest, check_consumer_protocol, id_of
+from strandline_broker.errors import KafkaError
+from strandline_broker.group.consumer.heartbeat import validate
+from strandline_broker.group.requests import ConsumerHeartbeatRequest, consumer_heartbeat_error
+from strandline_broker.wire.apis import ApiKey
+
+KEY = ApiKey.CONSUMER_GROUP_HEARTBEAT
+
+
+def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
+    """Join, stay in or leave a consumer group, and respond with the member's epoch and assignment."""
+    body, connection = request.body, request.connection
+    names = body.subscribed_topic_names
+    heartbeat = ConsumerHeartbeatRequest(
+        group_id=body.group_id,
+        member_id=body.member_id,
+        member_epoch=body.member_epoch,
+        instance_id=body.instance_id,
+        rack_id=body.rack_id,
+        rebalance_timeout_ms=request.milliseconds("rebalance_timeout", -1),
+        topic_names=None if names is None else frozenset(names),
+        pattern=getattr(body, "subscribed_topic_regex", None),
+        assignor=body.server_assignor,
+        owned=None if body.topic_partitions is None else _by_topic(body.topic_partitions),
+        client_id=request.client_id or "",
+        client_host=f"/{connection.peer[0]}",
+        may_describe=partial(broker.access.may, connection, DESCRIBE_TOPIC),
+        api_version=request.version,
+    )
+    ticket = PendingGroupRequest(request, consumer_heartbeat_error)
+    try:
+        broker.access.check(connection, READ_GROUP, heartbeat.group_id)
+        for name in names or ():
+            broker.access.check(connection, DESCRIBE_TOPIC, name)
+        validate(heartbeat)
+        check_consumer_protocol(broker, heartbeat.group_id)
+    except KafkaError as error:
+        ticket.answer(consumer_heartbeat_error(error.code, error.message))
+        return ticket
+    broker.groups.run(
+        heartbeat.group_id,
+        ticket,
+        lambda shard, now_ms: shard.consumer_heartbeat(ticket, heartbeat, now_ms),
+        lambda limits, shard: limits.reserve_consumer(shard, heartbeat),
+    )
+    return ticket
+
+
+def _by_topic(topics: Iterable[Any]) -> dict[bytes, frozenset[int]]:
+    """Return partitions by topic id. A request may list a topic more than once."""
+    found: dict[bytes, set[int]] = {}
+    for topic in topics:
+        found.setdefault(id_of(topic).bytes, set()).update(topic.partitions)
+    return {topic_id: frozenset(partitions) for topic_id, partitions in found.items()}

@@ -1,0 +1,171 @@
+"""Serves JoinGroup, SyncGroup, Heartbeat and LeaveGroup in a consumer group, while its members migrate.
+
+The coordinator translates. The generation is the member epoch. Heartbeat returns REBALANCE_IN_PROGRESS when the member can
+take a step towards its target, JoinGroup takes that step, and SyncGroup returns the current assignment. No member is the
+leader, and no request waits for another member.
+
+The functions return the response or raise KafkaError, after which the caller undoes `out`.
+
+Source: Kafka 4.2, `GroupMetadataManager.classicGroupJoinToConsumerGroup` and its siblings.
+"""
+
+from __future__ import annotations
+
+import random
+
+from strandline_broker.errors import DecodeError, ErrorCode, KafkaError
+from strandline_broker.group import requests
+from strandline_broker.group.classic_group import CONSUMER_PROTOCOL_TYPE
+from strandline_broker.group.classic_protocol import KNOWN_MEMBER_ID_REQUIRED
+from strandline_broker.group.consumer import embedded, membership, migration, reconciliation
+from strandline_broker.group.consumer.group import ConsumerGroup
+from strandline_broker.group.consumer.heartbeat import new_member_id
+from strandline_broker.group.consumer.membership import JOIN, SYNC
+from strandline_broker.group.consumer.records import ClassicMetadata, Member, MemberState
+from strandline_broker.group.modern import target
+from strandline_broker.group.outbox import Outbox
+from strandline_broker.group.records import MAX_STRING_BYTES
+from strandline_broker.group.registry import GroupRegistry
+from strandline_broker.group.requests import (
+    HeartbeatRequest,
+    JoinRequest,
+    LeaveRequest,
+    MutableBody,
+    SyncRequest,
+)
+
+
+def join(
+    groups: GroupRegistry, group: ConsumerGroup, request: JoinRequest, rng: random.Random, out: Outbox
+) -> MutableBody:
+    """Handle JoinGroup."""
+    member_id, instance_id = request.member_id or new_member_id(rng), request.group_instance_id
+    membership.check_size(group, member_id, out)
+    subscription = _check_join(group, request)
+    if not request.member_id and instance_id is None and request.api_version >= KNOWN_MEMBER_ID_REQUIRED:
+        body = requests.join_error(member_id, ErrorCode.MEMBER_ID_REQUIRED)
+        return requests.for_join_version(body, request.api_version)
+    holder = group.static_members.get(instance_id or "")
+    if request.member_id and instance_id is not None:
+        group.require_member(member_id, instance_id)
+    elif holder is not None:
+        membership.replace_static_member(group, holder, member_id, out)
+    old = group.members.get(member_id) or Member()
+    new = old._replace(
+        instance_id=instance_id or old.instance_id,
+        rack_id=subscription.rack_id or old.rack_id,
+        client_id=request.client_id,
+        client_host=request.client_host,
+        topic_names=subscription.topics,
+        pattern="",
+        rebalance_timeout_ms=request.rebalance_timeout_ms,
+        classic=ClassicMetadata(request.session_timeout_ms, request.protocols),
+    )
+    membership.update_member(group, member_id, new, out)
+    resubscribed = (new.topic_names, new.pattern) != (old.topic_names, old.pattern)
+    if holder is not None and old.classic is None and migration.may_downgrade(group, (), out):
+        # The last member with the consumer protocol has restarted as a classic member.
+        if not resubscribed:
+            membership.reconcile(group, member_id, subscription.owned, out, resubscribed=False)
+        membership.stop_timers(group, list(group.members), out)
+        migration.downgrade(
+            groups, group, (), out, rebalance=resubscribed or group.epoch > group.assignment_epoch
+        )
+    else:
+        group.update_epoch(out, bump=resubscribed)
+        target.update_target(group, out)
+        membership.reconcile(group, member_id, subscription.owned, out, resubscribed=resubscribed)
+        membership.renew_session(group, member_id, out)
+        out.cancel((JOIN, group.group_id, member_id))
+        out.arm((SYNC, group.group_id, member_id), request.rebalance_timeout_ms)
+    return requests.join_error(member_id, ErrorCode.NONE) | {
+        "generation_id": group.current(member_id).epoch,
+        "protocol_type": CONSUMER_PROTOCOL_TYPE,
+        "protocol_name": request.protocols[0][0],
+    }
+
+
+def _check_join(group: ConsumerGroup, request: JoinRequest) -> embedded.Subscription:
+    """Return the member's subscription. All classic members must share a protocol, which a downgrade needs."""
+    is_shared = any(group.classic_protocols[name] == group.classic_count for name, _ in request.protocols)
+    if request.protocol_type != CONSUMER_PROTOCOL_TYPE or not is_shared:
+        raise KafkaError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
+    if len(request.member_id.encode()) > MAX_STRING_BYTES:
+        raise KafkaError(ErrorCode.UNKNOWN_MEMBER_ID)
+    try:
+        return embedded.decode_subscription(request.protocols[0][1], group.cluster)
+    except DecodeError as error:
+        raise KafkaError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL) from error
+
+
+def sync(group: ConsumerGroup, request: SyncRequest, out: Outbox) -> MutableBody:
+    """Handle SyncGroup."""
+    member_id = request.member_id
+    protocol, subscription = _require_classic(group, request).protocols[0]
+    if request.protocol_type not in (None, CONSUMER_PROTOCOL_TYPE) or request.protocol_name not in (
+        None,
+        protocol,
+    ):
+        raise KafkaError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
+    current = group.current(member_id)
+    # A member that has partitions to revoke stays at its epoch, and needs its assignment to learn which.
+    if group.epoch > current.epoch and current.state is not MemberState.UNREVOKED_PARTITIONS:
+        _expect_join(group, member_id, out)
+        raise KafkaError(ErrorCode.REBALANCE_IN_PROGRESS)
+    out.cancel((SYNC, group.group_id, member_id))
+    membership.renew_session(group, member_id, out)
+    return {
+        "error_code": ErrorCode.NONE,
+        "protocol_type": request.protocol_type,
+        "protocol_name": request.protocol_name,
+        "assignment": embedded.encode_assignment(current.assigned, subscription, group.cluster),
+    }
+
+
+def heartbeat(group: ConsumerGroup, request: HeartbeatRequest, out: Outbox) -> MutableBody:
+    """Handle Heartbeat."""
+    member_id = request.member_id
+    _require_classic(group, request)
+    membership.renew_session(group, member_id, out)
+    current = group.current(member_id)
+    is_waiting = current.state is MemberState.UNRELEASED_PARTITIONS and reconciliation.is_waiting_for_release(
+        group, member_id
+    )
+    if current.epoch < group.epoch or not (current.state is MemberState.STABLE or is_waiting):
+        _expect_join(group, member_id, out)
+        raise KafkaError(ErrorCode.REBALANCE_IN_PROGRESS)
+    return requests.error_only(ErrorCode.NONE)
+
+
+def leave(groups: GroupRegistry, group: ConsumerGroup, request: LeaveRequest, out: Outbox) -> MutableBody:
+    """Handle LeaveGroup. Admin clients also use it to remove members of the consumer protocol."""
+    results = []
+    leaving: dict[str, None] = {}
+    for leaver in request.members:
+        instance_id = leaver.group_instance_id
+        member_id = leaver.member_id or group.static_members.get(instance_id or "", "")
+        error = ErrorCode.NONE
+        try:
+            group.require_member(member_id, instance_id)
+            leaving[member_id] = None
+        except KafkaError as rejection:
+            error = rejection.code
+        results.append((leaver.member_id, instance_id, error))
+    if leaving:
+        membership.remove_members(groups, group, leaving, "of a LeaveGroup request", out)
+    return requests.leave(results, request.api_version)
+
+
+def _require_classic(group: ConsumerGroup, request: SyncRequest | HeartbeatRequest) -> ClassicMetadata:
+    classic = group.require_member(request.member_id, request.group_instance_id).classic
+    if classic is None:
+        raise KafkaError(ErrorCode.UNKNOWN_MEMBER_ID)
+    if request.generation_id != group.current(request.member_id).epoch:
+        raise KafkaError(ErrorCode.ILLEGAL_GENERATION)
+    return classic
+
+
+def _expect_join(group: ConsumerGroup, member_id: str, out: Outbox) -> None:
+    key = JOIN, group.group_id, member_id
+    if not out.is_armed(key):
+        out.arm(key, group.members[member_id].rebalance_timeout_ms)

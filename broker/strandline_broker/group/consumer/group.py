@@ -1,0 +1,271 @@
+"""The state of a consumer group, and the checks that other APIs make against it.
+
+The group's state follows from its epochs:
+
+| state | condition |
+|---|---|
+| Empty | no members |
+| Assigning | the group epoch is ahead of the assignment epoch |
+| Reconciling | a member has not reached the assignment epoch, or lacks a part of its target |
+| Stable | otherwise |
+
+Source: Kafka 4.2, `ConsumerGroup`; KIP-1251 for commits with an older member epoch.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING, Any
+
+from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.group.consumer import records
+from strandline_broker.group.consumer.records import Current, Member, MemberState, Resolved
+from strandline_broker.group.modern.assignors import ASSIGNORS, DEFAULT_ASSIGNOR, Assignor
+from strandline_broker.group.modern.group import ModernGroup, Part, recount, swap
+from strandline_broker.group.modern.metadata import ClusterMetadata
+from strandline_broker.group.modern.slices import Computation
+from strandline_broker.group.outbox import Outbox
+from strandline_broker.group.requests import NO_GENERATION, CommitRequest, MutableBody
+
+if TYPE_CHECKING:
+    from strandline_broker.group.registry import Group
+
+#: The epoch of a static member that has left and is expected to return.
+STATIC_LEAVE_EPOCH = -2
+#: OffsetCommit has member epochs and STALE_MEMBER_EPOCH from this version on.
+_COMMIT_WITH_EPOCH = 9
+_JOINING = Current()
+#: Approximate memory for one entry of a set of names.
+_ENTRY_BYTES = 32
+
+
+class ConsumerGroup(ModernGroup[Member]):
+    """One consumer group. `readable` and `predecessor` belong to `GroupRegistry`."""
+
+    group_type = "consumer"
+    protocol_type = "consumer"
+
+    def __init__(self, group_id: str, cluster: ClusterMetadata) -> None:
+        super().__init__(group_id, cluster)
+        self.readable = True
+        self.predecessor: Group | None = None
+        self.resolved: dict[str, Resolved] = {}
+        self.resolving: Computation[dict[str, Resolved]] | None = None
+        # The number of members with each regular expression, and of classic members with each protocol.
+        self.patterns: Counter[str] = Counter()
+        self.classic_protocols: Counter[str] = Counter()
+        self.classic_count = 0
+        self._assignor_votes: Counter[str] = Counter()
+        self._current: dict[str, Current] = {}
+        # The number of owners by topic id and partition. It exceeds 1 only while a compacted log is replayed, or if the
+        # leader of the classic group before an upgrade gave a partition to several members.
+        self._owners: dict[bytes, Counter[int]] = {}
+
+    # -- records -------------------------------------------------------------------------------------------------
+
+    def encode(self, part: Part, name: str, value: Any) -> tuple[bytes, bytes | None]:
+        """See `ModernGroup.encode`."""
+        key = records.encode_key(self.group_id, part, name)
+        return key, None if value is None else records.encode_value(part, value)
+
+    def apply(self, part: Part, name: str, value: Any) -> Any:
+        """See `ModernGroup.apply`."""
+        previous: Any
+        if part is Part.CURRENT:
+            previous = swap(self._current, name, value)
+            self._index_owners(previous or _JOINING, value or _JOINING)
+        elif part is Part.PATTERN:
+            previous = swap(self.resolved, name, value)
+            recount(
+                self.subscribed_topics, previous.topics if previous else (), value.topics if value else ()
+            )
+        else:
+            previous = super().apply(part, name, value)
+            if part is Part.MEMBER:
+                self._count_choices(previous or Member(), value or Member())
+        return previous
+
+    def _index_owners(self, old: Current, new: Current) -> None:
+        for before, after in ((old.assigned, new.assigned), (old.revoking, new.revoking)):
+            if before == after:
+                continue
+            for topic_id in before.keys() | after.keys():
+                owners = self._owners.get(topic_id) or self._owners.setdefault(topic_id, Counter())
+                had, has = before.get(topic_id, {}).keys(), after.get(topic_id, {}).keys()
+                recount(owners, had - has, has - had)
+                if not owners:
+                    del self._owners[topic_id]
+
+    def _count_choices(self, old: Member, new: Member) -> None:
+        recount(self.patterns, filter(None, [old.pattern]), filter(None, [new.pattern]))
+        recount(self._assignor_votes, filter(None, [old.assignor]), filter(None, [new.assignor]))
+        recount(self.classic_protocols, _protocol_names(old), _protocol_names(new))
+        self.classic_count += (new.classic is not None) - (old.classic is not None)
+
+    def write_tombstones(self, out: Outbox) -> None:
+        """Append a tombstone for every record of the group, in the order that Kafka requires. The state is unchanged."""
+        for part, names in (
+            (Part.CURRENT, self._current),
+            (Part.TARGET, self.targets),
+            (Part.TARGET_EPOCH, ("",)),
+            (Part.MEMBER, self.members),
+            (Part.PATTERN, self.resolved),
+            (Part.EPOCH, ("",)),
+        ):
+            for name in names:
+                out.record(*self.encode(part, name, None))
+
+    # -- queries -------------------------------------------------------------------------------------------------
+
+    def current(self, member_id: str) -> Current:
+        """Return a member's epoch and current assignment."""
+        return self._current.get(member_id, _JOINING)
+
+    def has_owner(self, topic_id: bytes, partition: int) -> bool:
+        """Whether a member has the partition assigned, or has not confirmed its revocation yet."""
+        return partition in self._owners.get(topic_id, ())
+
+    def matched_topics(self, member: Member) -> frozenset[str]:
+        """Return the topics that a member's regular expression matches, or none if it is not resolved yet."""
+        resolved = self.resolved.get(member.pattern)
+        return frozenset() if resolved is None else resolved.topics
+
+    @property
+    def assignor_name(self) -> str:
+        """The assignor that most members ask for. The default wins a tie."""
+        return max(ASSIGNORS, key=lambda name: (self._assignor_votes[name], name == DEFAULT_ASSIGNOR))
+
+    def assignor(self) -> Assignor:
+        """See `ModernGroup.assignor`."""
+        return ASSIGNORS[self.assignor_name]
+
+    def is_reconciled(self, member_id: str) -> bool:
+        """Whether a member has its complete target assignment."""
+        current = self.current(member_id)
+        return current.state is MemberState.STABLE and current.epoch == self.assignment_epoch
+
+    @property
+    def state_name(self) -> str:
+        """The state that ListGroups and ConsumerGroupDescribe show."""
+        if not self.members:
+            return "Empty"
+        if self.epoch > self.assignment_epoch:
+            return "Assigning"
+        return "Stable" if all(map(self.is_reconciled, self.members)) else "Reconciling"
+
+    def member_bytes(self, member_id: str) -> int | None:
+        """Return the size of a member's metadata, or None if there is no such member."""
+        member = self.members.get(member_id)
+        if member is None:
+            return None
+        texts = (member_id, member.instance_id, member.rack_id, member.client_id, member.pattern)
+        protocols = member.classic.protocols if member.classic is not None else ()
+        return (
+            sum(len(text or "") for text in texts)
+            + sum(map(len, member.topic_names))
+            + sum(len(name) + len(metadata) for name, metadata in protocols)
+        )
+
+    def count_members(self) -> tuple[int, int]:
+        """Return the number of members, and the size of their metadata and of the resolved regular expressions."""
+        size = sum(self.member_bytes(member_id) or 0 for member_id in self.members)
+        return len(self.members), size + _ENTRY_BYTES * sum(len(one.topics) for one in self.resolved.values())
+
+    def describe(self) -> MutableBody:
+        """Return the group's entry in ConsumerGroupDescribe."""
+        return {
+            "error_code": ErrorCode.NONE,
+            "error_message": None,
+            "group_id": self.group_id,
+            "group_state": self.state_name,
+            "group_epoch": self.epoch,
+            "assignment_epoch": self.assignment_epoch,
+            "assignor_name": self.assignor_name,
+            "members": [
+                {
+                    "member_id": member_id,
+                    "instance_id": member.instance_id,
+                    "rack_id": member.rack_id,
+                    "member_epoch": self.current(member_id).epoch,
+                    "client_id": member.client_id,
+                    "client_host": member.client_host,
+                    "subscribed_topic_names": sorted(member.topic_names),
+                    "subscribed_topic_regex": member.pattern,
+                    "assignment": self.describe_assignment(self.current(member_id).assigned),
+                    "target_assignment": self.describe_assignment(self.targets.get(member_id, {})),
+                    "member_type": int(member.classic is None),
+                }
+                for member_id, member in self.members.items()
+            ],
+        }
+
+    # -- checks --------------------------------------------------------------------------------------------------
+
+    def require_member(self, member_id: str, instance_id: str | None) -> Member:
+        """Return the member that a request names. Raises KafkaError UNKNOWN_MEMBER_ID, FENCED_INSTANCE_ID."""
+        if instance_id is not None:
+            holder = self.static_members.get(instance_id)
+            if holder is None:
+                raise KafkaError(ErrorCode.UNKNOWN_MEMBER_ID, f"Instance id {instance_id} is unknown.")
+            if holder != member_id:
+                raise KafkaError(
+                    ErrorCode.FENCED_INSTANCE_ID,
+                    f"Static member {member_id} with instance id {instance_id} was fenced by member {holder}.",
+                )
+        if member_id not in self.members:
+            raise KafkaError(
+                ErrorCode.UNKNOWN_MEMBER_ID, f"Member {member_id} is not a member of group {self.group_id}."
+            )
+        return self.members[member_id]
+
+    def check_commit(self, request: CommitRequest, *, transactional: bool) -> ErrorCode:
+        """Return the error for an OffsetCommit or TxnOffsetCommit, or NONE."""
+        epoch = request.generation_id
+        if epoch < 0 and not self.members:
+            return ErrorCode.NONE
+        if transactional and (epoch, request.member_id, request.group_instance_id) == (
+            NO_GENERATION,
+            "",
+            None,
+        ):
+            return ErrorCode.NONE  # a producer from before KIP-447, which does not name its consumer
+        member = self.members.get(request.member_id)
+        if member is None:
+            return ErrorCode.UNKNOWN_MEMBER_ID
+        if not transactional and member.classic is None and request.api_version < _COMMIT_WITH_EPOCH:
+            return ErrorCode.UNSUPPORTED_VERSION
+        current = self.current(request.member_id)
+        if epoch == current.epoch:
+            return ErrorCode.NONE
+        if member.classic is None and epoch < current.epoch and _has_owned_since(current, request):
+            return ErrorCode.NONE
+        # Classic members and transactional producers do not know STALE_MEMBER_EPOCH.
+        is_classic = transactional or member.classic is not None
+        return ErrorCode.ILLEGAL_GENERATION if is_classic else ErrorCode.STALE_MEMBER_EPOCH
+
+    def check_fetch(self, member_id: str | None, epoch: int) -> ErrorCode:
+        """Return the error for an OffsetFetch, or NONE. Admin clients and classic members name no member."""
+        if member_id is None and epoch < 0:
+            return ErrorCode.NONE
+        if member_id is None or member_id not in self.members:
+            return ErrorCode.UNKNOWN_MEMBER_ID
+        if epoch == self.current(member_id).epoch:
+            return ErrorCode.NONE
+        is_classic = self.members[member_id].classic is not None
+        return ErrorCode.ILLEGAL_GENERATION if is_classic else ErrorCode.STALE_MEMBER_EPOCH
+
+
+def _protocol_names(member: Member) -> list[str]:
+    return [] if member.classic is None else [name for name, _ in member.classic.protocols]
+
+
+def _has_owned_since(current: Current, request: CommitRequest) -> bool:
+    """Whether the member has owned every partition of a commit without interruption since the commit's epoch."""
+    for topic in request.topics:
+        assigned = current.assigned.get(topic.topic_id.bytes, {})
+        revoking = current.revoking.get(topic.topic_id.bytes, {})
+        for commit in topic.partitions:
+            since = assigned.get(commit.partition, revoking.get(commit.partition))
+            if since is None or request.generation_id < since:
+                return False
+    return True

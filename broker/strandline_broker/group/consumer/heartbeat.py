@@ -1,0 +1,224 @@
+"""ConsumerGroupHeartbeat, the only request with which a member joins, stays in and leaves a consumer group (KIP-848).
+
+A heartbeat carries the fields that have changed since the last one. Epoch 0 joins, -1 leaves, and -2 lets a static member
+leave while it keeps its partitions for one session timeout. Every other heartbeat runs three steps:
+
+1. Store the member's subscription. Increase the group epoch if a subscription or a subscribed topic has changed.
+2. Compute the target assignment if it is older than the group epoch (`modern.target`).
+3. Move this member towards its target (`reconciliation`).
+
+No step waits for another member, so a member whose target is unchanged never stops consuming.
+
+Source: Kafka 4.2, `GroupMetadataManager.consumerGroupHeartbeat`, `GroupCoordinatorService`.
+"""
+
+from __future__ import annotations
+
+import base64
+import random
+
+from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.group.consumer import membership, migration, patterns
+from strandline_broker.group.consumer.group import STATIC_LEAVE_EPOCH, ConsumerGroup
+from strandline_broker.group.consumer.records import NOTHING, Current, Member, Owned
+from strandline_broker.group.modern import target
+from strandline_broker.group.modern.assignors import ASSIGNORS
+from strandline_broker.group.modern.group import JOIN_EPOCH, LEAVE_EPOCH, Part
+from strandline_broker.group.outbox import Outbox
+from strandline_broker.group.records import MAX_STRING_BYTES
+from strandline_broker.group.registry import GroupRegistry
+from strandline_broker.group.requests import ConsumerHeartbeatRequest, MutableBody, consumer_heartbeat
+from strandline_broker.seams.randomness import new_uuid
+
+#: From this version on, the client generates its member id (KIP-1082).
+_CLIENT_GENERATES_ID = 1
+
+
+def new_member_id(rng: random.Random) -> str:
+    """Return a member id in the form of Kafka's `Uuid`."""
+    return base64.urlsafe_b64encode(new_uuid(rng).bytes).decode().rstrip("=")
+
+
+def validate(request: ConsumerHeartbeatRequest) -> None:
+    """Check what does not depend on the group. Raises KafkaError INVALID_REQUEST, UNSUPPORTED_ASSIGNOR."""
+    problem = _problem(request)
+    if problem is not None:
+        raise KafkaError(ErrorCode.INVALID_REQUEST, problem)
+    if request.assignor is not None and request.assignor not in ASSIGNORS:
+        raise KafkaError(
+            ErrorCode.UNSUPPORTED_ASSIGNOR,
+            f"ServerAssignor {request.assignor} is not supported. Supported assignors: {', '.join(ASSIGNORS)}.",
+        )
+
+
+def _problem(request: ConsumerHeartbeatRequest) -> str | None:
+    epoch = request.member_epoch
+    needs_id = request.api_version >= _CLIENT_GENERATES_ID or epoch > 0 or epoch == LEAVE_EPOCH
+    texts = {
+        "MemberId": request.member_id if needs_id else request.member_id or None,
+        "GroupId": request.group_id,
+        "InstanceId": request.instance_id,
+        "RackId": request.rack_id,
+        "SubscribedTopicRegex": request.pattern if request.pattern and request.pattern.strip() else None,
+    }
+    for field, text in texts.items():
+        if text is not None and not text.strip():
+            return f"{field} can't be empty."
+        if text is not None and len(text.encode()) > MAX_STRING_BYTES:
+            return f"{field} can't be longer than {MAX_STRING_BYTES} bytes."
+    if epoch == JOIN_EPOCH:
+        if request.rebalance_timeout_ms == -1:
+            return "RebalanceTimeoutMs must be provided in first request."
+        if request.owned is None or request.owned:
+            return "TopicPartitions must be empty when (re-)joining."
+        if request.topic_names is None and request.pattern is None:
+            return "Either SubscribedTopicNames or SubscribedTopicRegex must be non-null when (re-)joining."
+    if epoch == STATIC_LEAVE_EPOCH and request.instance_id is None:
+        return "InstanceId can't be null."
+    return "MemberEpoch is invalid." if epoch < STATIC_LEAVE_EPOCH else None
+
+
+def heartbeat(
+    groups: GroupRegistry, request: ConsumerHeartbeatRequest, rng: random.Random, out: Outbox
+) -> MutableBody:
+    """Handle a valid heartbeat and return its response. Raises KafkaError, after which the caller undoes `out`."""
+    group = _find_group(groups, request, out)
+    if request.member_epoch < 0:
+        return _leave(groups, group, request, out)
+    member_id = request.member_id or new_member_id(rng)
+    membership.check_size(group, member_id, out)
+    if request.pattern and request.pattern not in group.patterns:
+        patterns.compile_pattern(request.pattern)
+    if request.member_epoch == JOIN_EPOCH:
+        _admit(group, member_id, request.instance_id, out)
+    else:
+        group.require_member(member_id, request.instance_id)
+        _check_epoch(group.current(member_id), request)
+    assigned_before = group.current(member_id).assigned
+    resubscribed = _update_subscription(group, member_id, request, out)
+    target.update_target(group, out)
+    membership.reconcile(group, member_id, request.owned, out, resubscribed=resubscribed)
+    membership.renew_session(group, member_id, out)
+    current = group.current(member_id)
+    # A client sends all fields after an error or a timeout, when it may have missed a response.
+    is_full = (
+        request.rebalance_timeout_ms != -1
+        and request.owned is not None
+        and (request.topic_names is not None or request.pattern is not None)
+    )
+    has_changed = current.assigned is not assigned_before and current.assigned != assigned_before
+    return consumer_heartbeat(
+        member_id,
+        current.epoch,
+        _heartbeat_interval_ms(group, out),
+        current.assigned if is_full or has_changed else None,
+    )
+
+
+def _heartbeat_interval_ms(group: ConsumerGroup, out: Outbox) -> int:
+    default = out.config.consumer_heartbeat_interval_ms
+    interval_ms = group.cluster.milliseconds(group.group_id, "consumer.heartbeat.interval.ms", default)
+    # One of the two values may come from the group and the other from the broker, so they were not validated together.
+    timeout_ms = membership.session_timeout_ms(group, out)
+    return interval_ms if interval_ms < timeout_ms else max(timeout_ms // 3, 1)
+
+
+def _find_group(groups: GroupRegistry, request: ConsumerHeartbeatRequest, out: Outbox) -> ConsumerGroup:
+    """Return the consumer group. A joining member creates it, or converts a classic group."""
+    found = groups.get(request.group_id)
+    if isinstance(found, ConsumerGroup):
+        return found
+    if request.member_epoch != JOIN_EPOCH:
+        problem = "not found" if found is None else "is not a consumer group"
+        raise KafkaError(ErrorCode.GROUP_ID_NOT_FOUND, f"Group {request.group_id} {problem}.")
+    if found is None or found.is_empty:
+        group = ConsumerGroup(request.group_id, groups.cluster)
+        groups.replace(group, out)
+    else:
+        group = migration.upgrade(groups, found, out)
+        membership.start_timers(group, group.members, out)
+    return group
+
+
+def _admit(group: ConsumerGroup, member_id: str, instance_id: str | None, out: Outbox) -> None:
+    """Let a joining static member replace its previous incarnation. Any known member may rejoin with epoch 0."""
+    old_id = group.static_members.get(instance_id or "")
+    if old_id is None:
+        return
+    # A classic static member does not announce that it leaves.
+    if group.members[old_id].classic is None and group.current(old_id).epoch != STATIC_LEAVE_EPOCH:
+        if old_id == member_id:
+            return  # the same process, which was fenced or has missed the response to its join
+        raise KafkaError(
+            ErrorCode.UNRELEASED_INSTANCE_ID,
+            f"Static member {member_id} with instance id {instance_id} cannot join the group because the instance id "
+            f"is owned by {old_id} member.",
+        )
+    if member_id != old_id and member_id in group.members:
+        raise KafkaError(ErrorCode.INVALID_REQUEST, f"MemberId {member_id} belongs to another member.")
+    membership.replace_static_member(group, old_id, member_id, out)
+
+
+def _check_epoch(current: Current, request: ConsumerHeartbeatRequest) -> None:
+    """Accept the member's epoch, or its previous epoch if the member has only missed the response with the new one."""
+    epoch = request.member_epoch
+    if epoch == current.epoch:
+        return
+    if epoch == current.previous_epoch and epoch < current.epoch and request.owned is not None:
+        assigned = current.assigned
+        if all(
+            topic_id in assigned and found <= assigned[topic_id].keys()
+            for topic_id, found in request.owned.items()
+        ):
+            return
+    raise KafkaError(
+        ErrorCode.FENCED_MEMBER_EPOCH,
+        f"The consumer group member has a {'greater' if epoch > current.epoch else 'smaller'} member epoch ({epoch}) "
+        f"than the one known by the group coordinator ({current.epoch}). The member must abandon all its partitions "
+        "and rejoin.",
+    )
+
+
+def _update_subscription(
+    group: ConsumerGroup, member_id: str, request: ConsumerHeartbeatRequest, out: Outbox
+) -> bool:
+    """Store the request's fields and update the group epoch. Return whether the subscription has changed."""
+    old = group.members.get(member_id) or Member()
+    timeout_ms = request.rebalance_timeout_ms
+    new = Member(
+        instance_id=request.instance_id or old.instance_id,
+        rack_id=request.rack_id or old.rack_id,
+        client_id=request.client_id,
+        client_host=request.client_host,
+        topic_names=old.topic_names if request.topic_names is None else request.topic_names,
+        pattern=old.pattern if request.pattern is None else request.pattern,
+        rebalance_timeout_ms=old.rebalance_timeout_ms if timeout_ms == -1 else timeout_ms,
+        assignor=request.assignor or old.assignor,
+    )
+    membership.update_member(group, member_id, new, out)
+    patterns.refresh_if_outdated(group, request.may_describe, out)
+    names_changed = new.topic_names is not old.topic_names and new.topic_names != old.topic_names
+    pattern_changed = new.pattern != old.pattern
+    # A pattern that is not resolved yet increases the epoch when its result arrives.
+    is_resolved = not new.pattern or new.pattern in group.resolved
+    group.update_epoch(out, bump=group.epoch == 0 or names_changed or (pattern_changed and is_resolved))
+    return names_changed or pattern_changed
+
+
+def _leave(
+    groups: GroupRegistry, group: ConsumerGroup, request: ConsumerHeartbeatRequest, out: Outbox
+) -> MutableBody:
+    member_id = request.member_id
+    group.require_member(member_id, request.instance_id)
+    if request.member_epoch == LEAVE_EPOCH:
+        membership.remove_members(groups, group, [member_id], "it has left", out)
+    else:
+        current = group.current(member_id)
+        # The next incarnation starts at epoch 0, and owns these partitions from its start.
+        assigned: Owned = {
+            topic_id: dict.fromkeys(found, JOIN_EPOCH) for topic_id, found in current.assigned.items()
+        }
+        away = current._replace(epoch=STATIC_LEAVE_EPOCH, assigned=assigned, revoking=NOTHING)
+        group.write(Part.CURRENT, member_id, away, out)
+        out.cancel((membership.REVOKE, group.group_id, member_id))
+    return consumer_heartbeat(member_id, request.member_epoch, 0, None)

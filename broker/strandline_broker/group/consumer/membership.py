@@ -1,0 +1,147 @@
+"""The steps that members of both protocols share in a consumer group: joining, reconciling, timing out and leaving.
+
+Source: Kafka 4.2, `GroupMetadataManager`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+
+from strandline_broker.errors import ErrorCode, KafkaError, quoted, quoted_all
+from strandline_broker.group.consumer import migration, patterns, reconciliation
+from strandline_broker.group.consumer.group import ConsumerGroup
+from strandline_broker.group.consumer.records import Member, MemberState
+from strandline_broker.group.modern import target
+from strandline_broker.group.modern.assignors import Assignment
+from strandline_broker.group.modern.group import JOIN_EPOCH, Part
+from strandline_broker.group.outbox import Outbox
+from strandline_broker.group.registry import GroupRegistry
+from strandline_broker.machine import TimerKey
+
+SESSION = "consumer-session"
+REVOKE = "consumer-revoke"
+JOIN = "consumer-join"
+SYNC = "consumer-sync"
+#: The timers of a member, each with the reason for which it removes the member.
+_TIMEOUTS = {
+    SESSION: "its session expired",
+    REVOKE: "it did not revoke its partitions within the rebalance timeout",
+    JOIN: "it did not rejoin within the rebalance timeout",
+    SYNC: "it did not sync within the rebalance timeout",
+}
+
+
+def session_timeout_ms(group: ConsumerGroup, out: Outbox) -> int:
+    """Return the session timeout of the members that use ConsumerGroupHeartbeat."""
+    default = out.config.consumer_session_timeout_ms
+    return group.cluster.milliseconds(group.group_id, "consumer.session.timeout.ms", default)
+
+
+def renew_session(group: ConsumerGroup, member_id: str, out: Outbox) -> None:
+    """Restart a member's session timer."""
+    classic = group.members[member_id].classic
+    timeout_ms = session_timeout_ms(group, out) if classic is None else classic.session_timeout_ms
+    out.arm((SESSION, group.group_id, member_id), timeout_ms)
+
+
+def start_timers(group: ConsumerGroup, member_ids: Iterable[str], out: Outbox) -> None:
+    """Start the timers of members that were loaded, converted or restored."""
+    for member_id in member_ids:
+        if member_id in group.members:
+            renew_session(group, member_id, out)
+            if group.current(member_id).state is MemberState.UNREVOKED_PARTITIONS:
+                out.arm((REVOKE, group.group_id, member_id), _rebalance_timeout_ms(group, member_id))
+
+
+def stop_timers(group: ConsumerGroup, member_ids: Collection[str], out: Outbox) -> None:
+    """Cancel the timers of members that this input removes. They start again if the removal is not written."""
+    for member_id in member_ids:
+        for kind in _TIMEOUTS:
+            out.cancel((kind, group.group_id, member_id))
+    out.when_failed(lambda _, out: start_timers(group, member_ids, out))
+
+
+def _rebalance_timeout_ms(group: ConsumerGroup, member_id: str) -> int:
+    return max(group.members[member_id].rebalance_timeout_ms, 0)
+
+
+def on_timer(groups: GroupRegistry, group: ConsumerGroup, key: TimerKey, out: Outbox) -> None:
+    """Handle a timer with the group's id. Timers of an earlier classic group with that id are ignored."""
+    if key[0] == target.ASSIGN:
+        target.continue_target(group, out)
+    elif key[0] == patterns.RESOLVE:
+        patterns.continue_resolving(group, out)
+    elif key[0] in _TIMEOUTS and key[2] in group.members:
+        is_revoking = group.current(key[2]).state is MemberState.UNREVOKED_PARTITIONS
+        if is_revoking or key[0] != REVOKE:
+            remove_members(groups, group, [key[2]], _TIMEOUTS[key[0]], out)
+
+
+def check_size(group: ConsumerGroup, member_id: str, out: Outbox) -> None:
+    """Raise KafkaError(GROUP_MAX_SIZE_REACHED) if the group has no room for a new member."""
+    limit = out.config.consumer_max_size
+    if len(group.members) >= limit and member_id not in group.members:
+        raise KafkaError(
+            ErrorCode.GROUP_MAX_SIZE_REACHED,
+            f"The consumer group has reached its maximum capacity of {limit} members.",
+        )
+
+
+def replace_static_member(group: ConsumerGroup, old_id: str, new_id: str, out: Outbox) -> None:
+    """Give a static member's subscription and partitions to its new incarnation, without a new group epoch."""
+    member, current, assignment = group.members[old_id], group.current(old_id), group.targets.get(old_id, {})
+    _write_removal(group, old_id, out)
+    stop_timers(group, [old_id], out)
+    group.write(Part.MEMBER, new_id, member, out)
+    group.write(Part.TARGET, new_id, assignment, out)
+    group.write(Part.CURRENT, new_id, current._replace(epoch=JOIN_EPOCH, previous_epoch=JOIN_EPOCH), out)
+
+
+def update_member(group: ConsumerGroup, member_id: str, member: Member, out: Outbox) -> None:
+    """Store a member's metadata if it has changed."""
+    previous = group.members.get(member_id)
+    if member != previous:
+        group.write(Part.MEMBER, member_id, member, out)
+    if previous is None:
+        out.note(
+            f"group {quoted(group.group_id)}: member {quoted(member_id)} joins from {member.client_host}"
+        )
+    else:
+        patterns.drop_if_unused(group, previous.pattern, out)
+
+
+def reconcile(
+    group: ConsumerGroup, member_id: str, reported: Assignment | None, out: Outbox, *, resubscribed: bool
+) -> None:
+    """Move a member towards its target, and limit the time that it has to revoke partitions."""
+    current = reconciliation.reconcile(group, member_id, reported, resubscribed=resubscribed)
+    changed = current != group.current(member_id)
+    if changed:
+        group.write(Part.CURRENT, member_id, current, out)
+    key = REVOKE, group.group_id, member_id
+    if current.state is not MemberState.UNREVOKED_PARTITIONS:
+        out.cancel(key)
+    elif group.members[member_id].classic is None and (changed or not out.is_armed(key)):
+        out.arm(key, _rebalance_timeout_ms(group, member_id))
+
+
+def remove_members(
+    groups: GroupRegistry, group: ConsumerGroup, member_ids: Collection[str], reason: str, out: Outbox
+) -> None:
+    """Remove members, which frees their partitions. The group becomes classic if only classic members remain."""
+    out.note(f"group {quoted(group.group_id)}: removing member {quoted_all(member_ids)}, because {reason}")
+    if migration.may_downgrade(group, member_ids, out):
+        stop_timers(group, list(group.members), out)
+        migration.downgrade(groups, group, member_ids, out, rebalance=True)
+        return
+    stop_timers(group, member_ids, out)
+    for member_id in member_ids:
+        pattern = group.members[member_id].pattern
+        _write_removal(group, member_id, out)
+        patterns.drop_if_unused(group, pattern, out)
+    group.update_epoch(out, bump=True)
+
+
+def _write_removal(group: ConsumerGroup, member_id: str, out: Outbox) -> None:
+    for part in (Part.CURRENT, Part.TARGET, Part.MEMBER):
+        group.write(part, member_id, None, out)

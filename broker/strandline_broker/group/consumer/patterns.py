@@ -1,0 +1,116 @@
+"""Resolves the regular expressions of a group's members to topic names.
+
+Patterns have RE2 syntax and must match the whole name. RE2 needs linear time, whereas Python's `re` can take minutes for
+one name. All patterns of a group are resolved together, in slices, after the heartbeat that found them outdated. The
+result has only topics that the sender of that heartbeat may describe.
+
+Source: Kafka 4.2, `GroupMetadataManager.maybeUpdateRegularExpressions`, `handleRegularExpressionsResult`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.group.consumer.group import ConsumerGroup
+from strandline_broker.group.consumer.records import Resolved
+from strandline_broker.group.modern.group import Part
+from strandline_broker.group.modern.slices import Computation, run_slice
+from strandline_broker.group.outbox import Outbox
+
+RESOLVE = "resolve"
+
+#: A group's patterns are resolved at most this often.
+MIN_REFRESH_INTERVAL_MS = 10_000
+#: Limit on the memory of one compiled pattern, which also limits the time to compile it.
+_MAX_PATTERN_MEMORY_BYTES = 1 << 20
+# Work, in the units of `slices`.
+_MATCH_WORK = 4
+_AUTHORIZE_WORK = 5
+_COMPILE_WORK = 50
+
+
+def compile_pattern(pattern: str) -> Any:
+    """Compile a pattern. Raises KafkaError(INVALID_REGULAR_EXPRESSION)."""
+    import re2  # only brokers with such members load the library
+
+    options = re2.Options()
+    options.max_mem = _MAX_PATTERN_MEMORY_BYTES
+    options.log_errors = False
+    options.never_capture = True
+    try:
+        return re2.compile(pattern.encode(), options)
+    except re2.error as error:
+        reason = error.args[0].decode(errors="replace") if isinstance(error.args[0], bytes) else error.args[0]
+        raise KafkaError(
+            ErrorCode.INVALID_REGULAR_EXPRESSION,
+            f"SubscribedTopicRegex `{pattern[:1000]}` is not a valid regular expression: {reason[:1000]}.",
+        ) from error
+
+
+def drop_if_unused(group: ConsumerGroup, pattern: str, out: Outbox) -> None:
+    """Delete the result for a pattern that no member uses any longer."""
+    if pattern in group.resolved and pattern not in group.patterns:
+        group.write(Part.PATTERN, pattern, None, out)
+
+
+def refresh_if_outdated(group: ConsumerGroup, may_describe: Callable[[str], bool], out: Outbox) -> None:
+    """Start to resolve the group's patterns if one is new, topics or ACLs have changed, or the results are old."""
+    if not group.patterns or group.resolving is not None:
+        return
+    last = next(iter(group.resolved.values()), None)
+    if last is not None:
+        # The clock of the previous coordinator may have been ahead.
+        age_ms = abs(out.now_ms - last.timestamp_ms)
+        is_current = (
+            len(group.resolved) == len(group.patterns)
+            and last.version == group.cluster.pattern_version
+            and age_ms <= out.config.consumer_regex_refresh_interval_ms
+        )
+        if is_current or age_ms <= MIN_REFRESH_INTERVAL_MS:
+            return
+    group.resolving = _resolve(group, may_describe, out.now_ms)
+    out.arm((RESOLVE, group.group_id), 0)
+
+
+def continue_resolving(group: ConsumerGroup, out: Outbox) -> None:
+    """Run the next slice, and store the results after the last one. The `RESOLVE` timer calls this."""
+    computation, group.resolving = group.resolving, None
+    if computation is None:
+        return
+    results = run_slice(computation)
+    if results is None:
+        group.resolving = computation
+        out.arm((RESOLVE, group.group_id), 0)
+        return
+    changed = False
+    for pattern, resolved in results.items():
+        if pattern in group.patterns:
+            previous = group.resolved.get(pattern)
+            changed |= resolved.topics != (frozenset() if previous is None else previous.topics)
+            group.write(Part.PATTERN, pattern, resolved, out)
+    group.update_epoch(
+        out, bump=changed or group.cluster.hash_of(group.subscribed_topics) != group.metadata_hash
+    )
+
+
+def _resolve(
+    group: ConsumerGroup, may_describe: Callable[[str], bool], now_ms: int
+) -> Computation[dict[str, Resolved]]:
+    version, names = group.cluster.pattern_version, list(group.cluster.by_name)
+    results = {}
+    for pattern in list(group.patterns):
+        compiled = compile_pattern(pattern)
+        size = compiled.programsize
+        yield _COMPILE_WORK + size
+        matched = []
+        for name in names:
+            if compiled.fullmatch(name.encode()) is not None:
+                if may_describe(name):
+                    matched.append(name)
+                yield _AUTHORIZE_WORK
+            # In the worst case, RE2 runs every instruction for every character.
+            yield _MATCH_WORK + size * len(name) // 256
+        results[pattern] = Resolved(frozenset(matched), version, now_ms)
+    return results

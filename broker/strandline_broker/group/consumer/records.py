@@ -1,0 +1,222 @@
+"""The records of a consumer group in `__consumer_offsets`, in Kafka's format.
+
+| key type | Kafka's name | key after the group id | value |
+|---|---|---|---|
+| 3 | ConsumerGroupMetadata | | `GroupEpoch` |
+| 5 | ConsumerGroupMemberMetadata | member id | `Member` |
+| 6 | ConsumerGroupTargetAssignmentMetadata | | assignment epoch |
+| 7 | ConsumerGroupTargetAssignmentMember | member id | `Assignment` |
+| 8 | ConsumerGroupCurrentMemberAssignment | member id | `Current` |
+| 16 | ConsumerGroupRegularExpression | regular expression | `Resolved` |
+
+All values have version 0. Type 8 has the assignment epochs of KIP-1251 in a tagged field, which Kafka 4.2 ignores.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from enum import IntEnum
+from types import MappingProxyType
+from typing import Any, NamedTuple, TypeAlias
+
+from strandline_broker.errors import DecodeError
+from strandline_broker.group.modern import codec
+from strandline_broker.group.modern.codec import NO_TAGS, Reader
+from strandline_broker.group.modern.group import GroupEpoch, Part
+from strandline_broker.group.records import encode_string
+from strandline_broker.wire import primitives as p
+
+#: By topic id and partition, the member epoch in which the member received the partition. No topic is empty.
+Owned: TypeAlias = Mapping[bytes, Mapping[int, int]]
+NOTHING: Owned = MappingProxyType({})
+
+_KEY_TYPES = {
+    Part.EPOCH: 3,
+    Part.MEMBER: 5,
+    Part.TARGET_EPOCH: 6,
+    Part.TARGET: 7,
+    Part.CURRENT: 8,
+    Part.PATTERN: 16,
+}
+_PARTS = {key_type: part for part, key_type in _KEY_TYPES.items()}
+_UNNAMED = (Part.EPOCH, Part.TARGET_EPOCH)
+_PRESENT = b"\x01"
+
+
+class ClassicMetadata(NamedTuple):
+    """What a member that uses the classic protocol sent in its last JoinGroup."""
+
+    session_timeout_ms: int
+    protocols: tuple[tuple[str, bytes], ...]
+
+
+class Member(NamedTuple):
+    """A member's identity and subscription. `pattern` is a regular expression, or empty."""
+
+    instance_id: str | None = None
+    rack_id: str | None = None
+    client_id: str = ""
+    client_host: str = ""
+    topic_names: frozenset[str] = frozenset()
+    pattern: str = ""
+    rebalance_timeout_ms: int = -1
+    assignor: str | None = None
+    classic: ClassicMetadata | None = None
+
+
+class MemberState(IntEnum):
+    """A member's progress towards its target. `reconciliation` has the diagram."""
+
+    STABLE = 0
+    UNREVOKED_PARTITIONS = 1
+    UNRELEASED_PARTITIONS = 2
+
+
+class Current(NamedTuple):
+    """A member's epoch, the partitions that it may consume, and those that it was told to revoke but still owns."""
+
+    epoch: int = 0
+    previous_epoch: int = -1
+    state: MemberState = MemberState.STABLE
+    assigned: Owned = NOTHING
+    revoking: Owned = NOTHING
+
+
+class Resolved(NamedTuple):
+    """The topics that a regular expression matched at `timestamp_ms`, in the cluster's `pattern_version`."""
+
+    topics: frozenset[str]
+    version: int
+    timestamp_ms: int
+
+
+class Key(NamedTuple):
+    """A record key. `name` is a member id, a regular expression or empty."""
+
+    group_id: str
+    part: Part
+    name: str
+
+
+def encode_key(group_id: str, part: Part, name: str) -> bytes:
+    """Encode a record key."""
+    key = p.INT16.pack(_KEY_TYPES[part]) + encode_string(group_id)
+    return key if part in _UNNAMED else key + encode_string(name)
+
+
+def decode_key(key: bytes) -> Key | None:
+    """Decode a record key, or return None if it is not a consumer group's. Raises DecodeError."""
+    try:
+        part = _PARTS.get(p.INT16.unpack_from(key)[0])
+        if part is None:
+            return None
+        group_id, position = p.read_string(key, 2)
+        return Key(group_id, part, "" if part in _UNNAMED else p.read_string(key, position)[0])
+    except p.MALFORMED as error:
+        raise DecodeError(f"malformed key in the offsets topic: {error}") from error
+
+
+def encode_value(part: Part, value: Any) -> bytes:
+    """Encode a record value."""
+    if part is Part.EPOCH:
+        metadata_hash = p.INT64.pack(value.metadata_hash) if value.metadata_hash else None
+        body = p.INT32.pack(value.epoch) + codec.first_tag(metadata_hash)
+    elif part is Part.MEMBER:
+        body = _encode_member(value)
+    elif part is Part.TARGET_EPOCH:
+        body = p.INT32.pack(value) + NO_TAGS
+    elif part is Part.TARGET:
+        body = codec.assignment(value) + NO_TAGS
+    elif part is Part.CURRENT:
+        head = p.INT32.pack(value.epoch) + p.INT32.pack(value.previous_epoch) + bytes((value.state,))
+        body = head + _encode_owned(value.assigned) + _encode_owned(value.revoking) + NO_TAGS
+    else:
+        body = (
+            codec.strings(value.topics)
+            + p.INT64.pack(value.version)
+            + p.INT64.pack(value.timestamp_ms)
+            + NO_TAGS
+        )
+    return codec.VERSION_0 + body
+
+
+def decode_value(part: Part, data: bytes) -> Any:
+    """Decode a record value. Raises ValueError."""
+    reader = Reader(data)
+    try:
+        if (version := reader.integer(2)) != 0:
+            raise DecodeError(f"consumer group record of unknown version {version} in the offsets topic")
+        if part is Part.EPOCH:
+            epoch, tag = reader.integer(4), reader.first_tag()
+            return GroupEpoch(epoch, 0 if tag is None else tag.integer(8))
+        if part is Part.MEMBER:
+            return _decode_member(reader)
+        if part is Part.TARGET_EPOCH:
+            return reader.integer(4)
+        if part is Part.TARGET:
+            return reader.assignment()
+        if part is Part.CURRENT:
+            epoch, previous, state = reader.integer(4), reader.integer(4), MemberState(reader.integer(1))
+            return Current(epoch, previous, state, _decode_owned(reader, epoch), _decode_owned(reader, epoch))
+        return Resolved(reader.strings(), reader.integer(8), reader.integer(8))
+    except p.MALFORMED as error:
+        raise DecodeError(f"malformed consumer group record in the offsets topic: {error}") from error
+
+
+def _encode_member(member: Member) -> bytes:
+    classic = None
+    if member.classic is not None:
+        timeout_ms, protocols = member.classic
+        entries = b"".join(
+            codec.string(name) + codec.blob(metadata) + NO_TAGS for name, metadata in protocols
+        )
+        classic = _PRESENT + p.INT32.pack(timeout_ms) + codec.length(len(protocols)) + entries + NO_TAGS
+    return b"".join(
+        (
+            *map(codec.string, (member.instance_id, member.rack_id, member.client_id, member.client_host)),
+            codec.strings(member.topic_names),
+            codec.string(member.pattern),
+            p.INT32.pack(member.rebalance_timeout_ms),
+            codec.string(member.assignor),
+            codec.first_tag(classic),
+        )
+    )
+
+
+def _decode_member(reader: Reader) -> Member:
+    member = Member(
+        instance_id=reader.nullable_string(),
+        rack_id=reader.nullable_string(),
+        client_id=reader.string(),
+        client_host=reader.string(),
+        topic_names=reader.strings(),
+        pattern=reader.nullable_string() or "",
+        rebalance_timeout_ms=reader.integer(4),
+        assignor=reader.nullable_string(),
+    )
+    tag = reader.first_tag()
+    if tag is None or tag.integer(1) <= 0:
+        return member
+    timeout_ms, protocols = tag.integer(4), []
+    for _ in range(tag.length()):
+        protocols.append((tag.string(), tag.blob()))
+        tag.first_tag()
+    return member._replace(classic=ClassicMetadata(timeout_ms, tuple(protocols)))
+
+
+def _encode_owned(owned: Owned) -> bytes:
+    topics = (
+        topic_id + codec.int32s(epochs.keys()) + codec.first_tag(codec.int32s(epochs.values()))
+        for topic_id, epochs in owned.items()
+    )
+    return codec.length(len(owned)) + b"".join(topics)
+
+
+def _decode_owned(reader: Reader, member_epoch: int) -> Owned:
+    owned = {}
+    for _ in range(reader.length()):
+        topic_id, partitions, tag = reader.uuid(), reader.int32s(), reader.first_tag()
+        epochs = (tag.int32s() if tag is not None else ()) or (max(member_epoch, 0),) * len(partitions)
+        if partitions:
+            owned[topic_id] = dict(zip(partitions, epochs, strict=True))
+    return owned

@@ -1,0 +1,113 @@
+"""Computes and writes a group's target assignment when the group epoch is ahead of the assignment epoch.
+
+A small group gets its target within the heartbeat that finds it outdated, as in Kafka. For a large group the work continues
+on a timer, slice by slice. The group stays in the state Assigning meanwhile, and its members follow the previous target.
+
+The members' records may span several batches, and the assignment epoch is written last. A partly written target is safe,
+because a member receives a partition only after its previous owner has released it. It is also temporary, because the
+assignment epoch stays behind until a complete target is written.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Any
+
+from strandline_broker.errors import quoted
+from strandline_broker.group.modern.assignors import Assignment, Subscriber
+from strandline_broker.group.modern.group import ModernGroup, Part
+from strandline_broker.group.modern.metadata import Topic
+from strandline_broker.group.modern.slices import SLICE_WORK, Computation, run_slice
+from strandline_broker.group.outbox import Outbox
+
+ASSIGN = "assign"
+
+# Work, in the units of `slices`, to encode and append one record, and each topic in it.
+_RECORD_WORK = 25
+_TOPIC_WORK = 3
+
+_Changes = deque[tuple[Subscriber, Assignment]]
+
+
+def update_target(group: ModernGroup[Any], out: Outbox) -> None:
+    """Start to compute the target assignment if it is outdated and no computation is running."""
+    if group.epoch <= group.assignment_epoch or group.target_update is not None:
+        return
+    group.target_update = TargetUpdate(group)
+    continue_target(group, out)
+    # A member cannot be told to stay at epoch 0, so the first target of a group is never deferred.
+    while group.assignment_epoch == 0:
+        continue_target(group, out)
+
+
+def continue_target(group: ModernGroup[Any], out: Outbox) -> None:
+    """Run the next slice of the group's computation, if there is one. The `ASSIGN` timer calls this."""
+    update = group.target_update
+    if update is None:
+        return
+    # A computation that raises an exception is dropped, so that the next heartbeat starts a new one.
+    group.target_update = None
+    if not update.run_slice(out):
+        group.target_update = update
+        out.arm((ASSIGN, group.group_id), 0)
+
+
+class TargetUpdate:
+    """The computation of the target assignment for one group epoch."""
+
+    def __init__(self, group: ModernGroup[Any]) -> None:
+        self._group = group
+        self._epoch = group.epoch
+        self._computation = self._compute(group.members.copy(), group.targets.copy())
+        self._changes: _Changes | None = None
+
+    def run_slice(self, out: Outbox) -> bool:
+        """Continue, and return whether the target is completely written."""
+        if self._changes is None:
+            self._changes = run_slice(self._computation)
+            if self._changes is None:
+                return False
+        group, work = self._group, 0
+        while self._changes:
+            if work >= SLICE_WORK:
+                return False
+            member, assignment = self._changes.popleft()
+            # The member may have left since the computation began, or restarted under a new id if it is static.
+            member_id = group.static_members.get(member.instance_id or "", member.member_id)
+            if member_id in group.members:
+                group.write(Part.TARGET, member_id, assignment, out)
+            work += _RECORD_WORK + sum(_TOPIC_WORK + len(found) // 4 for found in assignment.values())
+        group.write(Part.TARGET_EPOCH, "", self._epoch, out)
+        out.note(
+            f"group {quoted(group.group_id)}: target assignment for epoch {self._epoch}, {len(group.members)} members"
+        )
+        return True
+
+    def _compute(self, members: dict[str, Any], targets: dict[str, Assignment]) -> Computation[_Changes]:
+        group = self._group
+        # Each topic is looked up once, so that all members see the same partition count.
+        known: dict[str, Topic | None] = {}
+        subscriptions: dict[frozenset[str], dict[bytes, Topic]] = {}
+        subscribers = []
+        for member_id in sorted(members):
+            member = members[member_id]
+            matched = group.matched_topics(member)
+            names = (
+                member.topic_names | matched
+                if member.topic_names and matched
+                else matched or member.topic_names
+            )
+            if names not in subscriptions:
+                found = (known.setdefault(name, group.cluster.by_name.get(name)) for name in sorted(names))
+                subscriptions[names] = {topic.topic_id: topic for topic in found if topic is not None}
+                yield len(names)
+            previous = targets.get(member_id, {})
+            subscribers.append(Subscriber(member_id, member.instance_id, subscriptions[names], previous))
+            yield 2 + len(names) // 16
+        changes: _Changes = deque()
+        assignments = yield from group.assignor()(subscribers)
+        for subscriber, assignment in zip(subscribers, assignments, strict=True):
+            if assignment != targets.get(subscriber.member_id):
+                changes.append((subscriber, assignment))
+            yield 1 + len(assignment) // 4
+        return changes
