@@ -115,3 +115,46 @@ async def coordinator(three: Trio, group: str = "g") -> Broker:
 
     await until(lambda: len(found()) == 1)
     return found()[0]
+
+
+class ConsumerMember:
+    """A member that uses ConsumerGroupHeartbeat. It sends all fields every time, and revokes partitions at once."""
+
+    def __init__(self, member_id, *, group="g", topics=("t",), pattern=None, version=1):
+        self.member_id = member_id
+        self.epoch = 0
+        self.assignment = {}
+        self._version = version
+        self._fields = {"group_id": group, "subscribed_topic_names": topics, "subscribed_topic_regex": pattern}
+
+    @property
+    def partitions(self):
+        return sorted(partition for found in self.assignment.values() for partition in found)
+
+    async def send(self, client):
+        owned = [{"topic_id": topic_id, "partitions": found} for topic_id, found in self.assignment.items()]
+        body = {
+            **self._fields,
+            "member_id": self.member_id,
+            "member_epoch": self.epoch,
+            "rebalance_timeout": 60_000,
+            "topic_partitions": owned,
+        }
+        return await client.ask(ApiKey.CONSUMER_GROUP_HEARTBEAT, self._version, body)
+
+    async def beat(self, client):
+        """Send a heartbeat that must succeed, and adopt its response."""
+        response = await self.send(client)
+        assert response.error_code is ErrorCode.NONE, response
+        self.member_id, self.epoch = response.member_id, response.member_epoch
+        self.assignment = {topic.topic_id: topic.partitions for topic in response.assignment.topic_partitions}
+        return response
+
+    async def commit(self, client, offsets):
+        body = commit_body(offsets, member_id=self.member_id, generation=self.epoch)
+        return await ask(client, ApiKey.OFFSET_COMMIT, body)
+
+
+async def describe_consumer_group(client, group="g", version=1):
+    body = {"group_ids": [group], "include_authorized_operations": True}
+    return (await client.ask(ApiKey.CONSUMER_GROUP_DESCRIBE, version, body)).groups[0]

@@ -117,7 +117,7 @@ def test_broken_and_unknown_records() -> None:
         shard.replay(encode_group_key("g"), b"\x00\x03", offset=9, timestamp_ms=0)
     with pytest.raises(ValueError, match="malformed key"):
         shard.replay(b"\x00", b"", offset=9, timestamp_ms=0)
-    shard.replay(b"\x00\x05\x00\x01g", b"a record of another kind of group", offset=9, timestamp_ms=0)
+    shard.replay(b"\x00\x7f\x00\x01g", b"a record of another kind of group", offset=9, timestamp_ms=0)
     assert fetch(shard) == 1
 
 

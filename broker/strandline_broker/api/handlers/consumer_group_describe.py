@@ -1,7 +1,7 @@
 """ConsumerGroupDescribe (key 69), versions 0-1 (KIP-848).
 
 Differences from Kafka: the response may show a change that is not committed yet. A classic group gets GROUP_ID_NOT_FOUND,
-as in Kafka, and clients then use DescribeGroups.
+as in Kafka, and clients then use DescribeGroups. The client also needs Describe on every topic that is assigned.
 
 Version notes: v1 member type (KIP-1099).
 """
