@@ -198,9 +198,17 @@ CASES = [
     Case(ApiKey.DESCRIBE_GROUPS, lambda _: {"groups": [GROUP], "include_authorized_operations": True}),
     Case(
         ApiKey.CONSUMER_GROUP_HEARTBEAT,
-        lambda topic: {"group_id": GROUP, "member_id": "m", "member_epoch": 1, "subscribed_topic_names": [topic]},
+        lambda topic: {
+            "group_id": GROUP,
+            "member_id": "m",
+            "member_epoch": 1,
+            "subscribed_topic_names": [topic],
+        },
     ),
-    Case(ApiKey.CONSUMER_GROUP_DESCRIBE, lambda _: {"group_ids": [GROUP], "include_authorized_operations": True}),
+    Case(
+        ApiKey.CONSUMER_GROUP_DESCRIBE,
+        lambda _: {"group_ids": [GROUP], "include_authorized_operations": True},
+    ),
     Case(ApiKey.LIST_GROUPS, lambda _: {"states_filter": [], "types_filter": []}, silent=True),
     Case(
         ApiKey.LIST_GROUPS,

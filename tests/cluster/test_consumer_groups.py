@@ -88,7 +88,9 @@ def test_members_follow_a_topic_that_grows_is_deleted_and_is_created_again(tmp_p
             (old_id,) = member.assignment
             await member.commit(client, {0: 5})
             grow = {"name": "t", "count": 3, "assignments": None}
-            await client.ask(ApiKey.CREATE_PARTITIONS, 3, {"topics": [grow], "timeout": 5000, "validate_only": False})
+            await client.ask(
+                ApiKey.CREATE_PARTITIONS, 3, {"topics": [grow], "timeout": 5000, "validate_only": False}
+            )
             await eventually(lambda: member.beat(client), lambda _: member.partitions == [0, 1, 2])
             await client.ask(ApiKey.DELETE_TOPICS, 5, {"topic_names": ["t"], "timeout": 5000})
             await eventually(lambda: member.beat(client), lambda _: not member.assignment)
@@ -105,9 +107,13 @@ def test_group_configs_set_the_heartbeat_interval_and_the_session_timeout(tmp_pa
     async def scenario():
         async with one_broker(tmp_path) as (_, broker, client):
             values = {"consumer.heartbeat.interval.ms": "7000", "consumer.session.timeout.ms": "60000"}
-            configs = [{"name": name, "config_operation": 0, "value": value} for name, value in values.items()]
+            configs = [
+                {"name": name, "config_operation": 0, "value": value} for name, value in values.items()
+            ]
             resource = {"resource_type": 32, "resource_name": "g", "configs": configs}
-            await client.ask(ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, {"resources": [resource], "validate_only": False})
+            await client.ask(
+                ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, {"resources": [resource], "validate_only": False}
+            )
             await until(lambda: "g" in broker.view.state.group_configs)
             assert (await ConsumerMember("a").beat(client)).heartbeat_interval.total_seconds() == 7
             assert (await ConsumerMember("a", group="h").beat(client)).heartbeat_interval.total_seconds() == 5
@@ -123,7 +129,9 @@ def test_a_pattern_matches_only_topics_that_the_member_may_describe(tmp_path):
         async with one_broker(tmp_path, authorizer_class_name=STANDARD_AUTHORIZER) as (made, broker, client):
 
             async def allow(owner, *resources):
-                rules = tuple(AclRule(kind, name, "User:ANONYMOUS", Operation.READ) for kind, name in resources)
+                rules = tuple(
+                    AclRule(kind, name, "User:ANONYMOUS", Operation.READ) for kind, name in resources
+                )
                 await made.store.create(ACCESS_RULES, AccessRules("test", owner, rules).to_object())
                 await until(lambda: any(part.rules == rules for part in broker.view.access_rules()))
 
@@ -136,7 +144,9 @@ def test_a_pattern_matches_only_topics_that_the_member_may_describe(tmp_path):
             await allow("User/two", (ResourceType.TOPIC, "tb"))
             await asyncio.sleep(11)
             await eventually(lambda: member.beat(client), lambda _: len(member.assignment) == 2)
-            granted = (await made.store.get(ACCESS_RULES, AccessRules("test", "User/two", ()).name))["metadata"]
+            granted = (await made.store.get(ACCESS_RULES, AccessRules("test", "User/two", ()).name))[
+                "metadata"
+            ]
             await made.store.delete_if(ACCESS_RULES, granted["name"], uid=granted["uid"])
             await until(lambda: len(broker.view.access_rules()) == 1)
             assert (await describe_consumer_group(client)).error_code is ErrorCode.TOPIC_AUTHORIZATION_FAILED
@@ -164,7 +174,9 @@ class BrokerStore:
 @contextlib.asynccontextmanager
 async def three_brokers(directory):
     """Yield the brokers, their stores, the coordinator of `g`, a client of it and a member that owns the topic `t`."""
-    async with trio(directory, group_consumer_session_timeout_ms="9000", group_consumer_heartbeat_interval_ms="1000") as three:
+    async with trio(
+        directory, group_consumer_session_timeout_ms="9000", group_consumer_heartbeat_interval_ms="1000"
+    ) as three:
         stores = [BrokerStore(three.made.store) for _ in range(3)]
         for broker_id, store in enumerate(stores):
             await three.stop(broker_id)
@@ -193,7 +205,9 @@ def test_a_member_keeps_its_epoch_and_partitions_when_the_coordinator_crashes(tm
 
 def serving(three):
     """Return the brokers that have loaded the group `g`."""
-    return [b for b in three.brokers.values() if any(s.machine.has_group("g") for s in b.groups.active_slots())]
+    return [
+        b for b in three.brokers.values() if any(s.machine.has_group("g") for s in b.groups.active_slots())
+    ]
 
 
 def test_heartbeats_succeed_while_only_the_cluster_store_is_unavailable(tmp_path):

@@ -125,7 +125,11 @@ class ConsumerMember:
         self.epoch = 0
         self.assignment = {}
         self._version = version
-        self._fields = {"group_id": group, "subscribed_topic_names": topics, "subscribed_topic_regex": pattern}
+        self._fields = {
+            "group_id": group,
+            "subscribed_topic_names": topics,
+            "subscribed_topic_regex": pattern,
+        }
 
     @property
     def partitions(self):
