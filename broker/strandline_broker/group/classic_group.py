@@ -42,7 +42,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import Enum
-from typing import TYPE_CHECKING, ClassVar
+from typing import Any, ClassVar
 
 from strandline_broker.errors import DecodeError, ErrorCode
 from strandline_broker.group import requests
@@ -51,9 +51,6 @@ from strandline_broker.group.records import GroupValue, MemberValue, encode_grou
 from strandline_broker.group.requests import MutableBody
 from strandline_broker.machine import Ticket
 from strandline_broker.wire import primitives as p
-
-if TYPE_CHECKING:
-    from strandline_broker.group.registry import Group
 
 #: (name, metadata) pairs in order of preference.
 Protocols = tuple[tuple[str, bytes], ...]
@@ -223,7 +220,7 @@ class ClassicGroup:
     new_member_added: bool = False
     initial_wait: tuple[int, int] | None = None
     readable: bool = False
-    predecessor: Group | None = None
+    predecessor: Any = None  # a group of either type
     awaiting_join_count: int = 0
     _protocols: ProtocolCounts = field(default_factory=ProtocolCounts)
 

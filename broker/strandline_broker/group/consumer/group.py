@@ -15,7 +15,7 @@ Source: Kafka 4.2, `ConsumerGroup`; KIP-1251 for commits with an older member ep
 from __future__ import annotations
 
 from collections import Counter
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.group.consumer import records
@@ -26,9 +26,6 @@ from strandline_broker.group.modern.metadata import ClusterMetadata
 from strandline_broker.group.modern.slices import Computation
 from strandline_broker.group.outbox import Outbox
 from strandline_broker.group.requests import NO_GENERATION, CommitRequest, MutableBody
-
-if TYPE_CHECKING:
-    from strandline_broker.group.registry import Group
 
 #: The epoch of a static member that has left and is expected to return.
 STATIC_LEAVE_EPOCH = -2
@@ -48,7 +45,7 @@ class ConsumerGroup(ModernGroup[Member]):
     def __init__(self, group_id: str, cluster: ClusterMetadata) -> None:
         super().__init__(group_id, cluster)
         self.readable = True
-        self.predecessor: Group | None = None
+        self.predecessor: Any = None  # a group of either type
         self.resolved: dict[str, Resolved] = {}
         self.resolving: Computation[dict[str, Resolved]] | None = None
         # The number of members with each regular expression, and of classic members with each protocol.

@@ -14,16 +14,13 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Hashable, Iterable, Mapping
+from collections.abc import Callable, Hashable, Iterable, Mapping
 from enum import Enum, auto
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeVar
+from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
 from strandline_broker.group.modern.assignors import Assignment, Assignor
 from strandline_broker.group.modern.metadata import ClusterMetadata
 from strandline_broker.group.outbox import Outbox
-
-if TYPE_CHECKING:
-    from strandline_broker.group.modern.target import TargetUpdate
 
 JOIN_EPOCH = 0
 LEAVE_EPOCH = -1
@@ -95,7 +92,8 @@ class ModernGroup(ABC, Generic[M]):
         self.static_members: dict[str, str] = {}
         self.targets: dict[str, Assignment] = {}
         self.subscribed_topics: Counter[str] = Counter()
-        self.target_update: TargetUpdate | None = None
+        # Runs the next slice of the computation of a target, and returns whether it was the last. See `target`.
+        self.target_update: Callable[[Outbox], bool] | None = None
         # The cluster's version when `metadata_hash` was last compared with it.
         self._checked_version = -1
 

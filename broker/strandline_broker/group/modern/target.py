@@ -33,7 +33,7 @@ def update_target(group: ModernGroup[Any], out: Outbox) -> None:
     """Start to compute the target assignment if it is outdated and no computation is running."""
     if group.epoch <= group.assignment_epoch or group.target_update is not None:
         return
-    group.target_update = TargetUpdate(group)
+    group.target_update = TargetUpdate(group).run_slice
     continue_target(group, out)
     # A member cannot be told to stay at epoch 0, so the first target of a group is never deferred.
     while group.assignment_epoch == 0:
@@ -47,7 +47,7 @@ def continue_target(group: ModernGroup[Any], out: Outbox) -> None:
         return
     # A computation that raises an exception is dropped, so that the next heartbeat starts a new one.
     group.target_update = None
-    if not update.run_slice(out):
+    if not update(out):
         group.target_update = update
         out.arm((ASSIGN, group.group_id), 0)
 
