@@ -17,18 +17,18 @@ import asyncio
 import contextlib
 import os
 import tempfile
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import IO, TypeVar
 from uuid import UUID
 
 from strandline_tiered.envelope import FormatError
 from strandline_tiered.inspection import newest_manifest, read_manifest, read_page, scan
-from strandline_tiered.keys import ManifestName, PageName, PartitionKeys, TopicKeys
+from strandline_tiered.keys import ManifestName, PageName, PartitionKeys, TopicKeys, cluster_prefix, parse_key
 from strandline_tiered.listing import Listing, PartitionListing, TopicListing
 from strandline_tiered.manifest import Entry, Manifest, PageRef
 from strandline_tiered.manifest_format import encode_manifest
-from strandline_tiered.newest_objects import load_newest_offsets, load_newest_topic_manifest
+from strandline_tiered.newest_objects import delete_all, load_newest_offsets, load_newest_topic_manifest
 from strandline_tiered.object_store import NoSuchObject, ObjectInfo, ObjectStore, Rejected
 from strandline_tiered.offsets_snapshot import encode_offsets
 from strandline_tiered.restore_plan import (
@@ -83,6 +83,26 @@ async def read_cluster(
         )
         for keys, topic in sorted(topics.items())
     ]
+
+
+async def read_partition(store: ObjectStore, keys: PartitionKeys) -> FoundPartition:
+    """Read one partition again. Raises Rejected, Unavailable."""
+    named = [(keys.parse(info.key), info.size) async for info in store.list(keys.prefix)]
+    return await _find_partition(store, PartitionListing(keys, {name: size for name, size in named if name}))
+
+
+async def has_changed(store: ObjectStore, cluster_id: UUID, found: Iterable[FoundTopic]) -> bool:
+    """Whether the cluster has written manifests or offsets since `found` was read. Raises Rejected, Unavailable."""
+    before = {
+        one.keys: (one.manifest and one.manifest.name, one.offsets and one.offsets.name)
+        for topic in found
+        for one in topic.partitions
+    }
+    async with contextlib.aclosing(scan(store, cluster_id=cluster_id)) as listings:
+        async for one in listings:
+            if isinstance(one, PartitionListing) and before.get(one.keys) != (one.manifest, one.offsets):
+                return True
+    return False
 
 
 async def _find_topic(store: ObjectStore, listing: TopicListing) -> FoundTopic:
@@ -155,9 +175,11 @@ class BucketRestore:
         log_check: MakeLogCheck | None = None,
         at_once: int = COPIES_AT_ONCE,
         changed: Callable[[Progress], None] = lambda _: None,
+        source: ObjectStore | None = None,
     ) -> None:
+        """`source` is the old cluster's bucket, if it is not `store`."""
         self._store = store
-        self._copier = SegmentCopier(store, log_check)
+        self._copier = SegmentCopier(store, log_check, source)
         self._at_once = at_once
         self._objects = asyncio.Semaphore(at_once)
         self._changed = changed
@@ -167,13 +189,63 @@ class BucketRestore:
         """Write the objects and manifests of the topics. Raises FormatError, NoSuchObject, Rejected, Unavailable."""
         topics = list(topics)
         partitions = [partition for topic in topics for partition in topic.partitions]
-        self.progress.objects_total = sum(len(partition.copies) for partition in partitions)
-        self.progress.bytes_total = sum(partition.object_bytes for partition in partitions)
-        await for_each(_each(partitions), self._partition, at_once=self._at_once)
+        for error in (await self.partitions(partitions)).values():
+            raise error
+        await self.topic_manifests(topics)
+
+    async def partitions(self, partitions: Sequence[PartitionPlan]) -> dict[PartitionKeys, NoSuchObject]:
+        """Write the objects and manifests of partitions. Raises FormatError, Rejected, Unavailable.
+
+        Returns the partitions that got no manifest because an object was missing. They do not count in `progress`.
+        """
+        progress, missing = self.progress, {}
+        progress.objects_total += sum(len(partition.copies) for partition in partitions)
+        progress.bytes_total += sum(partition.object_bytes for partition in partitions)
+
+        async def write(plan: PartitionPlan) -> None:
+            done: list[Entry] = []
+            try:
+                await self._partition(plan, done)
+            except NoSuchObject as error:
+                missing[plan.keys] = error
+                progress.objects -= len(done)
+                progress.bytes -= sum(entry.object_bytes for entry in done)
+                progress.objects_total -= len(plan.copies)
+                progress.bytes_total -= plan.object_bytes
+
+        await for_each(_each(partitions), write, at_once=self._at_once)
+        return missing
+
+    async def topic_manifests(self, topics: Iterable[TopicPlan]) -> None:
+        """Write the manifests of the topics that keep their ids. Raises Rejected, Unavailable."""
+
+        async def write(topic: TopicPlan) -> None:
+            await self._store.put(
+                topic.keys.key(topic.manifest.name), (encode_topic_manifest(topic.manifest),)
+            )
+
+        await for_each(_each(topic for topic in topics if topic.partitions), write, at_once=self._at_once)
+
+    async def discard_others(
+        self, cluster_id: UUID, topics: Iterable[TopicPlan], offsets: OffsetsPlan
+    ) -> None:
+        """Delete what earlier attempts wrote and this plan does not contain. Raises Rejected, Unavailable.
+
+        Call it only for a cluster whose brokers have never run.
+        """
+        wanted: set[str] = set()
         for topic in topics:
-            if topic.partitions:
-                key = topic.keys.key(topic.manifest.name)
-                await self._store.put(key, (encode_topic_manifest(topic.manifest),))
+            wanted.add(topic.keys.key(topic.manifest.name))
+            for one in topic.partitions:
+                wanted.update(
+                    (one.keys.key(one.manifest.name), *one.pages), (copy.target for copy in one.copies)
+                )
+        if offsets.keys is not None:
+            wanted.update(offsets.keys.partition(one.partition).key(one.name) for one in offsets.snapshots)
+        keys = [
+            info.key async for info in self._store.list(cluster_prefix(cluster_id)) if info.key not in wanted
+        ]
+        await delete_all(self._store, [key for key in keys if parse_key(key) is not None])
 
     async def offsets(self, plan: OffsetsPlan) -> None:
         """Write the snapshots of group offsets. Raises Rejected, Unavailable."""
@@ -184,13 +256,14 @@ class BucketRestore:
             key = topic.partition(snapshot.partition).key(snapshot.name)
             await self._store.put(key, (encode_offsets(snapshot),))
 
-    async def _partition(self, plan: PartitionPlan) -> None:
+    async def _partition(self, plan: PartitionPlan, done: list[Entry]) -> None:
         prefix = plan.keys.prefix
         present = {info.key: info.size async for info in self._store.list(prefix)} if plan.copies else {}
 
         async def copy(one: ObjectCopy) -> None:
             async with self._objects:
                 await self._copy(plan, one, present.get(one.target))
+                done.append(one.entry)
 
         await for_each(_each(plan.copies), copy, at_once=self._at_once)
         for key, data in plan.pages.items():
@@ -217,12 +290,15 @@ async def _each(items: Iterable[T]) -> AsyncIterator[T]:
 
 
 class SegmentCopier:
-    """Copies segments within a bucket. With `log_check`, each copy is read back and verified in full."""
+    """Copies segments within `store`, or into it from `source`. With `log_check`, each copy is read back and verified in full."""
 
-    def __init__(self, store: ObjectStore, log_check: MakeLogCheck | None = None) -> None:
+    def __init__(
+        self, store: ObjectStore, log_check: MakeLogCheck | None = None, source: ObjectStore | None = None
+    ) -> None:
         self._store = store
+        self._source = store if source is None else source
         self._log_check = log_check
-        self._server_copies = True
+        self._server_copies = source is None
 
     async def copy(self, keys: PartitionKeys, entry: Entry, source: str, target: str) -> None:
         """Copy the object of an entry of `keys`, and check the copy.
@@ -258,11 +334,11 @@ class SegmentCopier:
 
     async def _fetch(self, entry: Entry, source: str, file: IO[bytes]) -> None:
         """Download an object to a file and verify its checksums. Raises FormatError."""
-        tail_bytes = await self._store.get(source, entry.log_bytes, entry.object_bytes)
+        tail_bytes = await self._source.get(source, entry.log_bytes, entry.object_bytes)
         tail = parse_tail(tail_bytes, entry.object_bytes)
         step = max(1, READ_BYTES // tail.footer.block_bytes) * tail.footer.block_bytes
         for start in range(0, entry.log_bytes, step):
-            piece = await self._store.get(source, start, min(start + step, entry.log_bytes))
+            piece = await self._source.get(source, start, min(start + step, entry.log_bytes))
             tail.check(start, piece)
             await asyncio.to_thread(file.write, piece)
         await asyncio.to_thread(file.write, tail_bytes)

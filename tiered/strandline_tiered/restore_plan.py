@@ -380,11 +380,12 @@ def plan_offsets(
     choice: Choice,
     partition_of: Callable[[str, int], int],
     restored_at_ms: int,
+    sequence: int = 1,
 ) -> OffsetsPlan:
     """Plan the offsets snapshots of the new cluster, for the restored `topics`.
 
     `partition_of(group, count)` returns a group's partition. `restored_at_ms` is the creation time of the new cluster,
-    and must be the same on every run.
+    and must be the same on every run with this `sequence`.
     """
     candidates = [
         topic
@@ -420,7 +421,7 @@ def plan_offsets(
         TopicKeys(target, CONSUMER_OFFSETS, topic.keys.topic_id),
         epoch,
         tuple(
-            OffsetsSnapshot(number, OffsetsName(epoch, 1), 0, offsets, written_at_ms)
+            OffsetsSnapshot(number, OffsetsName(epoch, sequence), 0, offsets, written_at_ms)
             for number, offsets in enumerate(placed)
         ),
         tuple(
@@ -470,9 +471,20 @@ def _is_for(committed: CommittedOffset, end: RestoredEnd) -> bool:
 
 
 def clamped(committed: CommittedOffset, end: RestoredEnd) -> CommittedOffset:
-    """Return the committed offset, clamped to the restored end offset."""
+    """Return the committed offset, clamped to the restored end offset and the last restored leader epoch."""
     committed = committed._replace(topic_id=end.topic_id if committed.topic_id is not None else None)
-    if committed.offset <= end.end_offset:
-        return committed
     epoch = epoch_at(end.epochs, end.end_offset - 1) if end.end_offset else NO_EPOCH
-    return committed._replace(offset=end.end_offset, leader_epoch=epoch)
+    if committed.offset > end.end_offset:
+        return committed._replace(offset=end.end_offset, leader_epoch=epoch)
+    # A consumer waits for metadata with at least the committed epoch, which the new cluster may never reach.
+    return committed._replace(leader_epoch=min(committed.leader_epoch, epoch))
+
+
+def with_sequence(topic: TopicPlan, sequence: int) -> TopicPlan:
+    """Return the plan with this sequence number in all manifest names, so that it outranks the plans of earlier attempts."""
+    partitions = tuple(
+        replace(one, manifest=replace(one.manifest, name=ManifestName(one.leader_epoch, sequence)))
+        for one in topic.partitions
+    )
+    name = topic.manifest.name._replace(sequence=sequence)
+    return TopicPlan(topic.keys, replace(topic.manifest, name=name), partitions)

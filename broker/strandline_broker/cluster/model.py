@@ -30,6 +30,7 @@ import json
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
+from datetime import datetime
 from enum import StrEnum
 from functools import lru_cache
 from ipaddress import ip_address
@@ -38,6 +39,7 @@ from uuid import UUID, uuid5
 
 import orjson
 
+from strandline_broker.cluster.restore_status import ANNOTATION_RESTORE, ANNOTATION_RESTORED_AT, RestoreStatus
 from strandline_broker.cluster.topic_config import config_strings
 from strandline_broker.security.acl import AclRule, read_fail_closed
 from strandline_broker.security.quotas import Quota
@@ -1228,6 +1230,9 @@ class ClusterState:
 
     `leaving` holds the brokers that are being emptied for removal, by id. `spread_over` holds the brokers over which
     partitions were last spread, so any other broker is new. It is None if an older version ran the cluster.
+
+    `restore` is the progress of `spec.bootstrap`, and `restored_at_ms` is 0 unless the cluster was restored from a bucket.
+    Both are annotations too.
     """
 
     cluster: str
@@ -1242,6 +1247,8 @@ class ClusterState:
     users_version: str = ""
     uses_transactions: bool = False
     flush: str = ""
+    restore: RestoreStatus | None = None
+    restored_at_ms: int = 0
     generation: int = 0
     uid: str = ""
     resource_version: str = ""
@@ -1250,6 +1257,11 @@ class ClusterState:
     def name(self) -> str:
         """Name of the object."""
         return cluster_state_name(self.cluster)
+
+    @property
+    def restoring(self) -> bool:
+        """Whether the cluster waits for a restore from the bucket, so that no broker may start."""
+        return self.restore is not None and not self.restore.is_finished
 
     @classmethod
     def from_object(cls, obj: Object) -> ClusterState:
@@ -1272,6 +1284,10 @@ class ClusterState:
             users_version=annotations.get(ANNOTATION_USERS_VERSION, ""),
             flush=annotations.get(ANNOTATION_FLUSH_STATE, ""),
             uses_transactions=annotations.get(ANNOTATION_USES_TRANSACTIONS) == "true",
+            restore=RestoreStatus(annotations[ANNOTATION_RESTORE])
+            if ANNOTATION_RESTORE in annotations
+            else None,
+            restored_at_ms=_time_ms(annotations.get(ANNOTATION_RESTORED_AT, "")),
             generation=metadata.get("generation", 0),
             uid=metadata.get("uid", ""),
             resource_version=metadata.get("resourceVersion", ""),
@@ -1301,6 +1317,8 @@ class ClusterState:
             annotations[ANNOTATION_FLUSH_STATE] = self.flush
         if self.uses_transactions:
             annotations[ANNOTATION_USES_TRANSACTIONS] = "true"
+        if self.restore is not None:
+            annotations[ANNOTATION_RESTORE] = self.restore.text
         return new_object(
             CLUSTER_STATE,
             self.name,
@@ -1310,6 +1328,14 @@ class ClusterState:
             uid=self.uid,
             resource_version=self.resource_version,
         )
+
+
+def _time_ms(text: str) -> int:
+    """Parse an RFC 3339 time. Return 0 if it is missing or malformed."""
+    try:
+        return round(datetime.fromisoformat(text).timestamp() * 1000)
+    except ValueError:
+        return 0
 
 
 def leaving_object(leaving: Mapping[int, Leaving]) -> dict[str, Any]:

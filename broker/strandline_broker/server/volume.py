@@ -259,14 +259,14 @@ def _take_clean_stop(disk: Disk, generation: int) -> str | None:
 
 
 async def _cluster_id(store: ClusterStore, cluster: str) -> str:
-    """Return the permanent cluster id, which outlives the Cluster object. Waits until the id exists."""
+    """Return the permanent cluster id, which outlives the Cluster object. Waits for the id, and for a restore."""
     waited = False
     while True:
         try:
             state = ClusterState.from_object(await store.get(CLUSTER_STATE, cluster_state_name(cluster)))
-            if state.cluster_id:
+            if state.cluster_id and not state.restoring:
                 return state.cluster_id
-            reason = "the operator has not given it one"
+            reason = "it is being restored" if state.restoring else "the operator has not given it one"
         except (NotFound, Unavailable) as error:
             reason = str(error)
         if not waited:

@@ -11,6 +11,7 @@ from uuid import UUID
 import click
 
 from strandline_operator.cli import tier_flush, tier_restore
+from strandline_operator.cli.bootstrap.command import bootstrap
 from strandline_operator.cli.output import JSON, escape_json, output_option, print_json, print_object
 from strandline_operator.cli.summary import format_table, time_of
 from strandline_operator.cli.tier_bucket import BucketChoice, bucket_options, opened
@@ -50,6 +51,7 @@ def tier() -> None:
 
 
 tier.add_command(tier_flush.flush)
+tier.add_command(bootstrap)
 
 
 @tier.command("ls")

@@ -54,6 +54,8 @@ class Reason(StrEnum):
     TIERING_STUCK = "TieringStuck"
     TRANSACTION_HANGS = "TransactionHangs"
     TRANSACTIONS_STUCK = "TransactionsStuck"
+    RESTORING = "Restoring"
+    RESTORE_STALLED = "RestoreStalled"
     DELETING = "Deleting"
     NOT_UNDELETED = "NotUndeleted"
 

@@ -20,6 +20,7 @@ from strandline_broker.cluster import cluster_settings
 from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS
 from strandline_broker.cluster.model import CLUSTER, CLUSTER_STATE, TOPIC, ClusterState, Rebalance, Topic
 from strandline_broker.cluster.topic_config import InvalidTopicConfig
+from strandline_operator.controller import restore
 from strandline_operator.controller.actions import Action, Create, Patch, StatusWrite
 from strandline_operator.controller.conditions import Problem, Reason, flipped, internal_error, rejection
 from strandline_operator.controller.elections import Elections, decide_urgent, has_non_preferred_leader
@@ -45,7 +46,7 @@ from strandline_operator.controller.world import ANNOTATION_PAUSED, TopicSets, W
 logger = logging.getLogger(__name__)
 
 K = TypeVar("K")
-_TRANSIENT = {Reason.CREATING, Reason.WAITING_FOR_BROKERS}
+_TRANSIENT = {Reason.CREATING, Reason.WAITING_FOR_BROKERS, Reason.RESTORING}
 # These problems depend only on the topic's own objects and the shared inputs, so they need no polling.
 _STABLE = {
     Reason.INVALID_CONFIG,
@@ -53,6 +54,7 @@ _STABLE = {
     Reason.NOT_SUPPORTED,
     Reason.NOT_UNDELETED,
     Reason.PAUSED,
+    Reason.RESTORING,
 }
 
 
@@ -105,7 +107,7 @@ def decide(world: World, previous: DecisionCache | None = None) -> Decision:
         return Decision(actions=[*urgent], quiet=False, cache=cache)
     decision, placer = Decision(_decide_state(world), cache=cache), Placer(world)
     _decide_topics(world, names, placer, decision)
-    internal = decide_internal(world, placer)
+    internal = InternalOutcome() if restore.is_restoring(world) else decide_internal(world, placer)
     decision.later += internal.actions
     # The replication factors of internal topics also depend on the Cluster's status, which is not a shared input.
     if internal.factors != cache.internal_factors:
@@ -241,6 +243,7 @@ def _shared_inputs(world: World) -> object:
         world.settled,
         world.known_brokers,
         world.format_version,
+        restore.is_restoring(world),
     )
 
 
@@ -265,14 +268,17 @@ def _decide_state(world: World) -> list[Action]:
     cluster_id = str(world.cluster.status.get("clusterId") or world.cluster.uid)
     if world.state is None:
         state = ClusterState(
-            cluster=world.cluster_name, cluster_id=cluster_id, auto_create_topics=world.auto_create_topics
+            cluster=world.cluster_name,
+            cluster_id=cluster_id,
+            auto_create_topics=world.auto_create_topics,
+            restore=restore.initial_status(world),
         )
         return [Create(CLUSTER_STATE, state.to_object())]
     if not world.state.cluster_id:
         path, state = "/spec/clusterId", world.state
         operation = {"op": "add", "path": path, "value": cluster_id}
         return [Patch(CLUSTER_STATE, state.name, state.uid, ((path, None),), (operation,))]
-    return []
+    return restore.cancellation(world)
 
 
 def _rejections(world: World, actions: Iterable[Action]) -> list[Problem]:
@@ -292,6 +298,8 @@ def _decide_guarded(world: World, topic: Topic, placer: Placer) -> Outcome:
             f"changes to this Topic are not applied; remove the annotation {ANNOTATION_PAUSED} to resume"
         )
         return Outcome(problems=[Problem(Reason.PAUSED, message, ready=exists, note=exists)])
+    if restore.is_restoring(world) and not topic.deleting:
+        return Outcome(problems=[restore.TOPIC_WAITS])
     try:
         return decide_topic(world, topic, placer)
     except Exception as error:
@@ -306,7 +314,7 @@ def _decide_cluster_status(
     if world.cluster is None:
         return
     refusals = _rejections(world, (*decision.actions, *decision.later))
-    problems = [*_cluster_problems(world), *world.outside, *found, *refusals]
+    problems = [*_cluster_problems(world), *world.outside, *restore.problems(world), *found, *refusals]
     status = cluster_status(world, tally, problems)
     # Internal topics are left out of the totals, but their problems are reported.
     for sets in _served(world, (s for name in INTERNAL_TOPICS for s in world.inventory.sets_named(name))):
@@ -321,6 +329,7 @@ def _decide_cluster_status(
         cluster = world.cluster
         findings = bucket_findings(world, tally.bucket.known)
         notices = bucket_notices(cluster.name, cluster.status.get("conditions") or (), findings)
+        notices += restore.notices(cluster, status)
         patch = status_patch(CLUSTER, cluster.meta, status, notices)
         decision.statuses.append(StatusWrite(patch, flipped(cluster.status, status)))
 

@@ -27,6 +27,7 @@ from strandline_broker.cluster.model import (
     Topic,
 )
 from strandline_broker.cluster.transitions import Live, effective_min_isr, is_reassigning, required_factor
+from strandline_operator.controller import restore
 from strandline_operator.controller.actions import Notice, Patch, Priority
 from strandline_operator.controller.adoption import current_replicas
 from strandline_operator.controller.conditions import (
@@ -339,7 +340,7 @@ def cluster_status(world: World, tally: Tally, others: Sequence[Problem]) -> dic
         "reassigning": counts.reassigning,
         "conditions": conditions(
             problems,
-            findings=bucket_findings(world, tally.bucket.known),
+            findings=[*bucket_findings(world, tally.bucket.known), *restore.findings(world)],
             ready_message=f"{headcount} and every partition has a leader",
             generation=cluster.meta.generation,
             previous=cluster.status.get("conditions") or (),
@@ -350,6 +351,8 @@ def cluster_status(world: World, tally: Tally, others: Sequence[Problem]) -> dic
         status |= tally.bucket.columns(cluster.status)
     if world.state is not None and world.state.cluster_id:
         status["clusterId"] = world.state.cluster_id
+    if world.state is not None and world.state.restore is not None:
+        status["restore"] = world.state.restore.fields
     if world.bootstrap:
         status["bootstrap"] = world.bootstrap
         status["listeners"] = [dict(listener) for listener in world.listeners]

@@ -37,6 +37,12 @@ from strandline_operator.controller.conditions import (
 from strandline_operator.controller.loop import Controller
 from strandline_operator.controller.scaling import may_remove
 from strandline_operator.controller.world import ANNOTATION_PAUSED, is_paused
+from strandline_operator.kopf_app.restore import (
+    is_restore_possible,
+    removal_of_restore,
+    restore_pod_problems,
+    volume_problems,
+)
 from strandline_operator.kopf_app.rolling import Progress, RollingUpdate, Turns
 from strandline_operator.kopf_app.volumes import grow_volumes
 from strandline_operator.kubernetes.addresses import (
@@ -60,6 +66,7 @@ from strandline_operator.kubernetes.objects import (
 from strandline_operator.kubernetes.plan import Apply, Blocked, Key, Remove, Step, is_owned, key_of, plan
 from strandline_operator.kubernetes.pod_overlay import MergedTemplate
 from strandline_operator.kubernetes.pods import PodWatcher, broker_id_of, is_ready, never_ran, waiting_reason
+from strandline_operator.kubernetes.restore_pod import restore_children
 from strandline_operator.validation.quantity import parse_time_ms
 
 logger = logging.getLogger(__name__)
@@ -223,9 +230,11 @@ class ResourceLoop:
         if blueprint.has_users and not self._credentials_tried:
             what = "the Secret for the credentials of users"
             await self._attempt(what, self._ensure_credentials(blueprint), default=None)
+        if is_restore_possible(cluster, state):
+            return await self._restore_pass(blueprint, observed, state)
         desired = children(blueprint)
         await self._find_unlabelled(desired, observed)
-        steps = plan(desired, observed, cluster.uid)
+        steps = [*removal_of_restore(blueprint, observed), *plan(desired, observed, cluster.uid)]
         blocked = [step for step in steps if isinstance(step, Blocked)]
         template = merged_template(blueprint)
         if template.rejected:
@@ -265,6 +274,30 @@ class ResourceLoop:
             or any(map(never_ran, self.pods.pods.values()))
         )
         return _AWAITING_S if awaited else RESYNC_S
+
+    async def _restore_pass(
+        self, blueprint: Blueprint, observed: dict[Key, Object], state: ClusterState | None
+    ) -> float:
+        """Run the restore pod instead of the brokers. Return the seconds until the next pass."""
+        template = merged_template(blueprint)
+        problems = [
+            *template_problems(template, serving=False),
+            *await volume_problems(self._client, blueprint),
+        ]
+        with_pod = (
+            state is not None
+            and bool(blueprint.cluster.spec.get("tiering"))
+            and not any(one.stalled for one in problems)
+        )
+        desired = restore_children(blueprint, with_pod=with_pod)
+        await self._find_unlabelled(desired, observed)
+        steps = plan(desired, observed, blueprint.cluster.uid)
+        await self._execute_all(steps, observed, hold=False)
+        problems += outside_problems(blueprint, [step for step in steps if isinstance(step, Blocked)])
+        if with_pod:
+            problems += await restore_pod_problems(self._client, blueprint, self._newest_warning)
+        self._show(blueprint, observed, (*problems, *self._rejected))
+        return _AWAITING_S
 
     async def _attempt(self, what: str, work: Awaitable[T], *, default: T) -> T:
         """Run one step of a pass. A rejection by the API server becomes a problem, and later steps still run."""
@@ -452,6 +485,8 @@ class ResourceLoop:
         observed[key] = {**stored, "kind": "StatefulSet"}
         logger.info("applied StatefulSet %s/%s (%s)", self._namespace, key[1], reason)
         number, former = obj["spec"]["replicas"], before["spec"]["replicas"] if before is not None else 0
+        if key[1] != f"{self._cluster_name}-broker":
+            return
         if before is None:
             message = f"started {plural(number, 'broker')} as StatefulSet {key[1]}"
             self._notify(Notice(CLUSTER, self._cluster_name, "BrokersStarted", message))

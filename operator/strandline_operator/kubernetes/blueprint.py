@@ -88,6 +88,7 @@ NOT_IN_PODS: Final = frozenset(
         "deletionPolicy",
         "networkPolicy",
         "storage",
+        "bootstrap",
     }
 )
 _BY_OPERATOR = "operator"

@@ -693,16 +693,23 @@ def _bucket_volumes(blueprint: Blueprint) -> dict[str, dict[str, Any]]:
     appear.
     """
     tiering = blueprint.cluster.spec.get("tiering") or {}
+    return bucket_volumes(tiering, "bucket", BUCKET_KEYS_DIRECTORY, BUCKET_CA_DIRECTORY)
+
+
+def bucket_volumes(
+    tiering: Mapping[str, Any], name: str, keys_directory: str, ca_directory: str
+) -> dict[str, dict[str, Any]]:
+    """Return the volumes for an object in the shape of `spec.tiering`, by mount path. Their names begin with `name`."""
     volumes: dict[str, dict[str, Any]] = {}
     common = {"defaultMode": 0o440, "optional": True}
     secret = (tiering.get("credentialsSecret") or {}).get("name")
     if secret:
         items = [{"key": key, "path": key} for key in _BUCKET_KEYS]
         source = {"secretName": secret, **common, "items": items}
-        volumes[BUCKET_KEYS_DIRECTORY] = {"name": "bucket-credentials", "secret": source}
+        volumes[keys_directory] = {"name": f"{name}-credentials", "secret": source}
     bundle = tiering.get("caBundle") or {}
     if bundle:
-        volumes[BUCKET_CA_DIRECTORY] = _ca_bundle_volume("bucket-ca", bundle, BUCKET_CA_FILE)
+        volumes[ca_directory] = _ca_bundle_volume(f"{name}-ca", bundle, BUCKET_CA_FILE)
     return volumes
 
 
@@ -751,6 +758,12 @@ def _volumes(blueprint: Blueprint) -> list[dict[str, Any]]:
         *_authentication_volumes(blueprint).values(),
         *_bucket_volumes(blueprint).values(),
     ]
+
+
+def broker_only_volumes(blueprint: Blueprint) -> set[str]:
+    """Return the names of the operator's volumes that only a broker needs."""
+    shared = {TMP_VOLUME, *(one["name"] for one in _bucket_volumes(blueprint).values())}
+    return {one["name"] for one in _volumes(blueprint)} - shared
 
 
 def _volume_permissions(blueprint: Blueprint, user: int, group: int) -> dict[str, Any]:

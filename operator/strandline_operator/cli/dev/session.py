@@ -120,11 +120,13 @@ class DevSession:
         tasks: list[asyncio.Task[None]] = []
         try:
             await self._ensure_cluster()
+            # The controller decides about a restore in its first pass, so it must see the Cluster's manifest.
+            applied = await self._apply_manifests()
             self.controller.expect_restarts(self._former)
             for run in self._controller_tasks.values():
                 self._background.keep(run)
             self._background.keep(self._follow_replicas)
-            tasks.append(asyncio.create_task(self._get_ready(), name="get-ready"))
+            tasks.append(asyncio.create_task(self._get_ready(applied), name="get-ready"))
             tasks[0].add_done_callback(self._task_ended)
             await self._end.wait()
         except StoreError as error:
@@ -211,23 +213,32 @@ class DevSession:
                 )
                 return
 
-    async def _get_ready(self) -> None:
-        """Apply the manifests, print `ready` when brokers and partitions are, then watch them and show the table."""
-        view = self.controller.view
-        if self._options.manifests is not None:
-            # Validation is slow to import and is only needed for manifests.
-            from strandline_operator.cli.apply import FolderSync
+    async def _apply_manifests(self) -> list[str]:
+        """Apply the manifests and keep following them. Return the names of their Topics."""
+        if self._options.manifests is None:
+            return []
+        # Imported lazily, because validation is slow to import and only manifests need it.
+        from strandline_operator.cli.apply import FolderSync
 
-            folder = FolderSync(
-                self._options.manifests,
-                self.store,
-                self._say,
-                keep_replicas=self._options.brokers is not None,
-                config=topic_defaults(self._options.assignments),
-            )
-            applied = await folder.sync()
-            await view.wait_until(lambda seen: _has_topics(seen, applied))
-            self._background.keep(folder.follow)
+        folder = FolderSync(
+            self._options.manifests,
+            self.store,
+            self._say,
+            keep_replicas=self._options.brokers is not None,
+            config=topic_defaults(self._options.assignments),
+        )
+        applied = await folder.sync()
+        self._background.keep(folder.follow)
+        return applied
+
+    async def _get_ready(self, topics: Sequence[str]) -> None:
+        """Wait for a restore, the brokers and the topics. Then print `ready` and show the table."""
+        view = self.controller.view
+        await view.wait_until(lambda seen: seen.state is not None and _has_topics(seen, topics))
+        if view.state is not None and view.state.restoring:
+            from strandline_operator.cli.dev.restore import restore
+
+            await restore(self._options, self.store)
         await view.wait_until(self._all_brokers_run)
         await self.controller.quiet.wait()
         self._ready = True

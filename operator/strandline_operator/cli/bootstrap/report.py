@@ -1,0 +1,115 @@
+"""Builds the fields of `Cluster.status.restore` that tell what came back and what is missing. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from strandline_operator.cli.bootstrap.access import RestoredAccess
+from strandline_operator.cli.bootstrap.copy import Copy
+from strandline_operator.validation.quantity import format_time
+from strandline_tiered.cluster_record import ClusterRecord
+from strandline_tiered.lineage import StoredCluster
+from strandline_tiered.restore import Progress
+
+MAX_LISTED = 50
+"""Length of each list in the status. The messages give the full counts."""
+
+
+def progress_fields(progress: Progress) -> dict[str, int]:
+    """Return `status.restore.progress`."""
+    return {
+        "segmentsCopied": progress.objects,
+        "segmentsTotal": progress.objects_total,
+        "bytesCopied": progress.bytes,
+        "bytesTotal": progress.bytes_total,
+    }
+
+
+def report(
+    source: StoredCluster, copy: Copy, access: RestoredAccess, warnings: Sequence[str]
+) -> dict[str, Any]:
+    """Return the fields of a completed restore."""
+    record, topics = source.record, copy.topics.topics
+    gaps = sorted((one for topic in topics for one in topic.partitions if one.gap), key=lambda one: -one.gap)
+    manifests = [one.manifest for topic in copy.found for one in topic.partitions if one.manifest is not None]
+    uploaded_at_ms = max((one.written_at_ms for one in manifests if one.end_offset), default=None)
+    empty = [topic.keys.topic for topic in topics if not topic.partitions]
+    skipped = [name for name, _ in copy.topics.skipped] + [
+        one.label for one in copy.deleted if not one.is_purged
+    ]
+    fields: dict[str, Any] = {
+        "progress": progress_fields(copy.progress),
+        "topics": len(topics),
+        "partitions": sum(topic.manifest.partitions for topic in topics),
+        "groups": sum(bool(group.restored) for group in copy.offsets.groups),
+        "acls": access.acls,
+        "quotas": access.quotas,
+        "users": access.users,
+        "exactlyOnce": is_exactly_once(record, copy),
+        "flushTime": format_time(record.flush.requested_at_ms) if record and record.flush else None,
+        "lastUploadTime": None if uploaded_at_ms is None else format_time(uploaded_at_ms),
+        "accessStateTime": format_time(record.written_at_ms) if record and record.contents else None,
+        "knownGap": sum(one.gap for one in gaps),
+        "gaps": [
+            {
+                "topic": one.keys.topic,
+                "partition": one.keys.partition,
+                "endOffset": one.manifest.end_offset,
+                "highWatermark": one.former_high_watermark,
+            }
+            for one in gaps[:MAX_LISTED]
+        ],
+        "offsetsMovedBack": sum(group.clamped for group in copy.offsets.groups),
+        "emptyTopics": empty[:MAX_LISTED],
+        "skippedTopics": skipped[:MAX_LISTED],
+        "usersWithoutPassword": list(access.users_without_password[:MAX_LISTED]),
+        "sourceStillWriting": copy.source_is_writing,
+        "warnings": [*warnings, *_warnings(source, copy, len(empty), len(skipped), access)],
+    }
+    return fields | {"message": _summary(source, fields)}
+
+
+def is_exactly_once(record: ClusterRecord | None, copy: Copy) -> bool:
+    """Whether the restored records and offsets are those of a flush with stopped applications."""
+    if record is None or record.flush is None or copy.source_is_writing:
+        return False
+    has_gap = any(one.gap for topic in copy.topics.topics for one in topic.partitions)
+    return not has_gap and not any(group.clamped for group in copy.offsets.groups)
+
+
+def _summary(source: StoredCluster, fields: dict[str, Any]) -> str:
+    restored = (
+        f"restored {fields['topics']} topics, {fields['groups']} groups and {fields['acls']} ACLs from cluster "
+        f"{source.cluster_id}"
+    )
+    more = "; see status.restore.warnings" if fields["warnings"] else ""
+    if fields["exactlyOnce"]:
+        return f"{restored}, as of the flush at {fields['flushTime']}; exactly-once holds{more}"
+    upload = (
+        f"The last upload was at {fields['lastUploadTime']}"
+        if fields["lastUploadTime"]
+        else "Nothing was uploaded"
+    )
+    return (
+        f"{restored}. {upload}. The known gap is {fields['knownGap']} offsets, and records that were not uploaded yet are "
+        f"missing too. Exactly-once does not hold, because records and committed offsets are from different moments{more}"
+    )
+
+
+def _warnings(
+    source: StoredCluster, copy: Copy, empty: int, skipped: int, access: RestoredAccess
+) -> Iterator[str]:
+    if source.record is None or source.record.contents is None:
+        yield (
+            "an older release wrote the source, so the bucket has no ACLs, quotas or users and does not show whether "
+            "authorization was on"
+        )
+    if copy.source_is_writing:
+        yield f"cluster {source.cluster_id} is still writing to its bucket; its newer records are not in this cluster"
+    if empty:
+        yield f"{empty} topics were not uploaded and are empty; see status.restore.emptyTopics"
+    if skipped:
+        yield f"{skipped} deleted or skipped topics were not restored; see status.restore.skippedTopics"
+    if count := len(access.users_without_password):
+        yield f"{count} users that Kafka clients created need a new password; see status.restore.usersWithoutPassword"

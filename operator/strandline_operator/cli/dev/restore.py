@@ -1,0 +1,50 @@
+"""Runs the restore of `spec.bootstrap` inside `strandline dev`, where Kubernetes would start the restore pod."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+from contextlib import AbstractAsyncContextManager
+from typing import Any
+
+from strandline_broker.cluster.store import ClusterStore
+from strandline_operator.cli.bootstrap.command import open_source
+from strandline_operator.cli.bootstrap.runner import Platform, run_restore
+from strandline_operator.cli.bootstrap.source import StalledError
+from strandline_operator.cli.dev.processes import DevOptions, bucket_access, normalize_key
+from strandline_tiered.bucket_location import DIRECTORY_SCHEME
+from strandline_tiered.object_store import ObjectStore
+from strandline_tiered.open_store import open_bucket
+
+
+async def restore(options: DevOptions, store: ClusterStore) -> None:
+    """Return when the cluster no longer waits for a restore. The brokers wait for the same."""
+    access = bucket_access(options.assignments)
+
+    def open_s3_source(source: Mapping[str, Any]) -> AbstractAsyncContextManager[ObjectStore]:
+        if options.bucket.startswith(DIRECTORY_SCHEME) and source["bucket"] == options.tiering["bucket"]:
+            raise StalledError(
+                "InvalidSource", "this cluster's bucket is a directory, so set spec.bootstrap.source.bucket"
+            )
+        return open_source(
+            source, credentials_directory=access.get("credentials_directory"), ca_file=access.get("ca_file")
+        )
+
+    settings = {
+        normalize_key(key): value.strip()
+        for key, _, value in (one.partition("=") for one in options.assignments)
+    }
+    bucket = open_bucket(
+        options.bucket.removeprefix(DIRECTORY_SCHEME), endpoint_url=options.endpoint_url, **access
+    ).store
+    platform = Platform(
+        store,
+        bucket,
+        open_s3_source,
+        now_ms=lambda: time.time_ns() // 1_000_000,
+        has_authorizer=bool(settings.get("authorizer_class_name")),
+    )
+    try:
+        await run_restore(platform, options.cluster)
+    finally:
+        await bucket.close()

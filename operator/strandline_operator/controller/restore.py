@@ -1,0 +1,112 @@
+"""The controller's part of `spec.bootstrap`: it requests the restore, waits for it and reports it (design 7.5). Pure.
+
+`cli.bootstrap` performs the restore. The two communicate only through the `RestoreStatus` on the ClusterState.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import Any, Final
+
+from strandline_broker.cluster.json_patch import pointer
+from strandline_broker.cluster.model import CLUSTER, CLUSTER_STATE, Cluster
+from strandline_broker.cluster.restore_status import (
+    ANNOTATION_RESTORE,
+    NEVER,
+    BootstrapSpec,
+    RestorePhase,
+    RestoreStatus,
+)
+from strandline_operator.controller.actions import Action, Notice, Patch
+from strandline_operator.controller.conditions import Finding, Problem, Reason
+from strandline_operator.controller.world import World
+
+RESTORED: Final = "Restored"
+TOPIC_WAITS: Final = Problem(
+    Reason.RESTORING, "waiting for the Cluster's restore from the bucket", own_condition=False
+)
+_EVENTS: Final = {
+    RestorePhase.RESTORING: Reason.RESTORING.value,
+    RestorePhase.STALLED: Reason.RESTORE_STALLED.value,
+    RestorePhase.COMPLETED: RESTORED,
+    RestorePhase.SKIPPED: "RestoreSkipped",
+}
+
+
+def initial_status(world: World) -> RestoreStatus | None:
+    """Return the status for a new ClusterState. A cluster that has run before is newer than its bucket."""
+    cluster = world.cluster
+    if cluster is None or BootstrapSpec.of(cluster.spec).from_bucket == NEVER:
+        return None
+    if cluster.status.get("clusterId") and "restore" in cluster.status:
+        # The ClusterState was deleted, so the Cluster's copy is the only trace of the restore.
+        return RestoreStatus(json.dumps(cluster.status["restore"]))
+    if cluster.status.get("clusterId") or world.inventory.by_id:
+        return None
+    return RestoreStatus.of(RestorePhase.PENDING, message="looking for a cluster to restore in the bucket")
+
+
+def is_restoring(world: World) -> bool:
+    """Whether topics must wait for the restore."""
+    if world.state is not None:
+        return world.state.restoring
+    status = initial_status(world)
+    return status is not None and not status.is_finished
+
+
+def cancellation(world: World) -> list[Action]:
+    """Return the write that ends a restore which the Cluster no longer requests, unless the copy has begun."""
+    cluster, state = world.cluster, world.state
+    if cluster is None or state is None or state.restore is None or state.restore.is_finished:
+        return []
+    if BootstrapSpec.of(cluster.spec).from_bucket != NEVER or state.restore.source_cluster_id:
+        return []
+    path = pointer("metadata", "annotations", ANNOTATION_RESTORE)
+    skipped = RestoreStatus.of(
+        RestorePhase.SKIPPED,
+        message="spec.bootstrap.fromBucket was changed to Never, so the cluster started empty",
+    )
+    operation = {"op": "add", "path": path, "value": skipped.text}
+    return [Patch(CLUSTER_STATE, state.name, state.uid, ((path, state.restore.text),), (operation,))]
+
+
+def problems(world: World) -> list[Problem]:
+    """Return why the Cluster is not ready while it is being restored."""
+    if world.cluster is None or not is_restoring(world):
+        return []
+    if not world.cluster.spec.get("tiering"):
+        message = "spec.bootstrap needs a bucket: add spec.tiering, or set spec.bootstrap.fromBucket to Never"
+        return [Problem(Reason.RESTORE_STALLED, message, stalled=True)]
+    status = world.state.restore if world.state is not None else initial_status(world)
+    assert status is not None
+    message = str(status.fields.get("message", ""))
+    if status.phase is RestorePhase.STALLED:
+        return [Problem(Reason.RESTORE_STALLED, message, stalled=True)]
+    return [Problem(Reason.RESTORING, message)]
+
+
+def findings(world: World) -> list[Finding]:
+    """Return the condition that summarizes a completed restore."""
+    status = world.state.restore if world.state is not None else None
+    if status is None or status.phase is not RestorePhase.COMPLETED:
+        return []
+    fields = status.fields
+    reason = "Flushed" if fields.get("exactlyOnce") else "NotFlushed"
+    return [Finding(RESTORED, reason, str(fields.get("message", "")), holds=True)]
+
+
+def notices(cluster: Cluster, status: Mapping[str, Any]) -> tuple[Notice, ...]:
+    """Return the Events for a new phase, or for a new reason to stall."""
+    old, new = cluster.status.get("restore") or {}, status.get("restore") or {}
+    phase = new.get("phase")
+    if phase not in _EVENTS or (phase, new.get("reason")) == (old.get("phase"), old.get("reason")):
+        return ()
+    message, is_stalled = str(new.get("message", "")), phase == RestorePhase.STALLED
+    return (
+        Notice(CLUSTER, cluster.name, _EVENTS[phase], message, warning=is_stalled),
+        *(
+            Notice(CLUSTER, cluster.name, "RestoreWarning", one, warning=True)
+            for one in new.get("warnings", ())
+        ),
+    )

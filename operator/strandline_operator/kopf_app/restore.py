@@ -1,0 +1,62 @@
+"""The observations that the resource loop needs while a Cluster is restored from the bucket (design 7.5)."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+
+from strandline_broker.cluster.model import LABEL_CLUSTER, Cluster, ClusterState, Object
+from strandline_broker.cluster.restore_status import NEVER, BootstrapSpec
+from strandline_operator.controller.conditions import Problem, Reason
+from strandline_operator.kubernetes.blueprint import Blueprint
+from strandline_operator.kubernetes.client import KubernetesClient
+from strandline_operator.kubernetes.plan import Key, Remove, is_owned
+from strandline_operator.kubernetes.pods import never_ran, waiting_reason
+from strandline_operator.kubernetes.restore_pod import restore_set_name
+
+_MAX_REASON = 500
+
+
+def is_restore_possible(cluster: Cluster, state: ClusterState | None) -> bool:
+    """Whether brokers must not start, because a restore is unfinished or the controller has not decided yet."""
+    return state.restoring if state is not None else BootstrapSpec.of(cluster.spec).from_bucket != NEVER
+
+
+def removal_of_restore(blueprint: Blueprint, observed: Mapping[Key, Object]) -> list[Remove]:
+    """Return the step that removes the restore pod, if it still exists."""
+    name = restore_set_name(blueprint.name)
+    obj = observed.get(("StatefulSet", name))
+    if obj is None or obj["metadata"].get("deletionTimestamp") or not is_owned(obj, blueprint.cluster.uid):
+        return []
+    return [Remove("StatefulSet", name, obj["metadata"]["uid"])]
+
+
+async def volume_problems(client: KubernetesClient, blueprint: Blueprint) -> list[Problem]:
+    """Return a problem if volumes of an earlier Cluster of this name have outlived its state."""
+    claims, _ = await client.list(
+        "PersistentVolumeClaim", blueprint.namespace, {LABEL_CLUSTER: blueprint.name}
+    )
+    if not claims:
+        return []
+    message = (
+        f"{len(claims)} volumes of an earlier Cluster {blueprint.name} exist without its ClusterState, and may hold records "
+        "that the bucket lacks. To restore from the bucket and lose those records, run: kubectl delete "
+        f"persistentvolumeclaims --namespace {blueprint.namespace} --selector {LABEL_CLUSTER}={blueprint.name}"
+    )
+    return [Problem(Reason.RESTORE_STALLED, message, stalled=True)]
+
+
+async def restore_pod_problems(
+    client: KubernetesClient, blueprint: Blueprint, newest_warning: Callable[..., Awaitable[str]]
+) -> list[Problem]:
+    """Return why the restore pod is not running. `newest_warning` reads the Events of an object."""
+    set_name = restore_set_name(blueprint.name)
+    name, since = f"{set_name}-0", blueprint.cluster.meta.creation_timestamp
+    pod = await client.get("Pod", blueprint.namespace, name)
+    if pod is None:
+        reason = await newest_warning("StatefulSet", set_name, since=since, naming="")
+    else:
+        reason = waiting_reason(pod)
+        if not reason and never_ran(pod):
+            reason = await newest_warning("Pod", name, since=since, naming="")
+    message = f"the restore pod {name} is not running: {reason[:_MAX_REASON]}"
+    return [Problem(Reason.PODS_NOT_RUNNING, message)] if reason else []

@@ -1,0 +1,88 @@
+"""Chooses the cluster that a new Cluster restores, from the records of all clusters under a prefix (design 7.5). Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from uuid import UUID
+
+from strandline_tiered.cluster_record import REFRESH_INTERVAL_MS, ClusterRecord
+
+MAX_SUPERSEDED = 1000
+_SHUTDOWN_MS = 120_000
+"""The brokers of a deleted namespace may write for this long after the restore has begun."""
+
+
+@dataclass(frozen=True, slots=True)
+class StoredCluster:
+    """A cluster in a bucket. `record` is None if an older release wrote the cluster, or if `damage` explains why.
+
+    `is_complete` is false for a restore whose brokers have never run.
+    """
+
+    cluster_id: UUID
+    record: ClusterRecord | None = None
+    is_complete: bool = True
+    damage: str = ""
+
+    @property
+    def identity(self) -> tuple[str, str] | None:
+        """The namespace and the name, if known."""
+        return None if self.record is None else (self.record.namespace, self.record.name)
+
+    @property
+    def is_deleted(self) -> bool:
+        """Whether its Cluster was deleted with `deletionPolicy: Delete`."""
+        return self.record is not None and self.record.deleted_at_ms is not None
+
+
+class AmbiguousPredecessorError(Exception):
+    """Only a user can choose among `candidates`."""
+
+    def __init__(self, candidates: Sequence[StoredCluster]) -> None:
+        super().__init__(candidates)
+        self.candidates = tuple(candidates)
+
+
+def predecessor(
+    clusters: Sequence[StoredCluster], identity: tuple[str, str], *, any_name: bool = False
+) -> StoredCluster | None:
+    """Return the cluster that last had this namespace and name, or None. Raises AmbiguousPredecessorError.
+
+    With `any_name`, clusters of all names are candidates if none has this name.
+    """
+    complete = [one for one in clusters if one.is_complete]
+    family = _family(complete, identity)
+    if any_name and all(one.identity != identity for one in complete):
+        family = complete
+    candidates = [
+        one for one in family if not one.is_deleted and not any(_supersedes(other, one) for other in family)
+    ]
+    if len(candidates) > 1 or (candidates and candidates[0].record is None and len(complete) > 1):
+        raise AmbiguousPredecessorError(candidates)
+    return candidates[0] if candidates else None
+
+
+def superseded_by_restore(
+    clusters: Sequence[StoredCluster], identity: tuple[str, str], source: UUID
+) -> tuple[UUID, ...]:
+    """Return the clusters that a restore of `source` replaces, including the candidates that the user passed over."""
+    others = sorted({one.cluster_id for one in _family(clusters, identity) if one.is_complete} - {source})
+    return (source, *others)[:MAX_SUPERSEDED]
+
+
+def _family(clusters: Sequence[StoredCluster], identity: tuple[str, str]) -> list[StoredCluster]:
+    return [one for one in clusters if one.identity in (identity, None)]
+
+
+def _supersedes(successor: StoredCluster, former: StoredCluster) -> bool:
+    new, old = successor.record, former.record
+    if new is None or new.lineage is None or former.cluster_id not in new.lineage.supersedes:
+        return False
+    if old is None:
+        return True
+    if former.identity != successor.identity:
+        return False  # A copy under another name replaces nothing.
+    kept_running = old.written_at_ms > new.lineage.restored_at_ms + _SHUTDOWN_MS
+    stopped_first = old.written_at_ms + 2 * REFRESH_INTERVAL_MS < new.written_at_ms
+    return not kept_running or stopped_first
