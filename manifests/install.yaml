@@ -999,6 +999,125 @@ spec:
                           type: string
                           minLength: 1
                           maxLength: 253
+                    scramCredentials:
+                      description: >-
+                        Whether the bucket holds the SCRAM keys of users that Kafka clients created, so that a restore
+                        brings them back. Anyone who can read the bucket can then guess their passwords offline. Defaults
+                        to Exclude.
+                      type: string
+                      enum: [Exclude, Include]
+                bootstrap:
+                  description: >-
+                    Restores a new Cluster from the bucket before it serves clients. It has no effect on a cluster that
+                    already has state, so it can stay in the manifest.
+                  type: object
+                  properties:
+                    fromBucket:
+                      description: >-
+                        IfPresent restores the last cluster with this namespace and name, and starts empty if the bucket has
+                        none. Required stalls instead of starting empty.
+                      type: string
+                      enum: [Never, IfPresent, Required]
+                      default: Never
+                    clusterId:
+                      description: Id of the cluster to restore instead. Remove it after the restore.
+                      type: string
+                      pattern: ^[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}$
+                      maxLength: 36
+                    skipTopics:
+                      description: Topics that are not restored, as NAME or NAME-ID.
+                      type: array
+                      maxItems: 1000
+                      x-kubernetes-list-type: set
+                      items:
+                        type: string
+                        minLength: 1
+                        maxLength: 286
+                    source:
+                      description: >-
+                        Another bucket or prefix to restore from. It is only read, and its cluster may be running. On the
+                        server of spec.tiering, omitted fields other than prefix have the values of spec.tiering.
+                      type: object
+                      properties:
+                        clusterRef:
+                          description: >-
+                            The Cluster to copy, if the prefix has several. Defaults to the one with this namespace and
+                            name, or else to the only one.
+                          type: object
+                          required: [name]
+                          properties:
+                            name:
+                              description: Name of the Cluster.
+                              type: string
+                              minLength: 1
+                              maxLength: 40
+                            namespace:
+                              description: Its namespace. Defaults to this namespace.
+                              type: string
+                              minLength: 1
+                              maxLength: 63
+                        bucket:
+                          description: Name of the bucket.
+                          type: string
+                          pattern: ^[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]$
+                          maxLength: 63
+                        prefix:
+                          description: Prefix of all keys, without a slash at either end.
+                          type: string
+                          pattern: ^[A-Za-z0-9._-]+(/[A-Za-z0-9._-]+)*$
+                          maxLength: 512
+                        endpointUrl:
+                          description: Address of an S3-compatible server; unset means AWS.
+                          type: string
+                          pattern: ^https?://
+                          maxLength: 512
+                        region:
+                          description: Region of the bucket.
+                          type: string
+                          minLength: 1
+                          maxLength: 64
+                        pathStyle:
+                          description: >-
+                            Whether to use path-style URLs (endpoint/bucket) instead of virtual-hosted URLs
+                            (bucket.endpoint). Defaults to true if endpointUrl is set.
+                          type: boolean
+                        caBundle:
+                          description: >-
+                            The CAs that sign the S3 server's certificate, in PEM form, in a Secret or a ConfigMap of this
+                            namespace. Defaults to the public CAs.
+                          type: object
+                          x-kubernetes-validations:
+                            - rule: has(self.secretName) != has(self.configMapName)
+                              reason: FieldValueInvalid
+                              message: name either a Secret (secretName) or a ConfigMap (configMapName)
+                          properties:
+                            secretName:
+                              description: Name of the Secret.
+                              type: string
+                              minLength: 1
+                              maxLength: 253
+                            configMapName:
+                              description: Name of the ConfigMap.
+                              type: string
+                              minLength: 1
+                              maxLength: 253
+                            key:
+                              description: Key that holds the certificates.
+                              type: string
+                              minLength: 1
+                              maxLength: 253
+                              default: ca.crt
+                        credentialsSecret:
+                          description: >-
+                            Secret with the keys of spec.tiering.credentialsSecret. Permission to list and read is enough.
+                          type: object
+                          required: [name]
+                          properties:
+                            name:
+                              description: Name of the Secret.
+                              type: string
+                              minLength: 1
+                              maxLength: 253
                 serviceAccount:
                   description: >-
                     ServiceAccount of the broker pods, through which a cloud provider can grant bucket access without a
@@ -1719,6 +1838,145 @@ spec:
                 selector:
                   description: Label selector of the brokers, for the scale subresource.
                   type: string
+                restore:
+                  description: Progress and result of spec.bootstrap. Lists have at most 50 entries.
+                  type: object
+                  properties:
+                    phase:
+                      description: Pending, Restoring, Stalled, Completed, or Skipped if the cluster started empty.
+                      type: string
+                    reason:
+                      description: Why the restore is stalled, in one word.
+                      type: string
+                    message:
+                      description: The current step, the next step for a user, or a summary of the result.
+                      type: string
+                    sourceClusterId:
+                      description: Id of the cluster that is restored.
+                      type: string
+                    attempt:
+                      description: Number of times that the copy has begun or resumed.
+                      type: integer
+                      format: int64
+                    startTime:
+                      description: When the copy first began.
+                      type: string
+                      format: date-time
+                    completionTime:
+                      description: When the restore completed.
+                      type: string
+                      format: date-time
+                    progress:
+                      description: Progress of the copy.
+                      type: object
+                      properties:
+                        segmentsCopied:
+                          description: Segments that were copied.
+                          type: integer
+                          format: int64
+                        segmentsTotal:
+                          description: Segments to copy.
+                          type: integer
+                          format: int64
+                        bytesCopied:
+                          description: Bytes that were copied.
+                          type: integer
+                          format: int64
+                        bytesTotal:
+                          description: Bytes to copy.
+                          type: integer
+                          format: int64
+                    topics:
+                      description: Number of restored topics.
+                      type: integer
+                      format: int64
+                    partitions:
+                      description: Number of their partitions.
+                      type: integer
+                      format: int64
+                    groups:
+                      description: Number of groups whose offsets were restored.
+                      type: integer
+                      format: int64
+                    acls:
+                      description: Number of restored ACLs that Kafka clients had created.
+                      type: integer
+                      format: int64
+                    quotas:
+                      description: Number of restored quotas that Kafka clients had created.
+                      type: integer
+                      format: int64
+                    users:
+                      description: Number of users whose SCRAM credentials were restored.
+                      type: integer
+                      format: int64
+                    exactlyOnce:
+                      description: Whether records and offsets are those of a flush with stopped applications.
+                      type: boolean
+                    flushTime:
+                      description: When the source's last completed flush was requested.
+                      type: string
+                      format: date-time
+                    lastUploadTime:
+                      description: When the source last wrote a partition's manifest.
+                      type: string
+                      format: date-time
+                    accessStateTime:
+                      description: When the source last recorded its ACLs, quotas and users.
+                      type: string
+                      format: date-time
+                    knownGap:
+                      description: Offsets that are known to be missing. Records written after the last upload are not counted.
+                      type: integer
+                      format: int64
+                    gaps:
+                      description: The partitions with the largest known gaps.
+                      type: array
+                      items:
+                        type: object
+                        properties:
+                          topic:
+                            description: Name of the topic.
+                            type: string
+                          partition:
+                            description: Number of the partition.
+                            type: integer
+                            format: int64
+                          endOffset:
+                            description: Where the restored log ends.
+                            type: integer
+                            format: int64
+                          highWatermark:
+                            description: The source's high watermark at its last upload.
+                            type: integer
+                            format: int64
+                    offsetsMovedBack:
+                      description: Committed offsets that were beyond the restored log, and now point to its end.
+                      type: integer
+                      format: int64
+                    emptyTopics:
+                      description: Topics that were restored without records, because they were not uploaded.
+                      type: array
+                      items:
+                        type: string
+                    skippedTopics:
+                      description: Topics that were deleted or are in skipTopics, as NAME-ID.
+                      type: array
+                      items:
+                        type: string
+                    usersWithoutPassword:
+                      description: Users that Kafka clients created and that need a new password.
+                      type: array
+                      items:
+                        type: string
+                    sourceStillWriting:
+                      description: Whether the source wrote to its bucket during the restore.
+                      type: boolean
+                    warnings:
+                      description: What an administrator should check.
+                      type: array
+                      items:
+                        type: string
                 clusterId:
                   description: >-
                     Cluster id that clients see and the bucket uses. It is preserved if the Cluster is deleted and

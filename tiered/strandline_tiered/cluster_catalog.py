@@ -1,4 +1,4 @@
-"""Reads the clusters under a bucket's prefix, and registers a restore among them (design 7.5)."""
+"""Reads the clusters under a bucket's prefix, and registers a restore among them (design 7.7)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The cluster record: a cluster's name, lineage and access state, as a restore needs them (design 7.5).
+"""The cluster record: a cluster's name, lineage and access state, as a restore needs them (design 7.7).
 
 The leader of partition 0 of `__consumer_offsets` writes the records, under its leader epoch plus one. Epoch 0 is reserved
 for the record with which a restore begins. That record has no `contents`, so a cluster counts as complete only after one

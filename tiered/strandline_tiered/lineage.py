@@ -1,4 +1,4 @@
-"""Chooses the cluster that a new Cluster restores, from the records of all clusters under a prefix (design 7.5). Pure."""
+"""Chooses the cluster that a new Cluster restores, from the records of all clusters under a prefix (design 7.7). Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a Cluster requests in `spec.bootstrap`, and the progress of its restore (design 7.5). Pure.
+"""What a Cluster requests in `spec.bootstrap`, and the progress of its restore (design 7.7). Pure.
 
 The progress is a JSON annotation on the ClusterState, in the shape of `Cluster.status.restore`.
 """

@@ -321,6 +321,7 @@ class Broker:
             self.rng,
             self._threads,
             self._disk,
+            self.view,
         )
         self.replication = Replication(
             config,

@@ -43,7 +43,7 @@ from strandline_tiered.protocol_messages import PageNeeded
 
 if TYPE_CHECKING:
     import random
-    from collections.abc import Collection, Iterator
+    from collections.abc import Callable, Collection, Iterator
 
     from strandline_broker.cluster.store import ClusterStore
     from strandline_broker.cluster.view import ClusterView
@@ -72,6 +72,8 @@ RESTART_AFTER_S = 30.0
 """Minimum interval between restarts of a partition's archiver after unexpected errors."""
 RETENTION_EVERY = 10
 """Retention is applied once in this many polls."""
+RETENTION_PAUSE_MS = 24 * 3_600_000
+"""The longest pause of retention by time after a restore (design 7.7)."""
 UPLOADS_PER_PARTITION = 2
 MAX_PROBLEMS = 5
 """Maximum number of problems reported per partition."""
@@ -176,6 +178,7 @@ class Tiering:
         rng: random.Random,
         threads: Threads,
         cache_directory: str | None = None,
+        restored_at_ms: Callable[[], int] = lambda: 0,
     ) -> None:
         """Without `cache_directory` there is no disk cache. Raises IdentityError if the cluster id is not a UUID."""
         try:
@@ -205,6 +208,7 @@ class Tiering:
         self._restart_at: dict[TopicIdPartition, float] = {}
         self._closing: dict[asyncio.Task[None], None] = {}
         self._polls = 0
+        self._restored_at_ms = restored_at_ms
         self._cache_executor = threads.pool("tier-cache")
         self.reader = BucketReader(
             store, config.tiering_cache_memory_bytes, self._disk_cache(cache_directory)
@@ -245,6 +249,7 @@ class Tiering:
         rng: random.Random,
         threads: Threads,
         disk: Disk,
+        view: ClusterView,
     ) -> Tiering | None:
         """Create the broker's `Tiering`, or return None if no bucket is passed in or configured."""
         if bucket is not None:
@@ -265,6 +270,7 @@ class Tiering:
             rng=rng,
             threads=threads,
             cache_directory=f"{config.data_dir}/{CACHE_DIRECTORY}" if isinstance(disk, LocalDisk) else None,
+            restored_at_ms=lambda: view.state.restored_at_ms if view.state is not None else 0,
         )
 
     def _new_id(self) -> UUID:
@@ -428,11 +434,16 @@ class Tiering:
             return
         policy = Policy(retention_ms=config.retention_ms, retention_bytes=config.retention_bytes)
         waiting = local_only_bytes(partition.log, manifest.end_offset)
-        plan = remote_retention(manifest, waiting, self._clock.now_ms(), policy)
+        plan = remote_retention(manifest, waiting, self._retention_time_ms(config.retention_ms), policy)
         if plan.log_start > manifest.log_start:
             tier.ask_log_start(plan.log_start)
         if plan.needs_page is not None:
             archiver.handle(PageNeeded())
+
+    def _retention_time_ms(self, retention_ms: int) -> int:
+        """Return the time by which records expire. It pauses after a restore, so that consumers can catch up."""
+        now_ms = self._clock.now_ms()
+        return 0 if now_ms < self._restored_at_ms() + min(retention_ms, RETENTION_PAUSE_MS) else now_ms
 
     # -- group offsets -------------------------------------------------------------------------------------------------
 

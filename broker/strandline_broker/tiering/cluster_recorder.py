@@ -1,4 +1,4 @@
-"""Writes the cluster record, from which a restore learns the cluster's name and its access state (design 7.5).
+"""Writes the cluster record, from which a restore learns the cluster's name and its access state (design 7.7).
 
 The leader of partition 0 of `__consumer_offsets` writes it, so the order of (epoch, sequence) keeps a late write from
 becoming the newest record. The leader first loads the newest record, because the lineage exists only in the bucket. It

@@ -51,10 +51,12 @@ from strandline_broker.cluster.model import (
     new_partition_set,
     topic_object_name,
 )
+from strandline_broker.cluster.restore_status import ANNOTATION_RESTORED_AT
 from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_broker.cluster.store import AlreadyExists, ClusterStore, NotFound, StoreError
 from strandline_broker.cluster.topic_config import InvalidTopicConfig
 from strandline_operator.cli.batch_check import BatchCheck
+from strandline_operator.cli.bootstrap.access import RestoredAccess, first_producer_id_block, restore_access
 from strandline_operator.cli.dev.bucket import record_bucket
 from strandline_operator.cli.layout import ANNOTATION_RESTORED_FROM, CLUSTER_NAME, DataDir, LayoutError
 from strandline_operator.cli.stored_cluster import read_world
@@ -63,8 +65,12 @@ from strandline_operator.cli.tier_bucket import BucketChoice, opened
 from strandline_operator.validation.manifests import validate
 from strandline_operator.validation.quantity import format_time, parse_time_ms, size
 from strandline_operator.validation.schema import ManifestError
+from strandline_tiered.cluster_catalog import read_clusters, register_restore
+from strandline_tiered.cluster_record import ClusterRecord, Contents, Lineage
 from strandline_tiered.envelope import FormatError
 from strandline_tiered.inspection import clusters
+from strandline_tiered.lineage import superseded_by_restore
+from strandline_tiered.newest_objects import load_newest_record
 from strandline_tiered.object_store import NoSuchObject, ObjectStore, SourceFailed
 from strandline_tiered.restore import BucketRestore, Progress, read_cluster
 from strandline_tiered.restore_plan import (
@@ -91,7 +97,6 @@ GROUP_COLUMNS = ("GROUP", "OFFSETS", "MOVED-BACK", "LEFT-OUT")
 
 _MIN_ISR = "min.insync.replicas"
 
-ANNOTATION_RESTORED_AT = "strandline.io/restored-at"
 DEFAULT_BROKERS = 3
 _MAX_NAMES = 5
 """Maximum number of names in an error message."""
@@ -120,6 +125,7 @@ class Restore:
     topics: TopicsPlan
     offsets: OffsetsPlan
     progress: Progress | None = None
+    access: RestoredAccess | None = None
 
 
 async def restore(
@@ -219,7 +225,13 @@ async def _plan_and_copy(
     brokers = options.brokers or (
         cluster.replicas if cluster is not None else max(DEFAULT_BROKERS, most_replicas)
     )
-    topics = replace(topics, notes=(*topics.notes, *_placement_notes(topics.topics, brokers, target)))
+    record = await load_newest_record(store, options.source)
+    contents = record.contents if record is not None else None
+    notes = (
+        *_placement_notes(topics.topics, brokers, target),
+        *_check_authorization(target, cluster, contents),
+    )
+    topics = replace(topics, notes=(*topics.notes, *notes))
     objects = make_objects(
         topics.topics,
         offsets,
@@ -232,18 +244,53 @@ async def _plan_and_copy(
     planned = Restore(options.source, target.where, identity.cluster_id, topics, offsets)
     if options.dry_run:
         return planned
-    await settle(target, options.source, identity)
+    await settle(target, options.source, identity, record)
+    await _register(store, target, options.source, identity)
     if target.layout is not None:
         record_bucket(target.layout, location)
     copying = BucketRestore(store, log_check=BatchCheck if options.deep else None, changed=_ProgressPrinter())
     await copying.topics(topics.topics)
     await copying.offsets(offsets)
+    assert target.store is not None, "only a dry run has no store"
+    access = None
+    if contents is not None:
+        access = await restore_access(target.store, target.cluster, contents, with_credentials=True)
     await create_objects(target, objects)
-    if target.layout is not None and target.store is not None and cluster is None:
-        # `strandline dev` starts as many brokers as the Cluster has.
-        spec = {"replicas": brokers, "kafkaAdmin": "All", "deletionPolicy": "Retain"}
-        await target.store.create(CLUSTER, new_object(CLUSTER, target.cluster, spec))
-    return replace(planned, progress=copying.progress)
+    if target.layout is not None and cluster is None:
+        await target.store.create(CLUSTER, _dev_cluster(target.cluster, brokers, contents))
+    return replace(planned, progress=copying.progress, access=access)
+
+
+def _dev_cluster(name: str, brokers: int, contents: Contents | None) -> Object:
+    """Return the Cluster of a data directory. `strandline dev` starts as many brokers as it has."""
+    spec: dict[str, Any] = {"replicas": brokers, "kafkaAdmin": "All", "deletionPolicy": "Retain"}
+    if contents is not None and contents.authorization:
+        spec["authorization"] = {"type": "simple"}
+    return new_object(CLUSTER, name, spec)
+
+
+def _check_authorization(target: Target, cluster: Cluster | None, contents: Contents | None) -> Iterator[str]:
+    """Yield a note if the source had authorization enabled. Raises TargetError if the target would be open."""
+    if contents is None or not contents.authorization:
+        return
+    if cluster is not None and cluster.authorization is None:
+        raise TargetError(
+            f"the old cluster had authorization enabled; add spec.authorization to {target.where} first"
+        )
+    if cluster is None and target.layout is not None:
+        yield "authorization is enabled, as in the old cluster; apply a Cluster with spec.authorization.superUsers"
+    elif cluster is None:
+        yield "the old cluster had authorization enabled, so the Cluster needs spec.authorization"
+
+
+async def _register(store: ObjectStore, target: Target, source: UUID, identity: Identity) -> None:
+    """Record the lineage, so that a later `spec.bootstrap` finds the new cluster, but only once it has run."""
+    name = target.namespace, target.cluster
+    others = [one for one in await read_clusters(store) if one.cluster_id != identity.cluster_id]
+    lineage = Lineage(source, identity.restored_at_ms, superseded_by_restore(others, name, source))
+    await register_restore(
+        store, ClusterRecord(identity.cluster_id, *name, identity.restored_at_ms, lineage=lineage)
+    )
 
 
 def _next_step(found: Sequence[FoundTopic], choice: Choice) -> str:
@@ -501,20 +548,14 @@ async def identify(target: Target, source: UUID) -> Identity:
     return Identity(UUID(state.cluster_id), restored_at_ms)
 
 
-async def settle(target: Target, source: UUID, identity: Identity) -> None:
-    """Store the cluster id, if there is none, and the source and start time of the restore. Raises StoreError.
-
-    Producers of the lost cluster may still be running, and restored logs keep their sequence numbers, so their producer
-    ids must not be reused. The bucket does not record how many ids were allocated. Block numbers therefore continue
-    from the restore's start time in Unix seconds, which a cluster that allocates less than a block per second never
-    reaches.
-    """
+async def settle(target: Target, source: UUID, identity: Identity, record: ClusterRecord | None) -> None:
+    """Store the cluster id, if there is none, and the source and start time of the restore. Raises StoreError."""
     assert target.store is not None, "a dry run writes nothing"
     note = {
         ANNOTATION_RESTORED_FROM: str(source),
         ANNOTATION_RESTORED_AT: format_time(identity.restored_at_ms),
     }
-    block = identity.restored_at_ms // 1000
+    block = first_producer_id_block(record, identity.restored_at_ms)
     obj = await _cluster_state(target)
     if obj is None:
         obj = ClusterState(
@@ -768,6 +809,10 @@ def _notes(restore: Restore) -> Iterator[str]:
             "--topic NAME-ID restores a deleted topic that is not purged yet; --include-deleted restores all whose "
             "names no live topic has"
         )
+    if (access := restore.access) is not None and any(access):
+        yield f"restored {access.acls} ACLs, {access.quotas} quotas and {access.users} users that Kafka clients had created"
+        if access.users_without_password:
+            yield f"these users need a new password: {', '.join(access.users_without_password)}"
     if restore.progress is not None:
         progress = restore.progress
         yield (
@@ -807,6 +852,13 @@ def restore_object(restore: Restore) -> dict[str, Any]:
             for one in restore.offsets.groups
         ],
         "skipped": [{"topic": name, "why": why} for name, why in restore.topics.skipped],
+        "access": restore.access
+        and {
+            "acls": restore.access.acls,
+            "quotas": restore.access.quotas,
+            "users": restore.access.users,
+            "usersWithoutPassword": list(restore.access.users_without_password),
+        },
         "notes": list(restore.topics.notes),
         "progress": None if restore.progress is None else asdict(restore.progress),
     }

@@ -188,7 +188,8 @@ def _reconcile_topic(world: World, topic: Topic, placer: Placer, decision: Decis
     decision.quiet &= not any(problem.reason in _TRANSIENT for problem in outcome.problems)
     if topic.deleting:
         return False  # A status write would only delay the deletion.
-    sets = world.live_sets(topic.topic_name) if world.owner(topic.topic_name) is topic else None
+    is_owner = world.owner(topic.topic_name) is topic and not restore.is_restoring(world)
+    sets = world.live_sets(topic.topic_name) if is_owner else None
     if sets is not None and outcome.factor is not None and not outcome.actions:
         cache.factors[sets.topic_id] = outcome.factor
         cache.ids[topic.topic_name] = sets.topic_id

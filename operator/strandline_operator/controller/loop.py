@@ -36,7 +36,7 @@ from strandline_broker.cluster.model import (
     PartitionSet,
     Topic,
 )
-from strandline_broker.cluster.store import ClusterStore, NotFound, StoreError
+from strandline_broker.cluster.store import ClusterStore, NotFound, StoreError, Unavailable
 from strandline_broker.cluster.view import CONTROLLER_KINDS, Change, ClusterView
 from strandline_operator.controller.actions import Action, Notice, Priority
 from strandline_operator.controller.conditions import Problem, Reason
@@ -49,6 +49,7 @@ from strandline_operator.controller.elections import (
 )
 from strandline_operator.controller.lease_monitor import LeaseMonitor, Observation
 from strandline_operator.controller.rebalances import make_plan
+from strandline_operator.controller.restore import is_restored
 from strandline_operator.controller.topic_sizes import TopicProblems, TopicSizes
 from strandline_operator.controller.work_queue import Key, Result, WorkQueue
 from strandline_operator.controller.world import (
@@ -137,6 +138,7 @@ class Controller:
         self._check_interval_s = check_interval_s
         self._checked_at = self._statuses_written_at = monotonic()
         rng = rng or random.SystemRandom()
+        self._has_listed_restore = False
         self._queue = WorkQueue(monotonic, rng, priority_of=_priority_of, first_retry_s=MIN_RETRY_S)
         self._plans = WorkQueue(monotonic, rng)
         self._writer = Writer(store, self.view, notify, lambda: self._queue.is_ready(_ELECT))
@@ -285,6 +287,12 @@ class Controller:
     async def _pass(self, applied: Applied) -> None:
         """Decide and write once."""
         await self._update_inventory()
+        if not self._has_listed_restore and is_restored(self.view.state):
+            # Watches of different kinds are not ordered, and a Topic that missed its PartitionSets would start empty.
+            if not await self.view.refresh(PARTITION_SET):
+                raise Unavailable("the restored PartitionSets cannot be listed")
+            self._has_listed_restore = True
+            await self._update_inventory()
         world = self._observe()
         decision = self._decide(world)
         self._start_timers(world, decision)

@@ -1,4 +1,4 @@
-"""The controller's part of `spec.bootstrap`: it requests the restore, waits for it and reports it (design 7.5). Pure.
+"""The controller's part of `spec.bootstrap`: it requests the restore, waits for it and reports it (design 7.7). Pure.
 
 `cli.bootstrap` performs the restore. The two communicate only through the `RestoreStatus` on the ClusterState.
 """
@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from strandline_broker.cluster.json_patch import pointer
-from strandline_broker.cluster.model import CLUSTER, CLUSTER_STATE, Cluster
+from strandline_broker.cluster.model import CLUSTER, CLUSTER_STATE, Cluster, ClusterState
 from strandline_broker.cluster.restore_status import (
     ANNOTATION_RESTORE,
     NEVER,
@@ -53,6 +53,11 @@ def is_restoring(world: World) -> bool:
         return world.state.restoring
     status = initial_status(world)
     return status is not None and not status.is_finished
+
+
+def is_restored(state: ClusterState | None) -> bool:
+    """Whether the cluster began with a restore that has completed."""
+    return state is not None and state.restore is not None and state.restore.phase is RestorePhase.COMPLETED
 
 
 def cancellation(world: World) -> list[Action]:

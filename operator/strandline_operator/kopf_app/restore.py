@@ -1,4 +1,4 @@
-"""The observations that the resource loop needs while a Cluster is restored from the bucket (design 7.5)."""
+"""The observations that the resource loop needs while a Cluster is restored from the bucket (design 7.7)."""
 
 from __future__ import annotations
 
@@ -38,8 +38,8 @@ async def volume_problems(client: KubernetesClient, blueprint: Blueprint) -> lis
     if not claims:
         return []
     message = (
-        f"{len(claims)} volumes of an earlier Cluster {blueprint.name} exist without its ClusterState, and may hold records "
-        "that the bucket lacks. To restore from the bucket and lose those records, run: kubectl delete "
+        f"{len(claims)} volumes of an earlier Cluster {blueprint.name} exist without its ClusterState, and may hold "
+        "records that the bucket lacks. To restore from the bucket and lose those records, run: kubectl delete "
         f"persistentvolumeclaims --namespace {blueprint.namespace} --selector {LABEL_CLUSTER}={blueprint.name}"
     )
     return [Problem(Reason.RESTORE_STALLED, message, stalled=True)]

@@ -1,4 +1,4 @@
-"""Builds the objects of a Cluster that is being restored (design 7.5, ADR 14). Pure.
+"""Builds the objects of a Cluster that is being restored (design 7.7, ADR 14). Pure.
 
 The restore pod derives from the brokers' template, so it has their ServiceAccount, bucket credentials, scheduling and
 `spec.pod` additions. It has none of their other Secrets, and an emptyDir in place of their volume. Its labels differ, so

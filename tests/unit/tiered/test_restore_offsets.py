@@ -173,8 +173,14 @@ def test_a_clamped_offset_lies_within_and_names_an_epoch_that_is_there(
     history = tuple(EpochStart(epoch, at) for epoch, at in enumerate(sorted(starts), 3) if at < end)
     result = clamped(CommittedOffset(offset, 99, "m", 5), RestoredEnd(end, history, None))
     assert result.offset == min(offset, end)
-    if offset <= end:
-        assert result.leader_epoch == 99
-    else:
-        assert result.leader_epoch in {-1, *(epoch for epoch, _ in history)}
-        assert result.metadata == "m"
+    assert result.leader_epoch in {-1, *(epoch for epoch, _ in history)}
+    assert result.metadata == "m"
+
+
+def test_an_offset_keeps_a_leader_epoch_that_the_restored_log_has() -> None:
+    end = RestoredEnd(50, (EpochStart(3, 0), EpochStart(4, 20)), None)
+    assert [clamped(CommittedOffset(10, epoch, "", 5), end).leader_epoch for epoch in (-1, 3, 9)] == [
+        -1,
+        3,
+        4,
+    ]

@@ -1,4 +1,4 @@
-"""Plans a restore and copies its objects, while the source cluster may still be deleting some of them (design 7.5)."""
+"""Plans a restore and copies its objects, while the source cluster may still be deleting some of them (design 7.7)."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class SourceChangedError(Exception):
 class Copy:
     """One attempt to copy the cluster `source_id` into the prefix of `target_id`.
 
-    `found` has the source's live topics, and `topics` and `offsets` are their plan. `source_is_writing` is known after `run`.
+    `found` has the source's live topics, and `topics` and `offsets` are their plan. `run` sets `source_is_writing`.
     """
 
     def __init__(

@@ -56,10 +56,10 @@ async def create_missing_topics(
     taken = {topic.name for _, topic in existing}
     declared = {topic.topic_name for _, topic in existing if topic.cluster == cluster}
     for obj, topic in existing:
-        if topic.cluster == cluster and _is_restored(obj) and topic.topic_name not in restored:
-            if topic.meta.generation <= 1 and not topic.deleting:
-                # Only an earlier attempt wanted it, and it would become an empty topic.
-                await store.delete_if(TOPIC, topic.name, uid=topic.uid)
+        is_leftover = topic.cluster == cluster and _is_restored(obj) and topic.topic_name not in restored
+        if is_leftover and topic.meta.generation <= 1:
+            # Only an earlier attempt wanted it, and it would become an empty topic.
+            await store.delete_if(TOPIC, topic.name, uid=topic.uid)
     for name in sorted(restored.keys() - declared):
         metadata, spec = dict(restored[name]["metadata"]), dict(restored[name]["spec"])
         if name in client_topics:

@@ -9,6 +9,7 @@ from strandline_operator.cli.bootstrap.access import RestoredAccess
 from strandline_operator.cli.bootstrap.copy import Copy
 from strandline_operator.validation.quantity import format_time
 from strandline_tiered.cluster_record import ClusterRecord
+from strandline_tiered.flush_digest import contents_digest
 from strandline_tiered.lineage import StoredCluster
 from strandline_tiered.restore import Progress
 
@@ -72,10 +73,18 @@ def report(
 
 def is_exactly_once(record: ClusterRecord | None, copy: Copy) -> bool:
     """Whether the restored records and offsets are those of a flush with stopped applications."""
-    if record is None or record.flush is None or copy.source_is_writing:
+    flush = record.flush if record is not None else None
+    if flush is None or not flush.quiescent or copy.topics.skipped:
         return False
-    has_gap = any(one.gap for topic in copy.topics.topics for one in topic.partitions)
-    return not has_gap and not any(group.clamped for group in copy.offsets.groups)
+    partitions = [one for topic in copy.found for one in topic.partitions]
+    ends = [
+        (one.keys.topic_id, one.keys.partition, one.manifest.upload_from)
+        for one in partitions
+        if one.manifest
+    ]
+    return flush.contents == contents_digest(
+        ends, [one.offsets for one in partitions if one.offsets is not None]
+    )
 
 
 def _summary(source: StoredCluster, fields: dict[str, Any]) -> str:
@@ -105,6 +114,8 @@ def _warnings(
             "an older release wrote the source, so the bucket has no ACLs, quotas or users and does not show whether "
             "authorization was on"
         )
+    if source.record is not None and source.record.flush is not None and source.record.flush.written_after:
+        yield "clients wrote to the source after its last flush; what was not uploaded since then is missing"
     if copy.source_is_writing:
         yield f"cluster {source.cluster_id} is still writing to its bucket; its newer records are not in this cluster"
     if empty:

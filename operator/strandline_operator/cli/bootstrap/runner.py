@@ -1,4 +1,4 @@
-"""Runs a Cluster's restore until it has completed or is skipped (design 7.5).
+"""Runs a Cluster's restore until it has completed or is skipped (design 7.7).
 
 Every write of the status tests the previous one. An attempt that has lost this comparison stops, so a restore that the
 controller cancelled, or that another process took over, never completes.
@@ -109,11 +109,10 @@ async def _read(store: ClusterStore, name: str) -> tuple[Cluster, ClusterState]:
 
 
 async def _wait_for_change(store: ClusterStore, cluster: Cluster, timeout_s: float) -> None:
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(timeout_s):
-            await asyncio.sleep(POLL_INTERVAL_S)
-            while (await store.get(CLUSTER, cluster.name))["spec"] == cluster.spec:
-                await asyncio.sleep(POLL_INTERVAL_S)
+    for _ in range(round(timeout_s / POLL_INTERVAL_S)):
+        await asyncio.sleep(POLL_INTERVAL_S)
+        if (await store.get(CLUSTER, cluster.name))["spec"] != cluster.spec:
+            return
 
 
 class Attempt:

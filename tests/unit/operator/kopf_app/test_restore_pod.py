@@ -1,0 +1,82 @@
+"""While a Cluster is restored, the operator runs the restore pod instead of the brokers."""
+
+import asyncio
+
+from tests.harness.operator.kopf_app.bench import ROOT, bench
+
+from strandline_broker.cluster.patches import annotate_state
+from strandline_broker.cluster.restore_status import (
+    ANNOTATION_RESTORE,
+    BootstrapSpec,
+    RestorePhase,
+    RestoreStatus,
+)
+
+RESTORE = ROOT.replace("demo-broker", "demo-restore")
+ROLE = "/apis/rbac.authorization.k8s.io/v1/namespaces/shop/roles/demo-broker"
+TIERING = {"bucket": "events", "prefix": "staging", "region": "eu", "credentialsSecret": {"name": "own"}}
+SOURCE = {"prefix": "production", "credentialsSecret": {"name": "read-only"}}
+
+
+def may_create_partitions(b):
+    return any(
+        "partitionsets" in one["resources"] and "create" in one["verbs"]
+        for one in b.api.objects[ROLE]["rules"]
+    )
+
+
+def test_brokers_start_after_the_restore_and_without_its_permissions():
+    async def test():
+        async with bench(tiering=TIERING, bootstrap={"fromBucket": "Required", "source": SOURCE}) as b:
+            await b.until(lambda: RESTORE in b.api.objects)
+            assert ROOT not in b.api.objects
+            assert may_create_partitions(b)
+            template = b.api.objects[RESTORE]["spec"]["template"]
+            pod = template["spec"]
+            assert "strandline.io/cluster" not in template["metadata"]["labels"]
+            assert pod["serviceAccountName"] == "demo-broker"
+            assert [one["secret"]["secretName"] for one in pod["volumes"] if "secret" in one] == [
+                "own",
+                "read-only",
+            ]
+            assert {one["name"] for one in pod["containers"][0]["volumeMounts"]} == {
+                one["name"] for one in pod["volumes"]
+            }
+
+            await annotate_state(
+                b.store, "demo", ANNOTATION_RESTORE, RestoreStatus.of(RestorePhase.COMPLETED).text
+            )
+            await b.until(lambda: ROOT in b.api.objects)
+            assert RESTORE not in b.api.objects
+            assert not may_create_partitions(b)
+
+    asyncio.run(test())
+
+
+def test_volumes_without_state_stall_the_restore():
+    async def test():
+        async with bench(tiering=TIERING, bootstrap={"fromBucket": "IfPresent"}) as b:
+            metadata = {"name": "data-demo-broker-0", "uid": "1", "labels": {"strandline.io/cluster": "demo"}}
+            claim = {"kind": "PersistentVolumeClaim", "metadata": metadata}
+            b.api.objects["/api/v1/namespaces/shop/persistentvolumeclaims/data-demo-broker-0"] = claim
+            await b.until_said("Stalled", "may hold records that the bucket lacks")
+            assert not {RESTORE, ROOT} & b.api.objects.keys()
+
+    asyncio.run(test())
+
+
+def test_a_restore_needs_a_bucket():
+    async def test():
+        async with bench(bootstrap={"fromBucket": "IfPresent"}) as b:
+            await b.until_said("Stalled", "add spec.tiering")
+            assert not {RESTORE, ROOT} & b.api.objects.keys()
+
+    asyncio.run(test())
+
+
+def test_a_source_on_another_server_inherits_no_credentials():
+    def source(**fields):
+        return BootstrapSpec.of({"tiering": TIERING, "bootstrap": {"source": fields}}).source
+
+    assert source() == {"bucket": "events", "region": "eu", "credentialsSecret": {"name": "own"}}
+    assert source(endpointUrl="https://other") == {"bucket": "events", "endpointUrl": "https://other"}
