@@ -120,7 +120,7 @@ def test_old_records_do_not_expire_right_after_a_restore(tmp_path):
             broker = await place.start_broker()
             await write(await place.made.connect(broker), b"old")
             await flush(place, broker)
-        await asyncio.sleep(3600)
+        await asyncio.sleep(600)
         async with site(tmp_path, bucket) as place:
             await place.made.create_topic("t", config={"retention.ms": "60000"})
             await place.reaches("Completed")
