@@ -290,7 +290,7 @@ async def _each(items: Iterable[T]) -> AsyncIterator[T]:
 
 
 class SegmentCopier:
-    """Copies segments within `store`, or into it from `source`. With `log_check`, each copy is read back and verified in full."""
+    """Copies segments within `store`, or into it from `source`. With `log_check`, it verifies each copy in full."""
 
     def __init__(
         self, store: ObjectStore, log_check: MakeLogCheck | None = None, source: ObjectStore | None = None

@@ -481,7 +481,7 @@ def clamped(committed: CommittedOffset, end: RestoredEnd) -> CommittedOffset:
 
 
 def with_sequence(topic: TopicPlan, sequence: int) -> TopicPlan:
-    """Return the plan with this sequence number in all manifest names, so that it outranks the plans of earlier attempts."""
+    """Return the plan with this sequence number in all manifest names, so that it outranks earlier attempts."""
     partitions = tuple(
         replace(one, manifest=replace(one.manifest, name=ManifestName(one.leader_epoch, sequence)))
         for one in topic.partitions

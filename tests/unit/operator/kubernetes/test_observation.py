@@ -160,6 +160,7 @@ def test_nothing_in_a_pod_is_made_from(field: str) -> None:
     values: dict[str, Any] = {
         "replicas": 4,
         "rebalance": "Manual",
+        "bootstrap": {"fromBucket": "IfPresent"},
         "cordonedBrokers": [1],
         "drainedBrokers": [1],
         "config": {"retention.ms": "1"},
