@@ -2844,16 +2844,6 @@ spec:
                   message: >-
                     min.insync.replicas is above spec.replicas, so no acks=all write could ever succeed; lower
                     min.insync.replicas or raise replicas
-                - rule: >-
-                    !has(self.config) || !('remote.storage.enable' in self.config)
-                    || !string(self.config['remote.storage.enable']).matches('^ *(?i:true) *$')
-                    || !('cleanup.policy' in self.config)
-                    || !string(self.config['cleanup.policy']).contains('compact')
-                  fieldPath: .config
-                  reason: FieldValueInvalid
-                  message: >-
-                    compacted topics are not tiered; remove remote.storage.enable, or remove compact from
-                    cleanup.policy
               properties:
                 clusterRef:
                   description: The Cluster, in the same namespace, that holds the topic. Immutable.

@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
-from tests.model import leaving, tiering_mutants, transactions
+from tests.model import leaving, replacing, tiering_mutants, transactions
 from tests.model.mutants import MUTANTS
 from tests.model.traces import AnyMutant
 
-ALL: tuple[AnyMutant, ...] = (*MUTANTS, *tiering_mutants.MUTANTS, *leaving.MUTANTS, *transactions.MUTANTS)
+ALL: tuple[AnyMutant, ...] = (
+    *MUTANTS,
+    *tiering_mutants.MUTANTS,
+    *replacing.MUTANTS,
+    *leaving.MUTANTS,
+    *transactions.MUTANTS,
+)
 FOUND = [mutant for mutant in ALL if not mutant.needless]
 
 

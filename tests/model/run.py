@@ -13,7 +13,14 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TypeAlias
 
-from tests.model import configurations, leaving, tiering_configurations, tiering_mutants, transactions
+from tests.model import (
+    configurations,
+    leaving,
+    replacing,
+    tiering_configurations,
+    tiering_mutants,
+    transactions,
+)
 from tests.model.checker import System, explore
 from tests.model.mutants import MUTANTS
 from tests.model.settings import Bounds, Switches
@@ -30,6 +37,9 @@ WORLDS_HEADER = (
 TIERING_HEADER = (
     "| brokers | records (tiered) | epochs | lost responses | crashes, volumes | resumed | unclean | log starts | scrubs "
     "| more | states | depth | seconds |\n|---|---|---|---|---|---|---|---|---|---|---|---|---|"
+)
+REPLACING_HEADER = (
+    "| records | elections | rewrites | cleanings | states | depth | seconds |\n|---|---|---|---|---|---|---|"
 )
 LEAVING_HEADER = "| rounds | placements | restarts | states | depth | seconds |\n|---|---|---|---|---|---|"
 TRANSACTIONS_HEADER = (
@@ -111,6 +121,17 @@ def tiering_worlds() -> Worlds:
     ]
 
 
+def replacing_worlds() -> Worlds:
+    """Return the worlds of range replacement."""
+    return [
+        (
+            f"| `{' '.join(bounds.history)}` | {bounds.elections} | {bounds.rewrites} | {bounds.cleanings} |",
+            partial(replacing.World, bounds),
+        )
+        for bounds in replacing.WORLDS
+    ]
+
+
 def leaving_worlds() -> Worlds:
     """Return the world of a broker that leaves."""
     bounds = f"| {leaving.ROUNDS - 1} | {leaving.PLACEMENTS} | {leaving.RESTARTS} |"
@@ -155,7 +176,9 @@ def main() -> int:
     """Run the command."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument(
-        "--part", choices=("replication", "tiering", "leaving", "transactions"), help="leave out the others"
+        "--part",
+        choices=("replication", "tiering", "replacing", "leaving", "transactions"),
+        help="leave out the others",
     )
     parser.add_argument("--only", choices=("worlds", "mutants"), help="leave out the other half")
     parser.add_argument("--match", default="", help="only configurations or mutants that contain this")
@@ -164,6 +187,7 @@ def main() -> int:
     parts: dict[str, tuple[str, Worlds, Sequence[AnyMutant]]] = {
         "replication": (WORLDS_HEADER, replication_worlds(), MUTANTS),
         "tiering": (TIERING_HEADER, tiering_worlds(), tiering_mutants.MUTANTS),
+        "replacing": (REPLACING_HEADER, replacing_worlds(), replacing.MUTANTS),
         "leaving": (LEAVING_HEADER, leaving_worlds(), leaving.MUTANTS),
         "transactions": (TRANSACTIONS_HEADER, transaction_worlds(), transactions.MUTANTS),
     }

@@ -146,6 +146,10 @@ class Ledger:
                 self._violation("dangling manifest", f"{partition} {truth.name} names {entry.name}")
         return found
 
+    def object_of(self, partition: TopicPartition, entry: Entry) -> bytes:
+        """Return the object of an entry of the highest manifest."""
+        return self.bucket.objects[entry.key(self._keys[partition].topic.partition(partition[1]))]
+
     def read(self, partition: TopicPartition, start: int, end: int) -> dict[int, bytes]:
         """Return the values in [start, end) as the highest manifest has them, by offset."""
         values: dict[int, bytes] = {}

@@ -90,6 +90,8 @@ def _run(schedule: Schedule, show: Callable[[str], None] | None, *, halt: bool) 
     logging.root.addHandler(errors)
     try:
         simulate(simulation.run, loop)
+        if simulation.combined is not None:
+            simulation.combined.check_afterwards()
     except Halted:
         pass
     except (Deadlock, Livelock, OutOfTime) as error:

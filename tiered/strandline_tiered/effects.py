@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import TypeAlias
 from uuid import UUID
 
-from strandline_tiered.envelope import FormatError
+from strandline_tiered.envelope import FormatError, UnsupportedVersion
 from strandline_tiered.keys import MANIFESTS, Name, PartitionKeys
 from strandline_tiered.manifest_format import decode_manifest, encode_manifest, load_page, make_page
 from strandline_tiered.object_store import NoSuchObject, ObjectStore, ObjectStoreError
@@ -113,7 +113,7 @@ class BucketEffects:
         except NoSuchObject:
             return NotFound(effect)
         except FormatError as error:
-            return Damaged(effect, str(error))
+            return Damaged(effect, str(error), is_newer=isinstance(error, UnsupportedVersion))
         if manifest.name != effect.name:
             return Damaged(effect, f"calls itself {manifest.name}")
         return ManifestRead(effect.name, manifest)

@@ -79,6 +79,12 @@ def unseal(magic: bytes, version: int, data: bytes) -> memoryview:
     return body
 
 
+def version_of(data: bytes) -> int:
+    """Return the version of an object that `unseal` has accepted."""
+    version: int = _HEAD.unpack_from(data)[1]
+    return version
+
+
 def _text(magic: bytes) -> str:
     return magic.decode("ascii")
 

@@ -8,9 +8,9 @@ end offset or at the log start, whichever is higher (`upload_from`).
 A segment that straddles the manifest's end offset is uploaded whole, and its entry is clipped. Its `start_offset` is
 then above `base_offset`, and `start_position` locates its records in the object.
 
-A manifest changes only through `apply(manifest, event)`. `Uploaded`, `Spilled` and `Unspilled` record completed bucket
-operations. The other events define what readers will see in the next manifest. Parts below the log start are invisible
-to readers, but remain until `EntriesRemoved`.
+A manifest changes only through `apply(manifest, event)`. `Uploaded`, `Replaced`, `Spilled` and `Unspilled` record completed
+bucket operations. The other events define what readers will see in the next manifest. Parts below the log start are
+invisible to readers, but remain until `EntriesRemoved`.
 
 `remote_retention` expires entries oldest first and stops at the first part that must be kept. It counts the manifest's
 parts and the local bytes after its end offset. Pending, failed and unpublished uploads are not counted (KAFKA-17062).
@@ -132,6 +132,8 @@ class Manifest:
     """One partition's data in the bucket. `name` is the epoch and sequence under which the manifest is written.
 
     `high_watermark` and `written_at_ms` are recorded at write time. `epochs` covers the records below `end_offset`.
+    `compacted` means that the replicas keep the whole log and the bucket holds a copy of it (design 7.5). `copied_at_ms`
+    is the time at which a leader last uploaded that copy in full, or 0.
     """
 
     topic_id: UUID
@@ -143,6 +145,8 @@ class Manifest:
     written_at_ms: int
     epochs: History = ()
     parts: tuple[Part, ...] = ()
+    compacted: bool = False
+    copied_at_ms: int = 0
 
     @property
     def upload_from(self) -> int:
@@ -273,6 +277,25 @@ class Uploaded:
 
 
 @dataclass(frozen=True, slots=True)
+class Replaced:
+    """The `entries` replace all parts that end above their start offset. `epochs` are the leader's.
+
+    `whole_at_ms` is the current time if the entries are the leader's whole log, and None otherwise.
+    """
+
+    entries: tuple[Entry, ...]
+    epochs: History = ()
+    whole_at_ms: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class PolicyChanged:
+    """The topic's cleanup policy has gained or lost `compact`."""
+
+    compacted: bool
+
+
+@dataclass(frozen=True, slots=True)
 class LogStartRaised:
     """Hides the records below `log_start` from readers. The log start never decreases, so a lower value is ignored."""
 
@@ -307,7 +330,9 @@ class Stamped:
     now_ms: int
 
 
-Event: TypeAlias = Uploaded | LogStartRaised | EntriesRemoved | Spilled | Unspilled | Stamped
+Event: TypeAlias = (
+    Uploaded | Replaced | PolicyChanged | LogStartRaised | EntriesRemoved | Spilled | Unspilled | Stamped
+)
 
 
 def apply(manifest: Manifest, event: Event) -> Manifest:
@@ -319,6 +344,10 @@ def apply(manifest: Manifest, event: Event) -> Manifest:
     match event:
         case Uploaded():
             return _uploaded(manifest, event)
+        case Replaced():
+            return _replaced(manifest, event)
+        case PolicyChanged(compacted):
+            return replace(manifest, compacted=compacted, copied_at_ms=0)
         case LogStartRaised(log_start):
             return replace(manifest, log_start=max(manifest.log_start, log_start))
         case EntriesRemoved():
@@ -351,6 +380,27 @@ def _uploaded(manifest: Manifest, event: Uploaded) -> Manifest:
         end_offset=entry.end_offset,
         epochs=extended(manifest.epochs, event.epochs, entry.end_offset),
     )
+
+
+def _replaced(manifest: Manifest, event: Replaced) -> Manifest:
+    start, end = event.entries[0].start_offset, event.entries[-1].end_offset
+    kept = manifest.parts[: len(manifest.parts) - len(parts_above(manifest, start))]
+    if end < manifest.end_offset or (not kept and start > manifest.log_start):
+        raise ValueError(f"[{start}, {end}) leaves out records of {manifest.name}")
+    check_sequence((*kept[-1:], *event.entries), manifest.log_start)
+    copied_at_ms = event.whole_at_ms if manifest.compacted else None
+    return replace(
+        manifest,
+        parts=(*kept, *event.entries),
+        end_offset=end,
+        epochs=extended(manifest.epochs, event.epochs, end),
+        copied_at_ms=manifest.copied_at_ms if copied_at_ms is None else copied_at_ms,
+    )
+
+
+def parts_above(manifest: Manifest, offset: int) -> tuple[Part, ...]:
+    """Return the parts that end above `offset`, which a replacement from that offset removes."""
+    return manifest.parts[bisect_right(manifest.parts, offset, key=lambda part: part.end_offset) :]
 
 
 def removable(manifest: Manifest) -> tuple[Entry, ...]:

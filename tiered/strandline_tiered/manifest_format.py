@@ -5,7 +5,7 @@ length followed by UTF-8. The encoding is canonical, so decoding and re-encoding
 
     manifest  topic id, partition i32, epoch i32, sequence i32, log start i64, end i64, high watermark i64,
               written at i64 (ms), counts: origins u16, epochs u32, parts u32; then origins (strings),
-              epochs (epoch i32, start offset i64), parts
+              epochs (epoch i32, start offset i64), parts; in version 2, copied at i64 (ms)
     page      count of origins u16, count of entries u32, origins, entries
     part      kind u8 (0 entry, 1 page reference), then one of these
     entry     start i64, end i64, base offset i64, epoch i32, object UUID, bytes of the object i64, bytes of log i64,
@@ -13,6 +13,8 @@ length followed by UTF-8. The encoding is canonical, so decoding and re-encoding
               origin u16
     page ref  start i64, end i64, epoch i32, object UUID, count u32, bytes of log i64, bytes of objects i64,
               max timestamp i64, bytes of the page u32, CRC-32C of the page u32, origin u16
+
+Only the manifests of compacted partitions have version 2. Earlier releases stop at them instead of offloading the log.
 
 `origin`: 0 is the manifest's own prefix, n the n-th of the list, in the order of first use.
 """
@@ -27,7 +29,7 @@ from uuid import UUID
 
 from crc32c import crc32c
 
-from strandline_tiered.envelope import FormatError, seal, unseal
+from strandline_tiered.envelope import FormatError, seal, unseal, version_of
 from strandline_tiered.epochs import EpochStart
 from strandline_tiered.keys import (
     ManifestName,
@@ -40,12 +42,14 @@ from strandline_tiered.manifest import Entry, Manifest, PageRef, Part, check, ch
 MANIFEST_MAGIC = b"SLMF"
 PAGE_MAGIC = b"SLPG"
 VERSION = 1
+COMPACTED_VERSION = 2
 
 _MANIFEST = struct.Struct(">16siiiqqqqHII")
 _PAGE = struct.Struct(">HI")
 _EPOCH = struct.Struct(">iq")
 _ENTRY = struct.Struct(">qqqi16sqqqqqBH")
 _PAGE_REF = struct.Struct(">qqi16sIqqqIIH")
+_TIME = struct.Struct(">q")
 _LENGTH = struct.Struct(">H")
 _KIND = struct.Struct(">B")
 _KIND_ENTRY, _KIND_PAGE = 0, 1
@@ -81,12 +85,14 @@ def encode_manifest(manifest: Manifest) -> bytes:
         else:
             body.append(_KIND_PAGE)
             body += _encode_page_ref(part, origins)
-    return seal(MANIFEST_MAGIC, VERSION, bytes(body))
+    if manifest.compacted:
+        body += _TIME.pack(manifest.copied_at_ms)
+    return seal(MANIFEST_MAGIC, COMPACTED_VERSION if manifest.compacted else VERSION, bytes(body))
 
 
 def decode_manifest(data: bytes) -> Manifest:
     """Decode a manifest. Raises FormatError or its subclass UnsupportedVersion."""
-    reader = _Reader(unseal(MANIFEST_MAGIC, VERSION, data))
+    reader = _Reader(unseal(MANIFEST_MAGIC, COMPACTED_VERSION, data))
     try:
         topic_id, partition, epoch, sequence, *offsets, origins, epochs, parts = reader.unpack(_MANIFEST)
         log_start, end_offset, high_watermark, written_at_ms = offsets
@@ -103,6 +109,8 @@ def decode_manifest(data: bytes) -> Manifest:
             epochs=history,
             parts=tuple([_decode_part(reader) for _ in reader.counted(parts, _PAGE_REF)]),
         )
+        if version_of(data) == COMPACTED_VERSION:
+            manifest = replace(manifest, compacted=True, copied_at_ms=reader.unpack(_TIME)[0])
         reader.end()
         check(manifest)
     except FormatError:

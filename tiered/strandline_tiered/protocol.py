@@ -17,6 +17,9 @@ After an unclean election, the local log may be shorter than the manifest or div
 empty at the offset of the next upload. The leader accepts records only after it has confirmed a manifest of its own,
 because a deposed leader's late manifest could otherwise contradict them.
 
+A compacted log is uploaded through `replacement`s instead of step 2, and its local records are never released (design
+7.5). An append and a rewrite may be in progress at the same time, so that a long rewrite does not delay new records.
+
 The *draft* is the content of the next manifest. It is private to the leader until it is published.
 """
 
@@ -38,17 +41,22 @@ from strandline_tiered.manifest import (
     LogStartRaised,
     Manifest,
     PageRef,
+    PolicyChanged,
+    Replaced,
     Spilled,
     Stamped,
     Unspilled,
     Uploaded,
     apply,
     empty_manifest,
+    parts_above,
     removable,
     spillable,
 )
 from strandline_tiered.protocol_messages import (
+    UNCOMPACTED,
     CheckSuccessor,
+    Compaction,
     Damaged,
     Delete,
     Deleted,
@@ -67,18 +75,22 @@ from strandline_tiered.protocol_messages import (
     PutManifest,
     PutPage,
     RaiseLogStart,
+    RangeUploaded,
     ReadManifest,
     ReadPage,
     Release,
     Report,
     ResetLocalLog,
+    RewriteDue,
     ScrubDue,
     SealedSegment,
     SegmentUploaded,
     Stored,
     Upload,
+    UploadRange,
 )
 from strandline_tiered.protocol_rules import RULES, Rules
+from strandline_tiered.replacement import Replacement, rewrite_starts
 
 MAX_CONDEMNED = 8000
 """Maximum number of names queued for deletion. Further objects are left to the scrub of a later epoch."""
@@ -115,6 +127,9 @@ class LocalLog:
 
     `log_start` is the first offset visible to readers, and `start_offset` is the first offset on disk. `sealed` lists
     the sealed segments in order. It may omit those that end at or below the manifest's end offset.
+
+    `is_compacted` is true if the topic's cleanup policy contains `compact`. `stable_sealed_end` is the end of the last
+    sealed segment that lies completely below the last stable offset.
     """
 
     log_start: int
@@ -124,6 +139,14 @@ class LocalLog:
     last_stable_offset: int
     epochs: History = ()
     sealed: tuple[SealedSegment, ...] = ()
+    is_compacted: bool = False
+    compaction: Compaction = UNCOMPACTED
+    stable_sealed_end: int = 0
+
+    @property
+    def is_whole_compacted_log(self) -> bool:
+        """Whether the log is compacted and has all its records on disk, so that the bucket holds only a copy."""
+        return self.is_compacted and self.start_offset <= self.log_start
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,6 +177,7 @@ class ArchiverState:
     - `confirmed`: the newest manifest of this epoch after which a listing showed no successor.
     - `loading`, `writing`, `confirming`: the manifest that is being read, stored or checked for a successor.
     - `sequence`: the highest sequence used so far.
+    - `append`, `rewrite`: the replacements in progress. `retired_pages`: replaced pages whose entries are being read.
     - `garbage`, `condemned`, `deleting`: objects that await a confirmation, may be deleted, or are being deleted.
     - `problem`: why the archiver is stuck.
     - `given_up`: the offset below which an administrator deleted the records while the archiver was stuck.
@@ -174,6 +198,9 @@ class ArchiverState:
     writing: Manifest | None = None
     confirming: Manifest | None = None
     uploads: tuple[PendingUpload, ...] = ()
+    append: Replacement | None = None
+    rewrite: Replacement | None = None
+    retired_pages: tuple[PageRef, ...] = ()
     is_spilling: bool = False
     is_unspilling: bool = False
     is_scrubbing: bool = False
@@ -194,7 +221,7 @@ class Context:
     """The inputs of a step besides the state and the event. `now_ms` is only recorded in manifests.
 
     `max_uploads` limits the uploads that are running or waiting for earlier ones. See `spillable` for `tail_entries` and
-    `page_entries`.
+    `page_entries`. `may_mark_compacted` is false while some broker cannot read the manifest of a compacted partition.
     """
 
     local: LocalLog
@@ -203,6 +230,7 @@ class Context:
     tail_entries: int = TAIL_ENTRIES
     page_entries: int = PAGE_ENTRIES
     rules: Rules = RULES
+    may_mark_compacted: bool = True
 
 
 Step: TypeAlias = tuple[ArchiverState, tuple[Effect, ...]]
@@ -232,18 +260,28 @@ def step(state: ArchiverState, event: Event, context: Context) -> Step:
     for effect in effects:
         if isinstance(effect, ResetLocalLog):
             # The old log is about to be discarded, so the rest of this step must not upload any of it.
-            context = replace(context, local=_log_after_reset(effect))
+            context = replace(context, local=_log_after_reset(effect, context.local))
     if state.phase is ArchiverPhase.READY and state.may_write:
         # After every event, start whatever work has become possible. The order matters.
-        for move in (_absorb_uploads, _plan_uploads, _plan_pages, _write, _check_successor, _delete):
+        for move in (
+            _note_policy,
+            _absorb_uploads,
+            _absorb_replacements,
+            _plan_uploads,
+            _plan_replacements,
+            _plan_pages,
+            _write,
+            _check_successor,
+            _delete,
+        ):
             state, more = move(state, context)
             effects += more
     return state, effects
 
 
-def _log_after_reset(reset: ResetLocalLog) -> LocalLog:
+def _log_after_reset(reset: ResetLocalLog, old: LocalLog) -> LocalLog:
     start = reset.start_offset
-    return LocalLog(reset.log_start, start, start, start, start, reset.epochs)
+    return LocalLog(reset.log_start, start, start, start, start, reset.epochs, is_compacted=old.is_compacted)
 
 
 def _handle(state: ArchiverState, event: Event, context: Context) -> Step:
@@ -271,16 +309,24 @@ def _handle(state: ArchiverState, event: Event, context: Context) -> Step:
         case NotFound(ReadManifest()) if state.phase is ArchiverPhase.LOADING:
             # A newer manifest replaced this one after the listing, so list again.
             return replace(state, phase=ArchiverPhase.LISTING, loading=None), (ListManifests(),)
-        case Damaged(ReadManifest(name), problem) if state.phase is ArchiverPhase.LOADING:
-            return _damaged(state, name, problem, context)
+        case Damaged(ReadManifest(name), problem, is_newer) if state.phase is ArchiverPhase.LOADING:
+            return _damaged(state, f"{name}: {problem}", context, is_newer=is_newer)
         case SegmentUploaded(entry):
             return _with_upload(state, entry), ()
+        case RangeUploaded():
+            return _with_range(state, event, context.rules), ()
+        case RewriteDue(start_offset) if state.phase is ArchiverPhase.READY and state.may_write:
+            return _begin_rewrite(state, start_offset, context.local), ()
         case RaiseLogStart(log_start) if state.phase is ArchiverPhase.READY and state.may_write:
             return _raise_log_start(state, min(log_start, context.local.high_watermark), context), ()
         case PageNeeded() if state.phase is ArchiverPhase.READY and state.may_write:
             return _need_page(state)
         case PageStored(page):
             return _page_stored(state, page, context), ()
+        case PageRead(page, entries) if page in state.retired_pages:
+            return _retired_page_read(state, page, entries, context.rules)
+        case NotFound(ReadPage(page)) | Damaged(ReadPage(page)) if page in state.retired_pages:
+            return _retired_page_read(state, page, (), context.rules)
         case PageRead(page, entries):
             return _page_read(state, page, entries, context), ()
         case NotFound(ReadPage(page)):
@@ -307,6 +353,9 @@ def _failed(state: ArchiverState, effect: Effect) -> Step:
         case Upload(start_offset):
             kept = tuple(pending for pending in state.uploads if pending.start_offset != start_offset)
             return replace(state, uploads=kept), ()
+        case UploadRange(_, is_rewrite):
+            idle = replace(_replacement_of(state, effect), is_uploading=False)
+            return _with_replacement(state, idle, is_rewrite=is_rewrite), ()
         case PutManifest(manifest) if manifest == state.writing:
             return replace(state, writing=None, is_dirty=True), ()
         case CheckSuccessor():
@@ -362,8 +411,14 @@ def _loaded(state: ArchiverState, manifest: Manifest, context: Context) -> Step:
         problem = f"{manifest.name} ends at {manifest.end_offset}; the local log agrees to {agreed}"
         if agreed >= manifest.end_offset:
             problem = f"{manifest.name} has log start {manifest.log_start}; the local log ends at {local.end_offset}"
-        return _stuck(state, problem)
-    if needs_reset or (state.recovering and _is_blank(state, manifest, local)):
+        return (
+            _start_new_copy(state, problem, context)
+            if local.is_whole_compacted_log
+            else _stuck(state, problem)
+        )
+    # A compacted log may lack records that were superseded by records which the election has lost.
+    is_incomplete = bool(manifest.parts) and local.end_offset < local.compaction.superseded_below
+    if needs_reset or (state.recovering and (is_incomplete or _is_blank(state, manifest, local))):
         last = manifest.parts[-1] if manifest.parts else None
         log_start = max(manifest.log_start, log_start)
         effects = (ResetLocalLog(max(manifest.upload_from, log_start), log_start, manifest.epochs, last),)
@@ -378,6 +433,13 @@ def _loaded(state: ArchiverState, manifest: Manifest, context: Context) -> Step:
     if state.may_write:
         state = _raise_log_start(state, log_start, context)
     return state, effects
+
+
+def _start_new_copy(state: ArchiverState, problem: str, context: Context) -> Step:
+    """Ignore the unusable manifest of a compacted log, which is complete on disk. A later scrub deletes its objects."""
+    nothing = empty_manifest(state.topic_id, state.partition, context.local.log_start)
+    state, effects = _loaded(state, nothing, context)
+    return state, (Report(f"{problem}; the compacted log is uploaded again"), *effects)
 
 
 def _is_blank(state: ArchiverState, manifest: Manifest, local: LocalLog) -> bool:
@@ -403,12 +465,24 @@ def _give_up(state: ArchiverState, log_start: int, context: Context) -> Step:
     return state, (ListManifests(),)
 
 
-def _damaged(state: ArchiverState, name: ManifestName, problem: str, context: Context) -> Step:
+def _damaged(state: ArchiverState, problem: str, context: Context, *, is_newer: bool) -> Step:
     """Stop at an unreadable manifest, unless an administrator has deleted all records that are not in the local log."""
     if state.given_up and state.given_up >= context.local.start_offset:
         nothing = empty_manifest(state.topic_id, state.partition, state.given_up)
         return _loaded(state, nothing, context)
-    return _stuck(state, f"{name}: {problem}")
+    if context.local.is_whole_compacted_log and not is_newer and not state.recovering:
+        return _start_new_copy(state, problem, context)
+    return _stuck(state, problem)
+
+
+def _note_policy(state: ArchiverState, context: Context) -> Step:
+    """Record in the draft whether the topic is compacted."""
+    draft, is_compacted = state.draft, context.local.is_compacted
+    assert draft is not None
+    if draft.compacted == is_compacted or (is_compacted and not context.may_mark_compacted):
+        return state, ()
+    is_dirty = state.is_dirty or bool(draft.parts)
+    return replace(state, draft=apply(draft, PolicyChanged(is_compacted)), is_dirty=is_dirty), ()
 
 
 def _absorb_uploads(state: ArchiverState, context: Context) -> Step:
@@ -431,6 +505,8 @@ def _plan_uploads(state: ArchiverState, context: Context) -> Step:
     """Start uploads of the sealed, committed segments after the draft, up to `max_uploads`."""
     assert state.draft is not None
     local = context.local
+    if _needs_replacements(state.draft, local):
+        return state, ()
     end = context.rules.uploadable_end(local.high_watermark, local.last_stable_offset)
     cursor = state.draft.upload_from
     uploads = list(state.uploads)
@@ -466,6 +542,117 @@ def _with_upload(state: ArchiverState, entry: Entry) -> ArchiverState:
     )
 
 
+def _needs_replacements(draft: Manifest, local: LocalLog) -> bool:
+    """Whether the cleaner may change, or has changed, the records that are not uploaded yet."""
+    return local.is_compacted or max(local.compaction[:2]) > draft.upload_from
+
+
+def _replacement_of(state: ArchiverState, effect: UploadRange) -> Replacement:
+    replacement = state.rewrite if effect.is_rewrite else state.append
+    assert replacement is not None, "a replacement is never abandoned during an upload"
+    return replacement
+
+
+def _with_replacement(state: ArchiverState, new: Replacement | None, *, is_rewrite: bool) -> ArchiverState:
+    return replace(state, rewrite=new) if is_rewrite else replace(state, append=new)
+
+
+def _with_range(state: ArchiverState, event: RangeUploaded, rules: Rules) -> ArchiverState:
+    """Add an uploaded range to its replacement, or abandon the replacement if the range does not fit it."""
+    old = _replacement_of(state, event.effect)
+    new = old.extended(event.entry, event.compaction, rules)
+    if new is None:
+        state = _with_garbage(state, [entry.name for entry in (*old.entries, event.entry)], rules)
+    return _with_replacement(state, new, is_rewrite=event.effect.is_rewrite)
+
+
+def _begin_rewrite(state: ArchiverState, wanted_start: int, local: LocalLog) -> ArchiverState:
+    """Begin a rewrite at the highest permitted offset up to `wanted_start`, unless a rewrite is in progress."""
+    assert state.draft is not None
+    if state.rewrite is not None or state.is_spilling:
+        return state
+    first, *later = rewrite_starts(state.draft, local.start_offset, local.compaction.removed_below)
+    start = max((offset for offset in later if offset <= wanted_start), default=first)
+    return replace(state, rewrite=Replacement(start, is_whole=start == first))
+
+
+def _absorb_replacements(state: ArchiverState, context: Context) -> Step:
+    """Move the complete replacements into the draft, and abandon those that cannot be completed."""
+    effects: tuple[Effect, ...] = ()
+    for is_rewrite, replacement in ((True, state.rewrite), (False, state.append)):
+        draft = state.draft
+        assert draft is not None
+        if replacement is None or replacement.is_uploading:
+            continue
+        is_overtaken = not is_rewrite and replacement.start_offset != draft.upload_from
+        is_offloaded = max(replacement.end_offset, draft.log_start) < context.local.start_offset
+        if is_overtaken or is_offloaded:
+            state = _with_garbage(state, [entry.name for entry in replacement.entries], context.rules)
+        elif replacement.is_complete(draft, context.rules):
+            state, more = _replace_suffix(state, replacement, context)
+            effects += more
+        else:
+            continue
+        state = _with_replacement(state, None, is_rewrite=is_rewrite)
+    return state, effects
+
+
+def _replace_suffix(state: ArchiverState, replacement: Replacement, context: Context) -> Step:
+    """Apply a replacement to the draft. The replaced pages are read, because their objects are garbage too."""
+    draft = state.draft
+    assert draft is not None
+    old = parts_above(draft, replacement.entries[0].start_offset)
+    pages = tuple(part for part in old if isinstance(part, PageRef))
+    # A page that retention has requested is being read already.
+    is_reading = state.is_unspilling and draft.parts[0] in pages
+    read = (ReadPage(pages[0]),) if pages and not state.retired_pages and not is_reading else ()
+    whole_at_ms = context.now_ms if replacement.is_whole else None
+    state = replace(
+        state,
+        draft=apply(draft, Replaced(replacement.entries, context.local.epochs, whole_at_ms)),
+        is_dirty=True,
+        is_unspilling=state.is_unspilling and not is_reading,
+        retired_pages=(*state.retired_pages, *pages),
+    )
+    names = [part.name for part in old if isinstance(part, Entry) and not part.origin]
+    return _forget_entries(_with_garbage(state, names, context.rules), context), read
+
+
+def _retired_page_read(state: ArchiverState, page: PageRef, entries: Sequence[Entry], rules: Rules) -> Step:
+    """Record a replaced page and its objects as garbage, and read the next replaced page."""
+    rest = tuple(other for other in state.retired_pages if other != page)
+    parts: tuple[Entry | PageRef, ...] = (*entries, page)
+    names = [part.name for part in parts if not part.origin]
+    read = (ReadPage(rest[0]),) if rest and page == state.retired_pages[0] else ()
+    return _with_garbage(replace(state, retired_pages=rest), names, rules), read
+
+
+def _plan_replacements(state: ArchiverState, context: Context) -> Step:
+    """Begin the replacement that new records need, and upload the next range of each replacement."""
+    draft, local = state.draft, context.local
+    assert draft is not None
+    if context.max_uploads == 0 or (local.is_compacted and not draft.compacted):
+        return state, ()
+    start = draft.upload_from
+    # A rewrite that has reached the draft's end uploads the new records itself.
+    is_covered = state.append is not None or (state.rewrite is not None and state.rewrite.end_offset >= start)
+    if _needs_replacements(draft, local) and start < local.stable_sealed_end and not is_covered:
+        is_whole = start == draft.log_start
+        if context.rules.has_needed_tombstones(start, local.compaction.removed_below, is_whole):
+            state = replace(state, append=Replacement(start, is_whole))
+        else:
+            state = _begin_rewrite(state, draft.log_start, local)
+    effects: list[Effect] = []
+    for is_rewrite, replacement in ((True, state.rewrite), (False, state.append)):
+        if replacement is None or replacement.is_uploading:
+            continue
+        cursor = max(replacement.end_offset, draft.log_start)
+        if cursor < local.stable_sealed_end:
+            state = _with_replacement(state, replace(replacement, is_uploading=True), is_rewrite=is_rewrite)
+            effects.append(UploadRange(cursor, is_rewrite))
+    return state, tuple(effects)
+
+
 def _raise_log_start(state: ArchiverState, log_start: int, context: Context) -> ArchiverState:
     """Raise the draft's log start and remove the entries below it."""
     assert state.draft is not None
@@ -498,7 +685,9 @@ def _plan_pages(state: ArchiverState, context: Context) -> Step:
     effects: tuple[Effect, ...] = ()
     if draft.parts and draft.parts[0].start_offset < draft.log_start:
         state, effects = _need_page(state)
-    entries = () if state.is_spilling else spillable(draft, context.tail_entries, context.page_entries)
+    # A new page could contain the offset at which the rewrite starts.
+    may_spill = not state.is_spilling and state.rewrite is None
+    entries = spillable(draft, context.tail_entries, context.page_entries) if may_spill else ()
     return (replace(state, is_spilling=True), (*effects, PutPage(entries))) if entries else (state, effects)
 
 

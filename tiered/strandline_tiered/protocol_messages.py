@@ -1,16 +1,16 @@
 """The effects that the tiering protocol requests, and the events that it receives.
 
 The archiver executes effects in order, unless an effect states otherwise, and reports one event for each. On success the
-event is `Stored`, `Listed`, `ManifestRead`, `PageRead`, `SegmentUploaded`, `PageStored` or `Deleted`. Otherwise it is
-`NotFound`, `Damaged` or `Failed`. After `Failed`, a write may have taken effect or may still do so. The protocol then
-repeats the effect, and the archiver backs off with jitter before it retries. `Release`, `ResetLocalLog` and `Report`
-produce no event.
+event is `Stored`, `Listed`, `ManifestRead`, `PageRead`, `SegmentUploaded`, `RangeUploaded`, `PageStored` or `Deleted`.
+Otherwise it is `NotFound`, `Damaged` or `Failed`. After `Failed`, a write may have taken effect or may still do so. The
+protocol then repeats the effect, and the archiver backs off with jitter before it retries. `Release`, `ResetLocalLog` and
+`Report` produce no event.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from strandline_tiered.epochs import History
 from strandline_tiered.keys import ClaimName, ManifestName, Name
@@ -23,6 +23,21 @@ class SealedSegment:
 
     base_offset: int
     end_offset: int
+
+
+class Compaction(NamedTuple):
+    """What the cleaner has removed from the local log (design 6.2).
+
+    Records may be missing because of later records or markers below `superseded_below`. Tombstones and markers may be
+    missing below `removed_below`. `removals` changes whenever the log loses a tombstone or marker.
+    """
+
+    superseded_below: int
+    removed_below: int
+    removals: int
+
+
+UNCOMPACTED = Compaction(0, 0, 0)
 
 
 # Effects.
@@ -52,7 +67,7 @@ class ResetLocalLog:
     """Discard the local log and restart it empty at `start_offset` with these epochs, before the next step.
 
     The producer snapshot comes from the object of `last`, or of its last entry if `last` is a page. Any records between
-    that object's end and `start_offset` were deleted.
+    that object's end and `start_offset` were deleted. A compacted log is downloaded from `log_start` instead.
     """
 
     start_offset: int
@@ -67,6 +82,17 @@ class Upload:
 
     start_offset: int
     segment: SealedSegment
+
+
+@dataclass(frozen=True, slots=True)
+class UploadRange:
+    """Upload the local log from `start_offset` to the end of the segment that contains it, under a new name.
+
+    The cleaner may merge segments at any time, so the archiver selects the segment when the upload begins.
+    """
+
+    start_offset: int
+    is_rewrite: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,6 +159,7 @@ Effect: TypeAlias = (
     | ReadManifest
     | ResetLocalLog
     | Upload
+    | UploadRange
     | PutPage
     | ReadPage
     | PutManifest
@@ -174,6 +201,13 @@ class ScrubDue:
 
 
 @dataclass(frozen=True, slots=True)
+class RewriteDue:
+    """The bucket's copy of a compacted log should be replaced, from `start_offset` or an earlier offset on."""
+
+    start_offset: int
+
+
+@dataclass(frozen=True, slots=True)
 class Stored:
     """A claim or manifest is in the bucket."""
 
@@ -212,6 +246,15 @@ class SegmentUploaded:
 
 
 @dataclass(frozen=True, slots=True)
+class RangeUploaded:
+    """A range is in the bucket. `compaction` describes the local log at the moment when the range was selected."""
+
+    effect: UploadRange
+    entry: Entry
+    compaction: Compaction
+
+
+@dataclass(frozen=True, slots=True)
 class PageStored:
     """A page is in the bucket."""
 
@@ -234,10 +277,11 @@ class NotFound:
 
 @dataclass(frozen=True, slots=True)
 class Damaged:
-    """An object is corrupt or has a newer format version."""
+    """An object is corrupt or, if `is_newer`, has a newer format version."""
 
     effect: ReadManifest | ReadPage
     problem: str
+    is_newer: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -252,11 +296,13 @@ Event: TypeAlias = (
     | RaiseLogStart
     | PageNeeded
     | ScrubDue
+    | RewriteDue
     | Stored
     | Listed
     | ManifestRead
     | PageRead
     | SegmentUploaded
+    | RangeUploaded
     | PageStored
     | Deleted
     | NotFound

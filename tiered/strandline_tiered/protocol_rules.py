@@ -1,4 +1,4 @@
-"""The safety rules of the tiering protocol (design 7.3), as pure functions.
+"""The safety rules of the tiering protocol (design 7.3 and 7.5), as pure functions.
 
 They are separate from `protocol` so that the model checker in `tests/model/` can disable each one and show that it is
 necessary.
@@ -59,6 +59,19 @@ def may_append(recovering: bool, confirmed: bool) -> bool:
     return confirmed or not recovering
 
 
+def has_needed_tombstones(start_offset: int, removed_below: int, same_version: bool) -> bool:
+    """Whether a compacted range has every tombstone and marker that the records before it in the bucket need.
+
+    `same_version` means that no records precede it, or that the leader has removed none since it read the previous range.
+    """
+    return same_version or removed_below <= start_offset
+
+
+def has_superseding_records(end_offset: int, superseded_below: int) -> bool:
+    """Whether a compacted log that ends at `end_offset` has all records that superseded the removed ones."""
+    return end_offset >= superseded_below
+
+
 @dataclass(frozen=True, slots=True)
 class Rules:
     """The set of rules in use. Only the model checker replaces any of them."""
@@ -72,6 +85,8 @@ class Rules:
     uploadable_end: Callable[[int, int], int] = uploadable_end
     must_reset_log: Callable[[int, int], bool] = must_reset_log
     may_append: Callable[[bool, bool], bool] = may_append
+    has_needed_tombstones: Callable[[int, int, bool], bool] = has_needed_tombstones
+    has_superseding_records: Callable[[int, int], bool] = has_superseding_records
 
 
 RULES = Rules()

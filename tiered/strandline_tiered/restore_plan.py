@@ -7,8 +7,8 @@ writes different content under the same key (invariant 4).
   prefix. Objects that belonged to another partition (an *origin*) become the partition's own.
 - Each partition gets one new manifest, with an epoch above every epoch in the old prefix. The leaders of the new cluster
   start above that epoch.
-- A deleted topic is restored only on request, and never after it was purged. For a topic that is not tiered, such as a
-  compacted one, only the definition is restored.
+- A deleted topic is restored only on request, and never after it was purged. For a topic that is not tiered, only the
+  definition is restored. A compacted topic is restored like a tiered one, and its leaders download it.
 - A group may have consumed records that were never uploaded. Its offset is clamped to the restored end offset, with the
   leader epoch of the last restored record, so that it does not skip new records. Offsets are dropped if their topic is
   not restored, or was an earlier topic of the same name.
@@ -109,7 +109,6 @@ class Tiers(Enum):
 
     YES = "yes"
     SWITCHED_OFF = f"{TIERING} is false"
-    NEVER = "it is compacted"
 
 
 class Choice(NamedTuple):
@@ -272,6 +271,10 @@ def _plan_topic(
     if tiered is not Tiers.YES:
         notes.append(f"{topic.keys.topic}: restored empty, {tiered.value}")
         return TopicPlan(keys, replace(old, config=config))
+    if "compact" in config.get("cleanup.policy", "") and all(
+        one.manifest is None for one in topic.partitions
+    ):
+        notes.append(f"{topic.keys.topic}: restored empty, the bucket has no records of this compacted topic")
     found = {partition.keys.partition: partition for partition in topic.partitions}
     count = max(old.partitions, *(number + 1 for number in found), 1)
     partitions = tuple(

@@ -109,6 +109,24 @@ def build(info: SegmentInfo, log: Source, companions: Companions) -> SegmentObje
     return SegmentObject(log, (*sections, _footer(info, log.size, sections)))
 
 
+def indexes_from(offset_index: bytes, time_index: bytes, offsets: int, position: int) -> tuple[bytes, bytes]:
+    """Return a segment's indexes for an object that omits its first `offsets` offsets and `position` bytes."""
+    if not offsets and not position:
+        return offset_index, time_index
+    return (
+        b"".join(
+            _OFFSET_ENTRY.pack(relative - offsets, at - position)
+            for relative, at in _OFFSET_ENTRY.iter_unpack(offset_index)
+            if relative >= offsets and at >= position
+        ),
+        b"".join(
+            _TIME_ENTRY.pack(timestamp, relative - offsets)
+            for timestamp, relative in _TIME_ENTRY.iter_unpack(time_index)
+            if relative >= offsets
+        ),
+    )
+
+
 def _block_checksums(log: Source) -> list[int]:
     found = []
     for start in range(0, log.size, BLOCK_BYTES):

@@ -107,6 +107,8 @@ UNANNOUNCED_FORMAT_VERSION: Final = 2
 """Assumed for a broker whose Lease announces no format version."""
 HIDDEN_PARTITIONS_VERSION: Final = 3
 """From this format version on, hidden partitions are replicated and transactions track topic ids."""
+COMPACTED_MANIFESTS_VERSION: Final = 4
+"""From this format version on, compacted topics are uploaded to the bucket."""
 MAX_PURGED_IDS: Final = 10_000
 """Length of `ClusterState.purged_topic_ids`. A broker that misses the purge of a topic keeps its logs as strays."""
 
@@ -745,9 +747,8 @@ class PartitionSet:
 
     @property
     def tierable(self) -> bool:
-        """Whether the topic is tiered if the Cluster has a bucket (design section 7.2)."""
-        compacted = "compact" in self.config.get("cleanup.policy", "delete").split(",")
-        return self.config.get("remote.storage.enable", "true").lower() == "true" and not compacted
+        """Whether the topic is uploaded if the Cluster has a bucket, unless it is internal (design section 7.2)."""
+        return self.config.get("remote.storage.enable", "true").lower() == "true"
 
     def position_of(self, index: int) -> int:
         """Return the position of partition number `index` in `partitions`. Raises KeyError if it is in another slice."""

@@ -457,8 +457,8 @@ TABLE = (
         "remote.storage.enable",
         ConfigType.BOOLEAN,
         "false",
-        "Whether sealed segments move to the bucket. Unset means true if the Cluster has a bucket "
-        "and the topic is not compacted.",
+        "Whether sealed segments are uploaded to the bucket. Unset means true if the Cluster has a bucket. "
+        "A compacted topic also stays on the volumes.",
     ),
     TopicConfig(
         "retention.bytes",
@@ -615,9 +615,7 @@ def _check_combinations(values: Mapping[str, str], *, tiering: bool) -> None:
             "remote.storage.enable=true needs a bucket: tiered storage is not configured for this cluster."
         )
     if is_compacted(values):
-        raise InvalidTopicConfig(
-            "compacted topics are not tiered; remove remote.storage.enable, or remove compact from cleanup.policy"
-        )
+        return  # `local.retention.*` does not apply
     for unit in ("bytes", "ms"):
         _check_local_retention(values, unit)
 

@@ -612,6 +612,8 @@ class Cleaning:
         log.cleaning = self
         try:
             mapped: Mapped = yield self._after_changes(log.transaction_check(), self._build)
+            self._raise_if_aborted()
+            log.compaction.note_mapped(mapped.end_offset)
             outcome = CleaningResult(mapped.end_offset, mapped.full, mapped.keys, mapped.bytes_read)
             for group in group_sources(self.job.sources, mapped.end_offset, log.config):
                 self._raise_if_aborted()

@@ -27,7 +27,16 @@ NO_SOURCE = (-1, -1)
 class CompactionHistory:
     """The compaction offsets of one log, and the leader's log that it was last copied from."""
 
-    __slots__ = ("_disk", "_lock", "_path", "leader_removed_below", "offsets", "replays", "source")
+    __slots__ = (
+        "_disk",
+        "_lock",
+        "_path",
+        "leader_removed_below",
+        "offsets",
+        "replays",
+        "source",
+        "superseded_below",
+    )
 
     def __init__(self, disk: Disk, directory: str, lock: threading.Lock) -> None:
         """Load the history; `lock` orders writes with the log's deletion. Raises CorruptCheckpoint, DiskError."""
@@ -45,6 +54,8 @@ class CompactionHistory:
         if stored is not None:
             self.offsets = CompactionOffsets(*stored[:3])
             self.source = (stored[3], stored[4])
+        self.superseded_below = self.offsets.compacted_below
+        """Like `compacted_below`, but exact for this replica's own cleanings. Uploads use it. It is not stored."""
 
     @contextmanager
     def replaying(self) -> Iterator[None]:
@@ -63,6 +74,10 @@ class CompactionHistory:
             if not is_aborted():
                 self._store(self._raised(compacted_below, removed_below), self.source)
 
+    def note_mapped(self, end_offset: int) -> None:
+        """Record that a cleaning is about to remove the records that others below `end_offset` supersede."""
+        self.superseded_below = max(self.superseded_below, end_offset)
+
     def count_removal(self) -> None:
         """Raise the removal count, at the moment when a segment loses tombstones or markers."""
         self.offsets = self.offsets._replace(removals=self.offsets.removals + 1)
@@ -70,6 +85,7 @@ class CompactionHistory:
     def cover_untracked_cleaning(self, cleaned_offset: int) -> None:
         """Assume that anything below the cleaner's checkpoint may be missing, because an earlier version wrote it."""
         self.offsets = self._raised(cleaned_offset, cleaned_offset)
+        self.note_mapped(cleaned_offset)
         try:
             self._store(self.offsets, self.source)
         except OSError as error:
@@ -87,6 +103,7 @@ class CompactionHistory:
         with self._lock:
             offsets = self._raised(leader.compacted_below, leader.removed_below)
             self._store(offsets, (leader_epoch, leader.removals))
+        self.note_mapped(leader.compacted_below)
 
     def was_reset_to(self, offset: int) -> bool:
         """Return whether the history is as `reset(offset)` leaves it."""
@@ -98,6 +115,7 @@ class CompactionHistory:
             if offset or self.offsets.compacted_below:
                 self._store(CompactionOffsets(offset, offset, self.offsets.removals + 1), NO_SOURCE)
         self.leader_removed_below = 0
+        self.superseded_below = offset
 
     def _raised(self, compacted_below: int, removed_below: int) -> CompactionOffsets:
         own = self.offsets

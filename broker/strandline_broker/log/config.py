@@ -112,8 +112,8 @@ class LogConfig:
 
     @property
     def tierable(self) -> bool:
-        """Whether the log is tiered if the Cluster has a bucket. Compacted logs never are (design 7.2)."""
-        return self.remote_storage_enable is not False and not self.compact
+        """Whether the log is uploaded if the Cluster has a bucket, unless its topic is internal (design 7.2)."""
+        return self.remote_storage_enable is not False
 
     @property
     def local_retention(self) -> tuple[int, int]:

@@ -348,6 +348,8 @@ class Log:
         for segment in self.segments:
             segment.config = config
         self.active.force_roll_check()
+        if config.compact and self.tier is not None:
+            self.tier.withdraw_release()
 
     def fail(self, reason: str) -> None:
         """Take the log offline."""

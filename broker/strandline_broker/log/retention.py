@@ -98,6 +98,18 @@ def _ages_from(log: Log, index: int) -> int:
     return min(timestamp, log.segments[index + 1].created_ms)
 
 
+def _without_splitting_removals(log: Log, count: int) -> int:
+    """Adjust `count` so that the segments that may lack tombstones are offloaded together or not at all.
+
+    Otherwise a consumer could read a value in the bucket and then miss its tombstone in the local log.
+    """
+    tier, removed_below = log.tier, log.compaction.offsets.removed_below
+    if tier is None or not tier.log_start < log.segments[count].base_offset < removed_below:
+        return count
+    last = log.segment_of(removed_below - 1)
+    return last + 1 if _is_released(log, last, tier.tiered_through) else log.segment_of(tier.log_start)
+
+
 def _remove_first(log: Log, count: int) -> int:
     """Start removing the oldest `count` segments, never the active one; return their size.
 
@@ -105,6 +117,9 @@ def _remove_first(log: Log, count: int) -> int:
     """
     segments = log.segments
     assert 0 < count < len(segments)
+    count = _without_splitting_removals(log, count)
+    if count == 0:
+        return 0
     size = sum(segment.size for segment in segments[:count])
     log.advance_start(max(segments[count].base_offset, log.start_offset), partial(_remove_below_start, log))
     return size

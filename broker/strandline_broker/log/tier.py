@@ -68,6 +68,11 @@ class LogTier:
         """Allow local deletion below `offset`. An authorization is permanent, so a lower offset is ignored."""
         self.tiered_through = max(self.tiered_through, offset)
 
+    def withdraw_release(self) -> None:
+        """Keep all remaining local segments, because the topic has become compacted (design section 7.5)."""
+        self.tiered_through = self.swept_through = 0
+        self.sweep_at_ms = LONG_MAX
+
     @property
     def deletable_end(self) -> int:
         """The offset below which local segments may be deleted, because they are tiered or below the log start."""

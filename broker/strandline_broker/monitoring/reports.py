@@ -204,6 +204,7 @@ class TopicTier:
     """
 
     partitions: int = 0
+    size_bytes: int = 0
     remote_bytes: int = 0
     object_bytes: int = 0
     unprotected_bytes: int = 0
@@ -223,6 +224,8 @@ class TopicTier:
             self.not_loaded += 1
             return
         self.partitions += 1
+        in_both_tiers = stats.remote_bytes + stats.unprotected_bytes
+        self.size_bytes += in_both_tiers if stats.compacted_bytes is None else stats.compacted_bytes
         self.remote_bytes += stats.remote_bytes
         self.object_bytes += stats.object_bytes
         self.unprotected_bytes += stats.unprotected_bytes
@@ -232,7 +235,7 @@ class TopicTier:
         return {
             "partitions": self.partitions,
             "partitionsNotLoaded": self.not_loaded,
-            "sizeBytes": self.remote_bytes + self.unprotected_bytes,
+            "sizeBytes": self.size_bytes,
             "storedBytes": self.object_bytes,
             "unprotectedBytes": self.unprotected_bytes,
             "unprotectedAgeMs": round(self.unprotected_age_s * 1000),

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
     from strandline_broker.log.log import Log
     from strandline_broker.replica.leadership import Leadership
-    from strandline_broker.wire.fetch import CompactionOffsets
+    from strandline_broker.wire.fetch import CompactionOffsets, TierUpdate
 
 logger = logging.getLogger(__name__)
 
@@ -40,12 +40,21 @@ STARTS_OVER_FROM_FORMAT: Final = 3
 # -- follower ----------------------------------------------------------------------------------------------------------
 
 
-def missed_removal(log: Log, leader: CompactionOffsets, leader_epoch: int) -> bool:
+def missed_removal(
+    log: Log, leader: CompactionOffsets, leader_epoch: int, leader_tier: TierUpdate | None = None
+) -> bool:
     """Return whether the leader may have removed a tombstone or marker that this log needs and has not copied."""
     if log.end_offset >= leader.removed_below or log.compaction.source == (leader_epoch, leader.removals):
         return False
+    if leader_tier is not None and log.config.compact and _offloaded_end(log) > leader_tier.local_log_start:
+        return True  # the records in the bucket need the tombstones, and the leader can replace those records
     # Retention can empty a log while a transaction is open. A tiered log gets its open transactions from the leader.
     return log.size_bytes > 0 or (log.tier is None and log.first_unstable_offset != ALL_SETTLED)
+
+
+def _offloaded_end(log: Log) -> int:
+    """Return the offset below which this replica relies on the bucket, or 0 if it has all its records on the volume."""
+    return log.start_offset if log.tier is not None and log.tier.log_start < log.start_offset else 0
 
 
 def has_unverifiable_gaps(log: Log, leader_epoch: int) -> bool:
@@ -126,7 +135,8 @@ def removal_limit(
 ) -> RemovalLimit:
     """Return the offset below which this replica's cleaner may remove expired tombstones and markers."""
     history = log.compaction
-    if history.replays:
+    # The cleaner cannot reach records that were offloaded before the topic became compacted, so their tombstones stay.
+    if history.replays or _offloaded_end(log):
         return RemovalLimit(0)
     if leadership is None:
         return RemovalLimit(max(history.offsets.removed_below, history.leader_removed_below))

@@ -542,7 +542,9 @@ class LeaderFetcher:
                 )
                 partition.cut(offset)
                 one.requested = False  # the next request checks the shorter log for gaps
-            elif row.compaction is not None and missed_removal(partition.log, row.compaction, one.epoch):
+            elif row.compaction is not None and missed_removal(
+                partition.log, row.compaction, one.epoch, row.tier
+            ):
                 self._copy_again(one, _MISSED_REMOVAL)
                 return
             else:

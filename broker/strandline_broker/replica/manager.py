@@ -31,6 +31,7 @@ from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS, INTERNAL
 from strandline_broker.cluster.leaving import is_retired, retirement_round
 from strandline_broker.cluster.model import (
     CLUSTER_STATE,
+    COMPACTED_MANIFESTS_VERSION,
     HIDDEN_PARTITIONS_VERSION,
     ReplicaRef,
     format_partitions,
@@ -434,7 +435,8 @@ class ReplicaManager:
     async def _take_state(self) -> None:
         """Persist the newest cluster state and derive this broker's assignments from it."""
         version = self._view.version
-        scope = _Scope(self.has_retired, self._view.format_version >= HIDDEN_PARTITIONS_VERSION)
+        serves_hidden = self._view.format_version >= HIDDEN_PARTITIONS_VERSION
+        scope = _Scope(self.has_retired, serves_hidden, self.protects_compacted)
         found = {name: self._find_topic_here(name, scope) for name in self._changed_names(scope)}
         new_replicas = self._former_copies.ended(
             ((key, one[2]) for here in found.values() for key, one in here.partitions.items()), self._own_ref
@@ -570,7 +572,7 @@ class ReplicaManager:
                 log = self._logs.open_or_create(name, index, topic.topic_id, config, topic.deleting)
             except (OSError, KafkaError, ValueError) as error:
                 return _Opened(topic, index, late, error)
-            if self._has_bucket and config.tierable:
+            if self._is_uploaded(name, config):
                 # After a failure, `_apply` retries and logs the error.
                 with suppress(KafkaError), log.changes.inline():
                     log.start_tiering()
@@ -584,7 +586,7 @@ class ReplicaManager:
                 # Configuration and disk errors are reported when each log is opened.
                 with suppress(ValueError):
                     config = LogConfig.from_topic_config(topic.config)
-                    tiered = self._has_bucket and config.tierable
+                    tiered = self._is_uploaded(topic.topic_name, config)
                     new[NewLog(topic.topic_name, index, topic.topic_id, tiered)] = topic
             with suppress(OSError):
                 return [open_one(new[log], log.partition) for log in self._logs.create(new)]
@@ -667,7 +669,9 @@ class ReplicaManager:
             topics[topic.topic_name] = served
         served.partitions[index] = partition
         self._configure(served, topic, partition)
-        if self._has_bucket and partition.tier is None and partition.log.config.tierable:
+        if partition.tier is None and self._is_uploaded(
+            topic.topic_name, partition.log.config, recovering=state.recovering
+        ):
             _start_tiering(partition)
         key = (topic.topic_id, index)
         if state.leader_epoch < max(partition.leader_epoch, partition.log.last_epoch):
@@ -688,6 +692,17 @@ class ReplicaManager:
         else:
             self._follow(partition, state)
 
+    @property
+    def protects_compacted(self) -> bool:
+        """Whether all brokers know that a compacted partition with a manifest must stay on the volumes."""
+        return self._view.format_version >= COMPACTED_MANIFESTS_VERSION
+
+    def _is_uploaded(self, topic: str, config: LogConfig, *, recovering: bool = False) -> bool:
+        """Whether a log needs a tier. A recovering partition must be compared with the bucket in any format version."""
+        if not self._has_bucket or not config.tierable or topic in INTERNAL_TOPICS:
+            return False
+        return not config.compact or recovering or self.protects_compacted
+
     def _lead(self, partition: Partition, topic: TopicView, index: int, state: PartitionState) -> None:
         part = topic.partition_set(index)
         assert part is not None, "the state came from this topic"
@@ -697,7 +712,8 @@ class ReplicaManager:
         recovery = recovery_of(
             state,
             has_bucket=self._has_bucket,
-            is_tiered=partition.tier is not None or partition.log.config.tierable,
+            is_tiered=partition.tier is not None
+            or self._is_uploaded(topic.topic_name, partition.log.config, recovering=state.recovering),
             has_group_offsets=topic.topic_name == CONSUMER_OFFSETS,
         )
         if begins and recovery is not Recovery.LOG and not partition.log.changes.blocks_appends:
@@ -981,6 +997,7 @@ class _Scope(NamedTuple):
 
     has_retired: bool
     serves_hidden: bool
+    protects_compacted: bool = False
 
 
 def _may_have_been_hidden(topic: TopicView) -> bool:

@@ -33,6 +33,7 @@ import asyncio
 import logging
 from collections import deque
 from enum import Enum
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple, NoReturn, Protocol
 
 from strandline_broker.errors import ErrorCode, KafkaError
@@ -909,6 +910,34 @@ class Partition:
         if self.leadership is not None:
             self.log.epochs.assign(self.leader_epoch, offset)
             self.leadership.begin_at(offset)
+
+    def begin_download(self, start_offset: int, end_offset: int) -> None:
+        """Discard the log of a recovering leader, which is about to append this range from the bucket.
+
+        The log rejects appends until the change is durable. Raises KafkaError(KAFKA_STORAGE_ERROR).
+        """
+        log = self.log
+        self.start_over(start_offset)
+        log.epochs.clear()
+        # Any range may have been cleaned, so followers whose logs end below `end_offset` must start over.
+        log.changes.add(partial(log.compaction.reset, end_offset))
+        log.changes.block_appends()
+
+    def finish_download(self, log_start: int, epochs: Iterable[tuple[int, int]]) -> None:
+        """Begin the leader epoch after the downloaded records, which are all committed. Raises KafkaError."""
+        assert self.leadership is not None, "only a leader downloads its log"
+        log = self.log
+        # A log that an earlier version cleaned may lack the first batch of an epoch, so the manifest's epochs apply.
+        log.epochs.clear()
+        for epoch, start_offset in (*epochs, (self.leader_epoch, log.end_offset)):
+            log.epochs.assign(epoch, start_offset)
+        log.epochs.truncate_from_start(log_start)
+        self.high_watermark = log.end_offset
+        self._size_at_high_watermark = log.size_bytes
+        log.producers.settle_transactions(log.end_offset)
+        self.leadership.begin_at(log.end_offset)
+        self.raise_log_start(log_start)
+        log.sync_soon()
 
     async def delete_records(self, before_offset: int) -> int:
         """Raise the log start to `before_offset` (-1: to the high watermark) and return the low watermark.

@@ -38,6 +38,7 @@ class PartitionTier:
         "on_newcomer",
         "on_wanted",
         "remote",
+        "removal_limit",
         "renewal",
         "segment_key",
         "start",
@@ -66,6 +67,8 @@ class PartitionTier:
         """While leading: the start offset and state for new replicas. If None, they read the state from the bucket."""
         self.on_newcomer: Callable[[], bool] | None = None
         """While leading: called when a follower needs a new start offset. Returns whether `start` is ready."""
+        self.removal_limit: Callable[[], int] | None = None
+        """While leading: returns the offset from which uploads still need the tombstones and markers."""
         self.renewal: Renewal | None = None
         """While leading: the new epoch that this leader needs for the bucket. `IsrKeeper` requests it from the store."""
 
@@ -113,6 +116,7 @@ class PartitionTier:
         self.on_wanted = None
         self.start = None
         self.on_newcomer = None
+        self.removal_limit = None
         self.renewal = None
 
     def authorise(self, offset: int, segment_key: str) -> None:
@@ -122,23 +126,33 @@ class PartitionTier:
         """
         assert self.remote is not None, "who did not load the manifest cannot have looked"
         assert offset <= self.remote.end_offset, "below the manifest's end"
-        if offset >= self.tiered_through:
+        self._log.append_times.note_uploaded(offset)
+        if offset >= self.tiered_through and self._may_offload(offset):
             self._bounds.raise_tiered_through(offset)
-            self._log.append_times.note_uploaded(offset)
             self.segment_key = segment_key
             self._moved()
 
+    def _may_offload(self, offset: int) -> bool:
+        """Whether the local log may begin at `offset`. A compacted log stays on the volume (design section 7.5)."""
+        return not self._log.config.compact and offset >= self._log.compaction.offsets.removed_below
+
     def learn(self, news: TierUpdate, requested_at_ms: int) -> None:
         """On a follower, apply the tiered offset and the record ages that the leader has sent."""
-        self._bounds.raise_tiered_through(news.tiered_through)
-        self._log.append_times.note_uploaded(news.tiered_through)
+        uploaded_end = news.tiered_through
+        if not self._log.config.compact:
+            self._bounds.raise_tiered_through(news.tiered_through)
+        elif news.ages:
+            # The leader releases nothing, but it drops the ages of the records that it has uploaded.
+            uploaded_end = news.ages[0].offset
+        self._log.append_times.note_uploaded(uploaded_end)
         if news.ages:
             self._log.append_times.learn(news.ages, requested_at_ms, self._log.active.base_offset)
 
     @property
     def news(self) -> TierUpdate:
         """The tier state to send to followers."""
-        return TierUpdate(self.tiered_through, self._log.start_offset, self.segment_key)
+        segment_key = self.segment_key if self.tiered_through else ""
+        return TierUpdate(self.tiered_through, self._log.start_offset, segment_key)
 
     @property
     def beginning(self) -> TierUpdate:
@@ -151,6 +165,8 @@ class PartitionTier:
         `is_added` means that a reassignment is adding the follower. Until the start offset is ready, this raises
         KafkaError(UNKNOWN_LEADER_EPOCH), which followers retry quickly.
         """
+        if self._log.config.compact and self.is_fully_local:
+            return False
         if not self._needs_new_start(fetch_offset, last_fetched_epoch, is_added=is_added):
             return False
         if self.on_newcomer is None:
@@ -173,6 +189,9 @@ class PartitionTier:
         log, end = self._log, self.tiered_through
         if fetch_offset < log.start_offset:
             return True
+        if log.config.compact:
+            # Every replica copies the whole local log. A new one needs the state of any earlier records in the bucket.
+            return last_fetched_epoch < 0 and fetch_offset == log.start_offset
         if not self.segment_key:
             # The manifest is being loaded.
             return is_added and self.on_newcomer is not None and fetch_offset < log.end_offset

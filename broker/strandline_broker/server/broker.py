@@ -754,7 +754,10 @@ class CleaningService:
         partition = self._replicas.partition_of(log)
         if partition is None:
             return RemovalLimit(0)
-        return removal_limit(log, partition.leadership, self._clock.monotonic(), self._format_version_of)
+        limit = removal_limit(log, partition.leadership, self._clock.monotonic(), self._format_version_of)
+        if partition.tier is not None and partition.tier.removal_limit is not None:
+            return min(limit, RemovalLimit(partition.tier.removal_limit()))
+        return limit
 
     def _format_version_of(self, broker_id: int) -> int:
         lease = self._view.leases.get(broker_id)

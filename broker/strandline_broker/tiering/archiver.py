@@ -4,32 +4,30 @@
 and the clock. The archiver delivers events one at a time on the event loop, and runs the resulting effects as tasks: at
 most `max_uploads` uploads, and one task for each other kind of effect. It delays each `Failed` event with a jittered
 backoff, so that an unavailable bucket is not retried in a tight loop. Other events are not delayed.
-
-All archivers of a broker share one `SegmentUploader`, which limits concurrency and bandwidth. It streams each segment
-from disk, so only the indexes, the producer snapshot and the pieces in flight are held in memory.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from bisect import bisect_right
+from functools import partial
 from typing import TYPE_CHECKING
 
 from strandline_broker.cluster.backoff import Backoff
-from strandline_broker.errors import ErrorCode, KafkaError
-from strandline_broker.log.producers import CorruptSnapshot, ProducerState, note_batch, snapshot_path
-from strandline_broker.log.producers import decode as decode_snapshot
-from strandline_broker.log.producers import encode as encode_snapshot
+from strandline_broker.errors import KafkaError
+from strandline_broker.log.config import LONG_MAX
 from strandline_broker.log.scan import CorruptBatch
-from strandline_broker.log.transactions import encode_aborted
+from strandline_broker.replica.compaction import adopt_incomplete_log, prepare_adoption
 from strandline_broker.replica.partition import Recovery
-from strandline_broker.replica.remote import RemoteError, RemoteUnavailable
+from strandline_broker.replica.remote import RemoteError
 from strandline_broker.replica.tier import Renewal
+from strandline_broker.tiering.compacted import is_refresh_due, rewrite_start
+from strandline_broker.tiering.download import LeadershipEndedError, LogDownload
+from strandline_broker.tiering.uploader import compaction_of, producers_at, stable_sealed_end
 from strandline_broker.wire.fetch import TierStart
 from strandline_tiered.envelope import FormatError
 from strandline_tiered.epochs import history_of
-from strandline_tiered.keys import ClaimName, ManifestName, SegmentName
+from strandline_tiered.keys import ClaimName, ManifestName
 from strandline_tiered.losses import above, losses_of, readable_from
 from strandline_tiered.manifest import Entry, PageRef
 from strandline_tiered.object_store import ObjectStoreError
@@ -46,35 +44,30 @@ from strandline_tiered.protocol_messages import (
     Release,
     Report,
     ResetLocalLog,
+    RewriteDue,
     ScrubDue,
     SealedSegment,
     SegmentUploaded,
     Upload,
+    UploadRange,
 )
 from strandline_tiered.protocol_rules import RULES
-from strandline_tiered.segment_object import Companions, SegmentInfo, build
 
 if TYPE_CHECKING:
     import random
-    from collections.abc import Callable, Coroutine
-    from concurrent.futures import Executor
+    from collections.abc import Awaitable, Callable, Coroutine
     from typing import Any
-    from uuid import UUID
 
-    from strandline_broker.log.log import Log
-    from strandline_broker.log.segment import Segment
     from strandline_broker.replica.partition import Partition
     from strandline_broker.seams.clock import Clock
-    from strandline_broker.seams.disk import File
     from strandline_broker.tiering.bucket_log import BucketLog, BucketReader
+    from strandline_broker.tiering.uploader import SegmentUploader
     from strandline_tiered.effects import BucketEffects
     from strandline_tiered.keys import Name, PartitionKeys
     from strandline_tiered.losses import Loss
     from strandline_tiered.manifest import Manifest, Part
-    from strandline_tiered.object_store import ObjectStore
     from strandline_tiered.protocol import ArchiverState
     from strandline_tiered.protocol_messages import Effect
-    from strandline_tiered.segment_object import SegmentObject
 
 logger = logging.getLogger(__name__)
 
@@ -93,8 +86,10 @@ SEAL_FROM_BYTES = 1 << 20
 """A smaller active segment is replicated to a new replica instead of being rolled, to avoid tiny objects."""
 MAX_START_BYTES = 1 << 20
 """Maximum size of the producer state sent to a new replica. The replica reads a larger state from the bucket."""
+KEEP_TOMBSTONES_S = 30.0
+"""How long the cleaner keeps tombstones for uploads while requests to the bucket fail."""
 _POLL_INTERVAL_S = 0.05
-_DROPPABLE_EVENTS = (LogChanged, RaiseLogStart, PageNeeded, ScrubDue)
+_DROPPABLE_EVENTS = (LogChanged, RaiseLogStart, PageNeeded, ScrubDue, RewriteDue)
 """Events that may be dropped during a log reset, because they are generated again later."""
 
 
@@ -115,8 +110,12 @@ class Archiver:
         may_write: bool,
         max_uploads: int,
         wants_epoch: bool = False,
+        protects_compacted: Callable[[], bool] = lambda: True,
     ) -> None:
-        """`wants_epoch` makes the leader request a writable epoch, because the controller will not assign one."""
+        """`wants_epoch` makes the leader request a writable epoch, because the controller will not assign one.
+
+        `protects_compacted` returns whether the cluster's format version permits the manifests of compacted partitions.
+        """
         assert partition.tier is not None, "only tiered partitions are archived"
         self.partition = partition
         self.leader_epoch = partition.leader_epoch
@@ -133,15 +132,18 @@ class Archiver:
         self._may_write = may_write
         self._max_uploads = max_uploads
         self._wants_epoch = wants_epoch
+        self._protects_compacted = protects_compacted
+        self._failing_since = 0.0
+        self._rewrite_inputs: tuple[int, ...] = ()
         # A dict preserves the creation order, so tasks are cancelled deterministically.
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._backoffs: dict[type[Effect], Backoff] = {}
         # Events queued while the local log is being reset, because the protocol must not see the old log. Otherwise None.
         self._queued_events: list[Event] | None = None
-        self._seen: tuple[int, int, bool] = (-1, -1, False)
+        self._seen: tuple[int, ...] = ()
         self._closed = False
         self._is_preparing = False
-        self._ends_transactions = False
+        self._is_repairing = False
         self._start_until = float("-inf")
         self.state: ArchiverState
         self.problem = ""
@@ -170,6 +172,10 @@ class Archiver:
     def should_copy(self) -> bool:
         """Whether the topic's configuration sends new segments to the bucket."""
         config = self.partition.log.config
+        if config.compact and not self._protects_compacted():
+            draft = self.state.draft
+            if draft is None or not draft.compacted:
+                return False
         return config.tierable and not config.remote_log_copy_disable
 
     @property
@@ -189,6 +195,7 @@ class Archiver:
         )
         self._tier.on_wanted = self._raise_log_start
         self._tier.on_newcomer = self._newcomer
+        self._tier.removal_limit = self._removal_limit
         self._carry_out(effects)
 
     async def close(self) -> None:
@@ -206,7 +213,8 @@ class Archiver:
         log = self.partition.log
         base = log.active.base_offset
         # A sealed segment waits for the last stable offset, which can pass it long after the high watermark.
-        seen = (base, min(self.partition.last_stable_offset, base), self.copies)
+        stable = min(self.partition.last_stable_offset, base)
+        seen = (base, stable, self.copies, log.config.compact, self.partition.recovery is Recovery.LOG)
         if seen != self._seen and not log.failed:
             self._seen = seen
             self.handle(LogChanged())
@@ -216,6 +224,51 @@ class Archiver:
     def scrub(self) -> None:
         """Start a search for unreferenced objects."""
         self.handle(ScrubDue())
+
+    def check_rewrite(self) -> None:
+        """Start a rewrite of a compacted log if it saves enough space or repairs lost objects. Raises KafkaError."""
+        state, log, now_ms = self.state, self.partition.log, self._clock.now_ms()
+        draft = state.draft
+        if draft is None or not draft.compacted or not self.copies or state.rewrite or state.is_spilling:
+            return
+        if self.partition.recovery is Recovery.LOG or state.is_dirty or state.writing is not None:
+            return
+        lost = [loss.start_offset for loss in self.losses if loss.start_offset >= log.segments[0].base_offset]
+        # Measuring reads the log, so it is repeated only after a cleaning or an upload.
+        inputs = (log.size_bytes - log.active.size, draft.size, is_refresh_due(log, draft, now_ms))
+        if lost:
+            self.handle(RewriteDue(lost[0]))
+        elif inputs != self._rewrite_inputs:
+            start = rewrite_start(log, draft, now_ms)
+            if start is None:
+                self._rewrite_inputs = inputs
+            else:
+                self.handle(RewriteDue(start))
+
+    @property
+    def waits_for_active_segment(self) -> bool:
+        """Whether sealed segments cannot enter the manifest, because they lack records that the active one supersedes."""
+        log, draft = self.partition.log, self.state.draft
+        return (
+            draft is not None and draft.upload_from < log.active.base_offset < log.compaction.superseded_below
+        )
+
+    def _removal_limit(self) -> int:
+        """Return the offset from which the cleaner keeps tombstones, because their removal would force a rewrite."""
+        state = self.state
+        is_failing = (
+            bool(self._backoffs) and self._clock.monotonic() > self._failing_since + KEEP_TOMBSTONES_S
+        )
+        if not self.copies or is_failing or state.phase in (ArchiverPhase.STUCK, ArchiverPhase.SUPERSEDED):
+            return LONG_MAX
+        if state.draft is None:
+            return 0
+        next_offset = min(
+            (state.append.end_offset if state.append else state.draft.upload_from),
+            (state.rewrite.end_offset if state.rewrite else LONG_MAX),
+        )
+        # Any removal changes the removal count, which abandons a replacement that is still below `removed_below`.
+        return next_offset if next_offset >= self.partition.log.compaction.offsets.removed_below else 0
 
     def _raise_log_start(self) -> None:
         self.handle(RaiseLogStart(self._tier.wanted_log_start))
@@ -246,17 +299,31 @@ class Archiver:
         )
         if began and self._tier.wanted_log_start:
             self._raise_log_start()
-        if self.partition.recovery is Recovery.LOG and may_append(self.state) and not self._ends_transactions:
+        if self.partition.recovery is Recovery.LOG and may_append(self.state) and not self._is_repairing:
             parts = self.state.published.parts if self.state.published is not None else ()
-            if parts and self.partition.log.first_unstable_offset < parts[-1].end_offset:
-                assert self._remote is not None, "it reads by what is published"
-                self._ends_transactions = True
-                self._spawn(self._end_transactions(self._remote, parts[-1].end_offset))
+            log, end = self.partition.log, parts[-1].end_offset if parts else 0
+            if log.first_unstable_offset < end or log.end_offset < log.compaction.offsets.compacted_below:
+                self._is_repairing = True
+                self._spawn(self._repair_log(end))
             else:
                 self._serve()
 
+    async def _repair_log(self, end: int) -> None:
+        """Repair what the election has cut off from a log whose last object ends at `end`, and then start serving."""
+        log = self.partition.log
+        prepare_adoption(log)
+        await log.changes.wait()
+        if self._is_over or log.failed:
+            return
+        adopt_incomplete_log(log, self.leader_epoch)
+        if log.first_unstable_offset < end:
+            assert self._remote is not None, "it reads by what is published"
+            await self._end_transactions(self._remote, end)
+        if not self._is_over:
+            self._serve()
+
     async def _end_transactions(self, remote: BucketLog, end: int) -> None:
-        """Complete the transactions whose markers this log has lost, and then start serving.
+        """Complete the transactions whose markers this log has lost.
 
         A segment is uploaded only after all its transactions have completed. If a transaction that began below `end`,
         the end of the last object, is still open, then its marker was lost with the later records. The transaction was
@@ -266,11 +333,16 @@ class Archiver:
         backoff = Backoff(self._rng, first_s=FIRST_RETRY_S, cap_s=LONGEST_RETRY_S)
         while True:
             try:
-                aborted = {
-                    (one.producer_id, one.first_offset) for one in await remote.aborted_transactions(end - 1)
-                }
+                listed = await remote.aborted_transactions(end - 1)
                 if self._is_over:
                     return
+                # First offsets are not compared, because the cleaner may have removed a transaction's first batches.
+                producer_ids = {one.producer_id for one in listed if one.last_offset >= end}
+                aborted = {
+                    (one.producer_id, one.txn_first_offset)
+                    for one in partition.producers
+                    if one.producer_id in producer_ids
+                }
                 partition.end_transactions(end, aborted, self._clock.now_ms())
                 break
             except (RemoteError, KafkaError) as error:
@@ -278,7 +350,6 @@ class Archiver:
                 logger.warning("%r: %s", partition, self.problem)
             await asyncio.sleep(backoff.next_s())
         self.problem = ""
-        self._serve()
 
     def _serve(self) -> None:
         """Finish recovery, because the log now agrees with the bucket."""
@@ -321,7 +392,13 @@ class Archiver:
         else:
             self._remote.manifest = manifest
         if self.losses:
-            self._set_losses(above(self.losses, manifest.log_start))
+            remaining = above(self.losses, manifest.log_start)
+            self._set_losses(tuple(loss for loss in remaining if not self._is_replaced(loss, manifest)))
+
+    def _is_replaced(self, loss: Loss, manifest: Manifest) -> bool:
+        """Whether a rewrite has uploaded the lost records again."""
+        part = manifest.find(loss.start_offset)
+        return manifest.compacted and isinstance(part, Entry) and part.key(self.keys) != loss.key
 
     def _context(self) -> Context:
         partition, log = self.partition, self.partition.log
@@ -341,8 +418,14 @@ class Archiver:
             last_stable_offset=partition.last_stable_offset,
             epochs=history_of(log.epochs.entries),
             sealed=sealed,
+            is_compacted=log.config.compact,
+            compaction=compaction_of(log),
+            stable_sealed_end=0 if partition.recovery is Recovery.LOG else stable_sealed_end(partition),
         )
-        return Context(local, self._clock.now_ms(), self._max_uploads if self.copies else 0)
+        max_uploads = self._max_uploads if self.copies else 0
+        return Context(
+            local, self._clock.now_ms(), max_uploads, may_mark_compacted=self._protects_compacted()
+        )
 
     # -- effects -------------------------------------------------------------------------------------------------------
 
@@ -356,7 +439,7 @@ class Archiver:
                 case ResetLocalLog():
                     self._queued_events = []
                     self._spawn(self._reset(effect))
-                case Upload():
+                case Upload() | UploadRange():
                     self._spawn(self._upload(effect))
                 case _:
                     self._spawn(self._run_bucket_effect(effect))
@@ -397,11 +480,14 @@ class Archiver:
                 self._reader.segments.forget(self.keys.key(name))
         await self._report_result(effect, event, self._bucket.last_failure)
 
-    async def _upload(self, effect: Upload) -> None:
+    async def _upload(self, effect: Upload | UploadRange) -> None:
         event: Event
         failure: Exception | None = None
         try:
-            event = SegmentUploaded(await self._uploader.upload(self.partition, self.keys, effect))
+            if isinstance(effect, UploadRange):
+                event = await self._uploader.upload_range(self.partition, self.keys, effect)
+            else:
+                event = SegmentUploaded(await self._uploader.upload(self.partition, self.keys, effect))
         except (RemoteError, KafkaError) as error:
             event, failure = Failed(effect), error
         await self._report_result(effect, event, failure)
@@ -410,6 +496,8 @@ class Archiver:
         backoff = self._backoffs.get(type(effect))
         if isinstance(event, Failed):
             self.failures += 1
+            if not self._backoffs:
+                self._failing_since = self._clock.monotonic()
             if backoff is None:
                 backoff = self._backoffs[type(effect)] = Backoff(
                     self._rng, first_s=FIRST_RETRY_S, cap_s=LONGEST_RETRY_S
@@ -459,6 +547,8 @@ class Archiver:
     def _seal(self) -> int:
         """Roll the active segment if it is large enough, and return the end of the sealed segments. Raises KafkaError."""
         log = self.partition.log
+        if log.config.compact:
+            return 0  # a new replica copies the whole local log, so it waits for no upload
         if self.copies and not self._backoffs and log.active.size >= SEAL_FROM_BYTES:
             log.roll(self._clock.now_ms())
             log.sync_soon()
@@ -510,23 +600,22 @@ class Archiver:
         if RULES.shows_successor(names, self.leader_epoch):
             return
         present = frozenset(names)
-        parts: list[Part] = []
+        expanded: dict[Name, tuple[Part, ...]] = {}
         for part in manifest.parts:
             if isinstance(part, PageRef) and part.name in present:
                 try:
-                    parts += await self._reader.page(part.key(self.keys), part)
+                    expanded[part.name] = await self._reader.page(part.key(self.keys), part)
                 except (ObjectStoreError, FormatError) as error:
                     logger.info(
                         "%r: cannot check for lost objects in %s: %s", self.partition, part.name, error
                     )
             else:
-                parts.append(part)
+                expanded[part.name] = (part,)
         published = self.state.published
         if self._is_over or published is None:
             return
-        # Ignore the parts that retention removed or unspilled in the meantime, because their deletion is legitimate.
-        missing = {part.name for part in manifest.parts} - {part.name for part in published.parts}
-        parts = [part for part in parts if part.name not in missing]
+        # Ignore the parts that were removed, replaced or unspilled in the meantime, because their deletion is legitimate.
+        parts = [one for part in published.parts for one in expanded.get(part.name, ())]
         self._set_losses(above(losses_of(parts, present, self.keys), published.log_start))
 
     def _set_losses(self, losses: tuple[Loss, ...]) -> None:
@@ -551,15 +640,16 @@ class Archiver:
     async def _reset(self, effect: ResetLocalLog) -> None:
         """Reset the local log, which an unclean election left behind the bucket, and then deliver the queued events."""
         backoff = Backoff(self._rng, first_s=FIRST_RETRY_S, cap_s=LONGEST_RETRY_S)
+        replace_log: Callable[[], Awaitable[None]] = partial(self._restart_log, effect)
+        if self.partition.log.config.compact and effect.log_start < effect.start_offset:
+            assert self._remote is not None, "the manifest is loaded"
+            replace_log = LogDownload(self.partition, self._remote, effect, now_ms=self._clock.now_ms).run
         while True:
             try:
-                tail = await self._reader.state_at(self.keys, effect.last, effect.epochs)
-                if self._is_over:
-                    return
-                self._tier.raise_log_start(effect.log_start)
-                self.partition.start_over(effect.start_offset, tail)
-                await self.partition.log.wait_for_changes()
+                await replace_log()
                 break
+            except LeadershipEndedError:
+                return
             except (RemoteError, KafkaError) as error:
                 self.problem = f"the local log is not replaced yet: {error}"
                 logger.warning("%r: %s", self.partition, self.problem)
@@ -572,159 +662,11 @@ class Archiver:
         if self._tier.wanted_log_start:
             self._raise_log_start()
 
-
-class SegmentUploader:
-    """Uploads the segments of all archivers of a broker, with limited concurrency and bandwidth."""
-
-    def __init__(
-        self,
-        store: ObjectStore,
-        *,
-        executor: Executor,
-        clock: Clock,
-        new_id: Callable[[], UUID],
-        max_uploads: int,
-        bytes_per_second: int,
-    ) -> None:
-        self._store = store
-        self.executor = executor
-        self._new_id = new_id
-        self._slots = asyncio.Semaphore(max_uploads)
-        self._pace = Pace(bytes_per_second, clock)
-        # For metrics.
-        self.uploads = 0
-        self.uploaded_bytes = 0
-        self.under_way = 0
-
-    async def upload(self, partition: Partition, keys: PartitionKeys, effect: Upload) -> Entry:
-        """Upload a sealed segment under a new name; return its entry.
-
-        Raises RemoteUnavailable, KafkaError(KAFKA_STORAGE_ERROR) where the segment cannot be read.
-        """
-        async with self._slots:
-            self.under_way += 1
-            try:
-                return await self._upload(partition, keys, effect)
-            except ObjectStoreError as error:
-                raise RemoteUnavailable(str(error)) from error
-            except (OSError, CorruptBatch) as error:
-                raise KafkaError(
-                    ErrorCode.KAFKA_STORAGE_ERROR, f"{partition.log.directory}: {error}"
-                ) from error
-            finally:
-                self.under_way -= 1
-
-    async def _upload(self, partition: Partition, keys: PartitionKeys, effect: Upload) -> Entry:
-        log, wanted = partition.log, effect.segment
-        number = log.segment_of(wanted.base_offset)
-        segment = log.segments[number]
-        if segment is log.active or segment.base_offset != wanted.base_offset:
-            raise KafkaError(
-                ErrorCode.KAFKA_STORAGE_ERROR, f"{log.directory}: {wanted} is no longer a sealed segment"
-            )
-        leader_epoch = partition.leader_epoch
-        # Capture everything from the log before the first await, because the log may change or close afterwards.
-        file, log_bytes = segment.file, segment.size
-        start_position = segment.position_of(effect.start_offset)
-        base_timestamp, max_timestamp = segment.load_first_timestamp(), segment.max_timestamp
-        indexes = segment.offset_index.to_bytes(), segment.time_index.to_bytes()
-        epochs = history_of(entry for entry in log.epochs.entries if entry[1] < wanted.end_offset)
-        segments, snapshots = log.segments[: number + 1], list(log.snapshots)
-        # All these transactions have completed, because nothing above the last stable offset is uploaded.
-        aborted = encode_aborted(log.aborted_transactions(wanted.base_offset, wanted.end_offset))
-        info = SegmentInfo(
-            keys.topic_id,
-            keys.partition,
-            leader_epoch,
-            wanted.base_offset,
-            wanted.end_offset,
-            base_timestamp,
-            max_timestamp,
-        )
-
-        def prepare() -> SegmentObject:
-            producers = producers_at(log, segments, snapshots, wanted.end_offset)
-            companions = Companions(*indexes, aborted, epochs, producers)
-            return build(info, FileSource(file, log_bytes), companions)
-
-        source = await asyncio.get_running_loop().run_in_executor(self.executor, prepare)
-        name = SegmentName(wanted.base_offset, leader_epoch, self._new_id())
-        await self._pace.take(source.size)
-        await self._store.put(keys.key(name), source)
-        self.uploads += 1
-        self.uploaded_bytes += source.size
-        return Entry(
-            effect.start_offset,
-            wanted.end_offset,
-            name,
-            source.size,
-            log_bytes,
-            start_position,
-            base_timestamp,
-            max_timestamp,
-            has_aborted_transactions=bool(aborted),
-        )
-
-
-def producers_at(log: Log, segments: list[Segment], snapshots: list[int], offset: int) -> bytes:
-    """Return the producer snapshot at `offset`, which lies in the last of `segments`. Blocks.
-
-    If there is no snapshot at that offset, it is rebuilt from an older one and the log. Without a usable snapshot,
-    producers that wrote only before the oldest segment are unknown, as after a recovery. Raises OSError, CorruptBatch.
-    """
-    producers = ProducerState()
-    covered = segments[0].base_offset
-    for snapshot in (
-        snapshots[bisect_right(snapshots, offset) - 1 :: -1] if snapshots and snapshots[0] <= offset else ()
-    ):
-        if snapshot < covered:
-            break
-        try:
-            data = log.disk.read_bytes(snapshot_path(log.directory, snapshot))
-            entries = decode_snapshot(data)
-        except (FileNotFoundError, CorruptSnapshot):
-            continue
-        if snapshot == offset:
-            return data
-        producers.load(entries, snapshot, log.now_ms)
-        covered = snapshot
-        break
-    for segment in segments[max(bisect_right(segments, covered, key=lambda one: one.base_offset) - 1, 0) :]:
-        for position, header in segment.headers():
-            if covered <= header.base_offset < offset:
-                note_batch(producers, segment, position, header)
-    producers.settle()
-    return encode_snapshot(producers)
-
-
-class FileSource:
-    """See `strandline_tiered.object_store.Source`: the file of a sealed segment."""
-
-    __slots__ = ("_file", "size")
-
-    def __init__(self, file: File, size: int) -> None:
-        self._file = file
-        self.size = size
-
-    def read(self, start: int, length: int) -> bytes:
-        """See `Source.read`."""
-        return self._file.pread(length, start)
-
-
-class Pace:
-    """Limits the average byte rate. An upload waits until the earlier ones would have finished at that rate."""
-
-    def __init__(self, bytes_per_second: int, clock: Clock) -> None:
-        """`bytes_per_second` is 0 for no limit."""
-        self._rate = bytes_per_second
-        self._clock = clock
-        self._free_at = 0.0
-
-    async def take(self, byte_count: int) -> None:
-        """Reserve time for `byte_count` bytes, and wait until that time begins."""
-        if self._rate > 0:
-            now = self._clock.monotonic()
-            turn = max(now, self._free_at)
-            self._free_at = turn + byte_count / self._rate
-            if turn > now:
-                await asyncio.sleep(turn - now)
+    async def _restart_log(self, effect: ResetLocalLog) -> None:
+        """Restart the log empty at the manifest's end. Raises RemoteError, KafkaError, LeadershipEndedError."""
+        tail = await self._reader.state_at(self.keys, effect.last, effect.epochs)
+        if self._is_over:
+            raise LeadershipEndedError
+        self._tier.raise_log_start(effect.log_start)
+        self.partition.start_over(effect.start_offset, tail)
+        await self.partition.log.wait_for_changes()

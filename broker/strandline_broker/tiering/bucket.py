@@ -15,19 +15,21 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import UUID
 
 from strandline_broker.config.broker import DIRECTORY_PREFIX
-from strandline_broker.errors import ErrorCode, IdentityError, KafkaError
-from strandline_broker.log.scan import CorruptBatch
+from strandline_broker.errors import IdentityError, KafkaError
 from strandline_broker.replica.remote import RemoteCorrupt, RemoteUnavailable
 from strandline_broker.seams.local_disk import LocalDisk
-from strandline_broker.tiering.archiver import Archiver, SegmentUploader
+from strandline_broker.tiering.archiver import Archiver
 from strandline_broker.tiering.bucket_log import BucketReader
 from strandline_broker.tiering.cluster_recorder import ClusterRecorder
+from strandline_broker.tiering.compacted import bytes_from, expired_below
 from strandline_broker.tiering.offset_snapshots import OffsetSnapshots
 from strandline_broker.tiering.topic_records import TopicRecorder, TopicSweeper
+from strandline_broker.tiering.uploader import SegmentUploader
 from strandline_tiered.chunk_cache import DiskCache
 from strandline_tiered.counting_store import CountingStore
 from strandline_tiered.effects import BucketEffects
@@ -106,7 +108,10 @@ class TierProblem(NamedTuple):
 
 
 class TierStats(NamedTuple):
-    """The tiering status of one partition on its leader. Unknown values are -1."""
+    """The tiering status of one partition on its leader. Unknown values are -1.
+
+    `compacted_bytes` is the size of a compacted log that is complete on the volume, and None for any other log.
+    """
 
     phase: str
     remote_bytes: int
@@ -117,10 +122,15 @@ class TierStats(NamedTuple):
     unprotected_age_ms: int
     problem: str
     troubles: tuple[TierProblem, ...] = ()
+    compacted_bytes: int | None = None
 
 
 def unprotected_bytes(log: Log, end_offset: int) -> int:
     """Return the size of the segments that are not completely in the bucket, whose data ends at `end_offset`."""
+    if log.config.compact:
+        # The cleaner merges uploaded segments with newer ones, so whole segments would overstate the size.
+        with suppress(KafkaError):
+            return bytes_from(log, end_offset)
     first = log.segment_of(end_offset) if end_offset > log.start_offset else 0
     return sum(segment.size for segment in log.segments[first:])
 
@@ -130,22 +140,6 @@ def _first_unprotected(archiver: Archiver) -> int:
     log, manifest = archiver.partition.log, archiver.state.published
     uploaded_end = manifest.end_offset if manifest is not None else log.append_times.uploaded_end
     return max(uploaded_end, log.start_offset)
-
-
-def local_only_bytes(log: Log, end_offset: int) -> int:
-    """Return the size of the local log from `end_offset`, where the bucket's data ends.
-
-    That offset may lie within a segment, because replicas roll at different offsets. The earlier part of that segment is
-    excluded, because the manifest already counts it. Raises KafkaError(KAFKA_STORAGE_ERROR).
-    """
-    if end_offset <= log.start_offset:
-        return log.size_bytes
-    first = log.segment_of(end_offset)
-    try:
-        before = log.segments[first].position_of(end_offset)
-    except (OSError, CorruptBatch) as error:
-        raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, f"{log.directory}: {error}") from error
-    return sum(segment.size for segment in log.segments[first:]) - before
 
 
 def bucket_of(config: BrokerConfig) -> tuple[ObjectStore, RequestCounts] | None:
@@ -209,6 +203,7 @@ class Tiering:
         self._closing: dict[asyncio.Task[None], None] = {}
         self._polls = 0
         self._restored_at_ms = restored_at_ms
+        self._protects_compacted = False
         self._cache_executor = threads.pool("tier-cache")
         self.reader = BucketReader(
             store, config.tiering_cache_memory_bytes, self._disk_cache(cache_directory)
@@ -290,6 +285,7 @@ class Tiering:
         self, replicas: ReplicaManager, keys: Collection[TopicIdPartition] | None = None
     ) -> None:
         """Start and stop archivers to match the leadership of these partitions, or of all if `keys` is None."""
+        self._protects_compacted = replicas.protects_compacted
         led: dict[TopicIdPartition, Partition] = {
             key: partition
             for key, partition in replicas.led(keys)
@@ -328,6 +324,7 @@ class Tiering:
             max_uploads=UPLOADS_PER_PARTITION,
             # The controller replaces an epoch of an earlier incarnation without being asked.
             wants_epoch=is_own and not is_new,
+            protects_compacted=lambda: self._protects_compacted,
         )
         interval_s = self._config.tiering_scrub_interval_ms / 1000
         self._scrub_at[key] = self._clock.monotonic() + interval_s * self._rng.uniform(0.1, 1.0)
@@ -400,6 +397,7 @@ class Tiering:
         archiver.poll_log()
         if self._polls % RETENTION_EVERY == 0:
             self._apply_retention(archiver)
+            archiver.check_rewrite()
         now = self._clock.monotonic()
         if now >= self._scrub_at[key]:
             self._scrub_at[key] = now + self._config.tiering_scrub_interval_ms / 1000
@@ -407,6 +405,8 @@ class Tiering:
 
     def _is_seal_due(self, archiver: Archiver) -> bool:
         """Return whether the oldest record of the active segment that is not in the bucket has reached the deadline."""
+        if archiver.waits_for_active_segment:
+            return True
         log = archiver.partition.log
         offset = _first_unprotected(archiver)
         # After a leader change, the bucket's part may end within the active segment.
@@ -432,8 +432,14 @@ class Tiering:
         config, tier = partition.log.config, partition.tier
         if not config.delete or tier is None:
             return
+        if config.compact and tier.is_fully_local:
+            now_ms = self._retention_time_ms(config.retention_ms)
+            log_start = expired_below(partition.log, partition.high_watermark, now_ms)
+            if log_start > manifest.log_start:
+                tier.ask_log_start(log_start)
+            return
         policy = Policy(retention_ms=config.retention_ms, retention_bytes=config.retention_bytes)
-        waiting = local_only_bytes(partition.log, manifest.end_offset)
+        waiting = bytes_from(partition.log, manifest.end_offset)
         plan = remote_retention(manifest, waiting, self._retention_time_ms(config.retention_ms), policy)
         if plan.log_start > manifest.log_start:
             tier.ask_log_start(plan.log_start)
@@ -500,6 +506,7 @@ class Tiering:
                 )
                 for loss in archiver.losses[:MAX_PROBLEMS]
             ),
+            log.size_bytes if log.config.compact and log.start_offset <= partition.log_start_offset else None,
         )
 
 

@@ -28,7 +28,7 @@ from uuid import UUID, uuid4
 import click
 import orjson
 
-from strandline_broker.cluster import internal_topics, placement, topic_config
+from strandline_broker.cluster import internal_topics, placement
 from strandline_broker.cluster.internal_topics import partition_for
 from strandline_broker.cluster.model import (
     CLUSTER,
@@ -646,8 +646,6 @@ class RestoredObjects:
 
 def tiers(config: Mapping[str, str]) -> Tiers:
     """Return whether a topic with this configuration is tiered in a cluster that has a bucket (design 7.2)."""
-    if topic_config.is_compacted(config):
-        return Tiers.NEVER
     return Tiers.SWITCHED_OFF if config.get(TIERING) == "false" else Tiers.YES
 
 

@@ -190,7 +190,7 @@ def _elect(world: World, slice_: PartitionSet, state: PartitionState) -> transit
         flush_replicated=world.cluster is not None and world.cluster.flush_replicated,
         # This applies even if the Cluster shows no bucket. A broker without one reports at once that it has nothing to
         # restore.
-        tierable=slice_.tierable,
+        tierable=slice_.tierable and slice_.topic_name not in INTERNAL_TOPICS,
     )
 
 

@@ -26,6 +26,7 @@ from strandline_broker.cluster.model import (
     parse_partitions,
 )
 from strandline_broker.cluster.placement import Load
+from strandline_broker.cluster.topic_config import is_compacted
 from strandline_operator.controller.planner import Sizes
 from strandline_operator.validation.quantity import parse_duration_ms, parse_time_ms
 
@@ -322,10 +323,13 @@ class World:
             known = self.tiers.get(sets.topic_id)
             if known is None or known.size is None or sets.deleting:
                 continue
-            tail = known.size if known.unprotected is None else known.unprotected
+            # A new replica of a compacted topic copies the whole log, although the bucket has it too.
+            is_local = is_compacted(sets.slices[0].config)
+            tail = known.size if is_local or known.unprotected is None else known.unprotected
+            stored = 0 if is_local else known.stored or 0
             for number in range(sets.partition_count):
                 tails[sets.topic_name, number] = tail // sets.partition_count
-                tiered[sets.topic_name, number] = (known.stored or 0) // sets.partition_count
+                tiered[sets.topic_name, number] = stored // sets.partition_count
         return Sizes(local=tails, stored=tails, tiered=tiered, free=self.room)
 
     @cached_property

@@ -21,8 +21,8 @@ from strandline_broker.log.log import Log
 from strandline_broker.log.producers import decode
 from strandline_broker.replica.partition import FlushMode, Partition
 from strandline_broker.replica.remote import TailState
-from strandline_broker.tiering.archiver import producers_at
 from strandline_broker.tiering.bucket_log import BucketReader
+from strandline_broker.tiering.uploader import producers_at
 from strandline_broker.wire.batch import iter_batches
 from strandline_tiered.epochs import history_of
 from strandline_tiered.manifest import (

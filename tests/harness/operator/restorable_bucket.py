@@ -26,7 +26,9 @@ def fill_bucket(tmp_path: Path) -> Path:
         store = DirectoryStore(tmp_path / "bucket")
         await put_partition(store, KEYS, (0, 20, 60), high_watermark=71, claims=(4, 5))
         await put_topic(store, ORDERS, 2, config={"retention.ms": "-1"})
-        await put_topic(store, TopicKeys(OLD, "table", UUID(int=5)), 1, config={"cleanup.policy": "compact"})
+        await put_topic(
+            store, TopicKeys(OLD, "table", UUID(int=5)), 1, config={"remote.storage.enable": "false"}
+        )
         await put_topic(store, TopicKeys(OLD, "gone", UUID(int=6)), 1, deleted_at_ms=7)
         await put_offsets(store, 3, {"readers": {("orders", 0): 65, ("orders", 1): 0, ("gone", 0): 1}})
         await put_topic(store, OFFSETS, 50)

@@ -18,8 +18,8 @@ from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
 from strandline_broker.replica.partition import FlushMode, Partition
 from strandline_broker.seams.clock import SystemClock
-from strandline_broker.tiering.archiver import SegmentUploader
 from strandline_broker.tiering.bucket_log import BucketLog, BucketReader
+from strandline_broker.tiering.uploader import SegmentUploader
 from strandline_broker.wire.batch import Record, build_batch
 from strandline_tiered.epochs import history_of
 from strandline_tiered.keys import ManifestName, PartitionKeys

@@ -12,6 +12,8 @@ from strandline_broker.replica.partition import Partition
 class Replicas:
     """Leads one partition, or nothing."""
 
+    protects_compacted = True
+
     def __init__(self, *partitions: Partition) -> None:
         self._partitions = partitions
 

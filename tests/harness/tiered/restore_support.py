@@ -16,8 +16,6 @@ from strandline_tiered.restore_plan import Tiers
 
 
 def tiers(config: Mapping[str, str]) -> Tiers:
-    if config.get("cleanup.policy") == "compact":
-        return Tiers.NEVER
     return Tiers.SWITCHED_OFF if config.get("remote.storage.enable") == "false" else Tiers.YES
 
 

@@ -5,6 +5,7 @@
 | `check_keys` | every in-sync replica gives the same value for every key, the value that the history says |
 | `check_no_aborted_records` | no reader with `read_committed` receives an aborted record |
 | `check_transactions_whole` | a committed transaction is whole in every topic that still exists or comes back |
+| `check_bucket_replays` | the bucket gives the records and values that the history implies |
 | `check_transactions_finished` | no transaction is unfinished |
 | `check_upload_deadline` | every record below the last stable offset reaches the bucket within the deadline |
 """
@@ -13,6 +14,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
+from copy import copy
 from typing import NamedTuple
 
 from tests.simulation.combined.history import History, Outcome, Replay, Transaction
@@ -78,7 +80,7 @@ def _allowed_values(
     allowed: dict[bytes, list[bytes | None]] = {}
     last_offsets: dict[bytes, int] = {}
     for ack, write in history.acknowledged(replay.log):
-        if ack.offset < replay.deleted_below:
+        if not replay.covers(ack.offset):
             continue
         if write.transaction in committed:
             allowed[write.key], last_offsets[write.key] = [write.value], ack.offset
@@ -117,10 +119,35 @@ def check_transactions_whole(history: History) -> Iterator[Finding]:
             offset = offsets.get(write.id)
             if offset is not None and offset != ack.offset:
                 yield "moved", f"{replay} holds {write.id!r} at {offset}, acknowledged at {ack.offset}"
-            if offset is not None or write.transaction not in committed or ack.offset < replay.deleted_below:
+            if offset is not None or write.transaction not in committed or not replay.covers(ack.offset):
                 continue
             if not (replay.compacted and (write.tombstone or allowed[write.key] != [write.value])):
                 yield "transaction not whole", f"{replay} lacks {write.id!r} at {ack.offset}"
+
+
+def check_bucket_replays(history: History, replays: Iterable[Replay]) -> Iterator[Finding]:
+    """Apply the checks of a replica to replays of the bucket, and report the first wrong replay of each log."""
+    committed = committed_transactions(history)
+    reported: set[TopicPartition] = set()
+    for replay in replays:
+        if replay.log in reported:
+            continue
+        values = {seen.key or b"": seen.value for seen in replay.records}
+        allowed = _allowed_values(history, replay, committed)
+        problems = [
+            f"{replay}: {key!r} is {values.get(key)!r}, expected one of {allowed.get(key, [None])}"
+            for key in sorted(allowed.keys() | values.keys())
+            if values.get(key) not in allowed.get(key, [None])
+        ]
+        if replay.end_offset is None:
+            alone = copy(history)
+            alone.replays = [replay]
+            problems += (
+                text for _, text in (*check_no_aborted_records(alone), *check_transactions_whole(alone))
+            )
+        if problems:
+            reported.add(replay.log)
+            yield "wrong value in the bucket", problems[0]
 
 
 class ReplicaOffsets(NamedTuple):

@@ -145,3 +145,7 @@ class Feature:
     def check(self) -> Iterable[Finding]:
         """Compare the results with the history."""
         return ()
+
+    def check_afterwards(self) -> Iterable[Finding]:
+        """Check what needs another cluster. The run's event loop has ended, and its probes are removed."""
+        return ()

@@ -75,7 +75,8 @@ class Seen(NamedTuple):
 class Replay:
     """One in-sync replica, read from its start to its end with `read_committed`.
 
-    Records below `deleted_below` are left out, because a client sent DeleteRecords for them.
+    Records below `deleted_below` are left out, because a client sent DeleteRecords for them. A replay of an earlier
+    state has an `end_offset`.
     """
 
     log: TopicPartition
@@ -83,6 +84,11 @@ class Replay:
     compacted: bool
     records: list[Seen]
     deleted_below: int = 0
+    end_offset: int | None = None
+
+    def covers(self, offset: int) -> bool:
+        """Whether a record at this offset belongs to the replayed range."""
+        return offset >= self.deleted_below and (self.end_offset is None or offset < self.end_offset)
 
     def __str__(self) -> str:
         return f"{self.log[0]}-{self.log[1]} on {self.replica}"

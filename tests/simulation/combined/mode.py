@@ -16,6 +16,7 @@ from tests.simulation.combined.deletion import DELETABLE, LOCAL_CONFIG, Deletion
 from tests.simulation.combined.feature import DURATION_S, Action, Draft, Feature, World
 from tests.simulation.combined.moves import Moves
 from tests.simulation.combined.records import Records
+from tests.simulation.combined.restore import Restore
 from tests.simulation.combined.tiering import QUIET_TOPIC, TIERED, Tiering, tiered_config
 from tests.simulation.mutant import patched
 from tests.simulation.schedule import FAULTS, Schedule, Step, TopicPlan, TransactionPlan, allowed, draw_step
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
 
 COMBINED_SEEDS = 4_000_000
 # `Records` is last, because its inspection lets time pass.
-FEATURES: tuple[type[Feature], ...] = (Compaction, Tiering, Deletion, Moves, Records)
+FEATURES: tuple[type[Feature], ...] = (Compaction, Tiering, Deletion, Moves, Restore, Records)
 COMBINED_COUNTS = tuple(name for feature in FEATURES for name in feature.counts)
 FIXED_TOPICS = (
     TopicPlan(COMPACTED, 1, compacted_config()),
@@ -132,4 +133,10 @@ class Combined:
             self._world.journal.violation("broken simulator", "features keep revealing data")
         for feature in self._features:
             for finding in feature.check():
+                self._world.journal.violation(*finding)
+
+    def check_afterwards(self) -> None:
+        """Run the checks that need an event loop of their own."""
+        for feature in self._features:
+            for finding in feature.check_afterwards():
                 self._world.journal.violation(*finding)

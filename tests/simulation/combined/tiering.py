@@ -123,4 +123,6 @@ class Tiering(Feature):
         """Check that the bucket and the leader's log fit together."""
         for partition in self._tiered():
             assert partition.leader is not None
-            self.world.tiers.everything(partition.leader)
+            # The tiers of a compacted partition may hold different records. `Restore` compares their keys.
+            if not partition.leader.log.config.compact:
+                self.world.tiers.everything(partition.leader)

@@ -147,8 +147,8 @@ def test_settings_that_decide_elections_are_read_from_the_config() -> None:
         ({}, True),
         ({"remote.storage.enable": "true", "cleanup.policy": "delete"}, True),
         ({"remote.storage.enable": "false"}, False),
-        ({"cleanup.policy": "compact"}, False),
-        ({"cleanup.policy": "compact,delete"}, False),
+        ({"cleanup.policy": "compact"}, True),
+        ({"cleanup.policy": "compact,delete", "remote.storage.enable": "false"}, False),
     ],
 )
 def test_topics_move_to_the_bucket_as_their_config_says(config: dict[str, str], tierable: bool) -> None:

@@ -95,7 +95,6 @@ def test_invalid_values_are_refused_with_the_reason(name: str, text: str, why: s
     "configs",
     [
         {"min.compaction.lag.ms": "10", "max.compaction.lag.ms": "5"},
-        {"remote.storage.enable": "true", "cleanup.policy": "compact"},
         {"remote.storage.enable": "true", "retention.ms": "100", "local.retention.ms": "101"},
         {"remote.storage.enable": "true", "retention.bytes": "100", "local.retention.bytes": "-1"},
         {

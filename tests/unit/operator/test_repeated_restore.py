@@ -23,7 +23,9 @@ def restore(tmp_path):
         for keys, deleted_at_ms in ((ORDERS, None), (PAYMENTS, None), (DELETED_ORDERS, 7)):
             await put_partition(store, keys.partition(0), (0, 60))
             await put_topic(store, keys, 1, deleted_at_ms=deleted_at_ms)
-        await put_topic(store, TopicKeys(OLD, "table", UUID(int=5)), 1, config={"cleanup.policy": "compact"})
+        await put_topic(
+            store, TopicKeys(OLD, "table", UUID(int=5)), 1, config={"remote.storage.enable": "false"}
+        )
         await put_offsets(store, 3, {"readers": {("orders", 0): 10, ("payments", 0): 20, ("table", 0): 5}})
         await put_topic(store, OFFSETS, 50)
 

@@ -111,12 +111,10 @@ def test_of_a_definition_only_the_topic_is_made() -> None:
 
 def test_a_configuration_that_no_topic_may_have_is_refused() -> None:
     with pytest.raises(ManifestError, match="orders"):
-        made(
-            topic(config={"cleanup.policy": "compact", "remote.storage.enable": "true"}, definition_only=True)
-        )
+        made(topic(config={"cleanup.policy": "shrink"}, definition_only=True))
 
 
 def test_which_topics_are_tiered() -> None:
     assert tiers({}) is tiers({"remote.storage.enable": "true"}) is Tiers.YES
     assert tiers({"remote.storage.enable": "false"}) is Tiers.SWITCHED_OFF
-    assert tiers({"cleanup.policy": "compact,delete"}) is Tiers.NEVER
+    assert tiers({"cleanup.policy": "compact,delete"}) is Tiers.YES

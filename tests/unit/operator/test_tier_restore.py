@@ -96,7 +96,7 @@ def test_a_dry_run_shows_everything_and_writes_nothing(bucket: Path, data_dir: P
     assert lines[3].split()[:6] == ["orders", "0", "0", "60", "71", "11"]
     assert lines[4].split()[:6] == ["orders", "1", "0", "0", "-", "unknown"]
     assert lines[7].split() == ["readers", "2", "1", "1"]
-    assert "table: restored empty, it is compacted" in lines
+    assert "table: restored empty, remote.storage.enable is false" in lines
     assert f"gone-{UUID(int=6)}: not restored, it is deleted" in lines
     assert any(line.startswith("exactly-once does not survive a restore") for line in lines)
     assert not data_dir.exists()

@@ -112,10 +112,6 @@ def test_a_null_with_a_default_becomes_the_default() -> None:
         (lambda t: t["spec"].update(config={"min.insync.replicas": "2"}), "min.insync.replicas is above spec.replicas"),
         (lambda t: t["spec"].update(config={"min.insync.replicas": "two"}), "write a whole number"),
         (lambda t: t["spec"].update(config={"min.insync.replicas": "0"}), "Value must be at least 1"),
-        (
-            lambda t: t["spec"].update(config={"remote.storage.enable": "TRUE", "cleanup.policy": "compact,delete"}),
-            "compacted topics are not tiered",
-        ),
     ],
 )  # fmt: skip
 def test_one_topic_alone_is_refused(change: Change, expected: str) -> None:
@@ -149,6 +145,7 @@ def test_one_topic_change_is_refused(change: Change, expected: str) -> None:
         lambda t: t["spec"].update(replicas=3, config={"min.insync.replicas": "2"}),
         lambda t: t["spec"].update(config={"remote.storage.enable": "true"}),
         lambda t: t["spec"].update(config={"remote.storage.enable": "false", "cleanup.policy": "compact"}),
+        lambda t: t["spec"].update(config={"remote.storage.enable": "true", "cleanup.policy": "compact"}),
         lambda t: t["spec"].update(deletionPolicy="Delete", deletionGracePeriod="1h30m"),
     ],
 )

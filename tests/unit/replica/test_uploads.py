@@ -17,7 +17,7 @@ from tests.harness.tiered.virtual_time import virtually
 from strandline_broker.errors import KafkaError
 from strandline_broker.log.producers import decode, snapshot_path
 from strandline_broker.replica.remote import RemoteUnavailable
-from strandline_broker.tiering.archiver import Pace, producers_at
+from strandline_broker.tiering.uploader import Pace, producers_at
 from strandline_tiered.manifest import Entry
 from strandline_tiered.object_store import Content, PartsSource
 from strandline_tiered.protocol_messages import SealedSegment, Upload

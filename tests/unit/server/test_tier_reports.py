@@ -17,7 +17,8 @@ from strandline_broker.monitoring.reports import RateSampler, TierReport, report
 from strandline_broker.replica.partition import Partition
 from strandline_broker.seams.clock import ManualClock
 from strandline_broker.seams.threads import SystemThreads
-from strandline_broker.tiering.bucket import Tiering, local_only_bytes, unprotected_bytes
+from strandline_broker.tiering.bucket import Tiering, unprotected_bytes
+from strandline_broker.tiering.compacted import bytes_from
 from strandline_tiered.counting_store import RequestCounts
 
 
@@ -149,11 +150,11 @@ def test_unprotected_is_what_lies_behind_the_end() -> None:
 def test_what_is_in_the_bucket_does_not_count_again_where_segments_begin_elsewhere() -> None:
     """Another leader sealed them at other offsets: retention took a segment too many."""
     log = led().log
-    assert local_only_bytes(log, 0) == log.size_bytes
+    assert bytes_from(log, 0) == log.size_bytes
     third = log.segments[2]
     before = sum(one.size for one in log.segments[:2])
-    assert local_only_bytes(log, third.base_offset) == log.size_bytes - before
+    assert bytes_from(log, third.base_offset) == log.size_bytes - before
     within = next(header.next_offset for _, header in third.headers())
     assert third.base_offset < within < log.segments[3].base_offset
-    assert local_only_bytes(log, within) == log.size_bytes - before - third.position_of(within)
-    assert local_only_bytes(log, log.end_offset) == 0
+    assert bytes_from(log, within) == log.size_bytes - before - third.position_of(within)
+    assert bytes_from(log, log.end_offset) == 0

@@ -95,9 +95,9 @@ def test_meaningless_content_with_a_right_checksum_is_refused_or_canonical(data:
 
 
 def test_a_later_version_says_what_to_do() -> None:
-    later = seal(MANIFEST_MAGIC, 2, b"whatever comes")
+    later = seal(MANIFEST_MAGIC, 3, b"whatever comes")
     with pytest.raises(
-        UnsupportedVersion, match="SLMF of version 2: this release reads up to 1; upgrade first"
+        UnsupportedVersion, match="SLMF of version 3: this release reads up to 2; upgrade first"
     ):
         decode_manifest(later)
 

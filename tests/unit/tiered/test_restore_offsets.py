@@ -63,7 +63,7 @@ def fill(partitions: int = 4) -> MemoryStore:
         history = (EpochStart(2, 0), EpochStart(4, 50))
         await put_partition(store, ORDERS.partition(0), (0, 20, 60), history=history, high_watermark=90)
         await put_topic(store, ORDERS, 2, config={"a": "b"})
-        await put_topic(store, named("table"), 3, config={"cleanup.policy": "compact"})
+        await put_topic(store, named("table"), 3, config={"remote.storage.enable": "false"})
         await put_topic(store, OFFSETS, partitions, epoch=8)
         return store
 

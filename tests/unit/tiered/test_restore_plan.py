@@ -195,10 +195,10 @@ def test_two_topics_of_one_name_have_to_be_told_apart() -> None:
     assert [topic.keys.topic_id.int for topic in plan(found, found[1].label).topics] == [2]
 
 
-def test_of_compacted_topics_only_the_definition_is_there() -> None:
+def test_a_compacted_topic_that_was_never_uploaded_is_reported_as_empty() -> None:
     result = plan([bare(named("a"), config={"cleanup.policy": "compact"})])
-    assert result.topics[0].partitions == ()
-    assert result.notes == ("a: restored empty, it is compacted",)
+    assert {partition.manifest.end_offset for partition in result.topics[0].partitions} == {0}
+    assert result.notes == ("a: restored empty, the bucket has no records of this compacted topic",)
 
 
 def test_records_of_a_topic_whose_tiering_was_switched_off_can_be_read_again() -> None:

@@ -33,6 +33,8 @@ OWN = ["broker_id=0", "data_dir=/d", "store=sqlite:/s"]
 class Replicas:
     """Leads one partition."""
 
+    protects_compacted = True
+
     def __init__(self, partition: Partition) -> None:
         self._partition = partition
 

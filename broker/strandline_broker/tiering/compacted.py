@@ -1,0 +1,68 @@
+"""The decisions about a compacted partition that depend on its local log: rewrites and retention (design 7.5)."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.log.config import LONG_MAX
+from strandline_broker.log.scan import CorruptBatch
+from strandline_tiered.replacement import rewrite_starts, worthwhile_rewrite
+
+if TYPE_CHECKING:
+    from strandline_broker.log.log import Log
+    from strandline_tiered.manifest import Manifest
+
+MIN_REFRESH_MS = 24 * 3_600_000
+"""Minimum time between the rewrites that `max.compaction.lag.ms` causes. It limits their cost to one log per day."""
+
+
+def bytes_from(log: Log, offset: int) -> int:
+    """Return the size of the local log from `offset` on. Raises KafkaError(KAFKA_STORAGE_ERROR)."""
+    if offset <= log.start_offset:
+        return log.size_bytes
+    first = log.segment_of(offset)
+    try:
+        before = log.segments[first].position_of(offset)
+    except (OSError, CorruptBatch) as error:
+        raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, f"{log.directory}: {error}") from error
+    return sum(segment.size for segment in log.segments[first:]) - before
+
+
+def is_refresh_due(log: Log, manifest: Manifest, now_ms: int) -> bool:
+    """Whether the bucket may have kept removed records for longer than `max.compaction.lag.ms` allows."""
+    lag_ms = log.config.max_compaction_lag_ms
+    return lag_ms != LONG_MAX and now_ms - manifest.copied_at_ms > max(lag_ms, MIN_REFRESH_MS)
+
+
+def rewrite_start(log: Log, manifest: Manifest, now_ms: int) -> int | None:
+    """Return the offset from which the bucket's copy should be rewritten, or None. Raises KafkaError."""
+    starts = rewrite_starts(manifest, log.start_offset, log.compaction.offsets.removed_below)
+    not_uploaded = bytes_from(log, manifest.end_offset)
+
+    def local_bytes(start: int) -> int:
+        return bytes_from(log, start) - not_uploaded
+
+    if is_refresh_due(log, manifest, now_ms):
+        stored = sum(part.size for part in manifest.parts if part.end_offset > starts[0])
+        if stored > local_bytes(starts[0]):
+            return starts[0]
+    return worthwhile_rewrite(manifest, starts, local_bytes)
+
+
+def expired_below(log: Log, high_watermark: int, now_ms: int) -> int:
+    """Return the log start that `retention.ms` and `retention.bytes` require of the local log.
+
+    The bucket's copy does not count, because it also holds records that the cleaner has removed.
+    """
+    config = log.config
+    excess = log.size_bytes - config.retention_bytes if config.retention_bytes >= 0 else -1
+    ends = [*(segment.base_offset for segment in log.segments[1:]), log.end_offset]
+    log_start = log.start_offset
+    for segment, end in zip(log.segments, ends, strict=True):
+        is_old = 0 <= config.retention_ms < now_ms - segment.age_timestamp
+        if end > high_watermark or not (end <= log_start or is_old or excess >= segment.size):
+            break
+        excess -= segment.size
+        log_start = max(log_start, end)
+    return log_start

@@ -1,0 +1,228 @@
+"""Turns sealed segments into objects in the bucket.
+
+All archivers of a broker share one `SegmentUploader`, which limits concurrency and bandwidth. It streams each segment
+from disk, so only the indexes, the producer snapshot and the pieces in flight are held in memory.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from bisect import bisect_right
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING
+
+from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.log.producers import CorruptSnapshot, ProducerState, note_batch, snapshot_path
+from strandline_broker.log.producers import decode as decode_snapshot
+from strandline_broker.log.producers import encode as encode_snapshot
+from strandline_broker.log.scan import CorruptBatch
+from strandline_broker.log.transactions import encode_aborted
+from strandline_broker.replica.remote import RemoteUnavailable
+from strandline_tiered.epochs import history_of
+from strandline_tiered.keys import SegmentName
+from strandline_tiered.manifest import Entry
+from strandline_tiered.object_store import ObjectStoreError
+from strandline_tiered.protocol_messages import Compaction, RangeUploaded
+from strandline_tiered.segment_object import Companions, SegmentInfo, build, indexes_from
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable
+    from concurrent.futures import Executor
+    from uuid import UUID
+
+    from strandline_broker.log.log import Log
+    from strandline_broker.log.segment import Segment
+    from strandline_broker.replica.partition import Partition
+    from strandline_broker.seams.clock import Clock
+    from strandline_broker.seams.disk import File
+    from strandline_tiered.keys import PartitionKeys
+    from strandline_tiered.object_store import ObjectStore
+    from strandline_tiered.protocol_messages import Upload, UploadRange
+    from strandline_tiered.segment_object import SegmentObject
+
+
+def compaction_of(log: Log) -> Compaction:
+    """Return what the cleaner has removed from a log so far."""
+    history = log.compaction
+    return Compaction(history.superseded_below, history.offsets.removed_below, history.offsets.removals)
+
+
+def stable_sealed_end(partition: Partition) -> int:
+    """Return the end of the last sealed segment that lies completely below the last stable offset."""
+    log = partition.log
+    return log.segments[log.segment_of(partition.last_stable_offset)].base_offset
+
+
+class SegmentUploader:
+    """Uploads the segments of all archivers of a broker, with limited concurrency and bandwidth."""
+
+    def __init__(
+        self,
+        store: ObjectStore,
+        *,
+        executor: Executor,
+        clock: Clock,
+        new_id: Callable[[], UUID],
+        max_uploads: int,
+        bytes_per_second: int,
+    ) -> None:
+        self._store = store
+        self.executor = executor
+        self._new_id = new_id
+        self._slots = asyncio.Semaphore(max_uploads)
+        self._pace = Pace(bytes_per_second, clock)
+        # For metrics.
+        self.uploads = 0
+        self.uploaded_bytes = 0
+        self.under_way = 0
+
+    async def upload(self, partition: Partition, keys: PartitionKeys, effect: Upload) -> Entry:
+        """Upload a sealed segment under a new name; return its entry.
+
+        Raises RemoteUnavailable, KafkaError(KAFKA_STORAGE_ERROR) where the segment cannot be read.
+        """
+        log, wanted = partition.log, effect.segment
+        async with self._slot(log):
+            number = log.segment_of(wanted.base_offset)
+            segment = log.segments[number]
+            is_cleaned = log.compaction.superseded_below > effect.start_offset
+            if segment is log.active or segment.base_offset != wanted.base_offset or is_cleaned:
+                raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, f"{log.directory}: {wanted} has changed")
+            return await self._upload(partition, keys, number, effect.start_offset, is_partial=False)
+
+    async def upload_range(
+        self, partition: Partition, keys: PartitionKeys, effect: UploadRange
+    ) -> RangeUploaded:
+        """Upload a compacted log from an offset to the end of its segment. Raises as `upload` does."""
+        log, start = partition.log, effect.start_offset
+        async with self._slot(log):
+            number = log.segment_of(start)
+            if not log.segments[0].base_offset <= start < stable_sealed_end(partition):
+                raise KafkaError(
+                    ErrorCode.KAFKA_STORAGE_ERROR,
+                    f"{log.directory}: offset {start} is not in a sealed segment",
+                )
+            compaction = compaction_of(log)
+            entry = await self._upload(partition, keys, number, start, is_partial=True)
+            return RangeUploaded(effect, entry, compaction)
+
+    @asynccontextmanager
+    async def _slot(self, log: Log) -> AsyncIterator[None]:
+        """Wait for a free upload slot, and translate the errors of the upload."""
+        async with self._slots:
+            self.under_way += 1
+            try:
+                yield
+            except ObjectStoreError as error:
+                raise RemoteUnavailable(str(error)) from error
+            except (OSError, CorruptBatch) as error:
+                raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, f"{log.directory}: {error}") from error
+            finally:
+                self.under_way -= 1
+
+    async def _upload(
+        self, partition: Partition, keys: PartitionKeys, number: int, start: int, *, is_partial: bool
+    ) -> Entry:
+        """Upload the segment with this index. With `is_partial`, the object omits the batches below `start`."""
+        # Capture everything from the log before the first await, because the log may change or close afterwards.
+        log, leader_epoch = partition.log, partition.leader_epoch
+        segment, end = log.segments[number], log.segments[number + 1].base_offset
+        base, start_position = segment.base_offset, segment.position_of(start)
+        skipped_bytes = start_position if is_partial else 0
+        if skipped_bytes:
+            base = min(start, segment.header_at(start_position).base_offset)
+        source = FileSource(segment.file, segment.size - skipped_bytes, skipped_bytes)
+        indexes = segment.offset_index.to_bytes(), segment.time_index.to_bytes()
+        epochs = history_of(entry for entry in log.epochs.entries if entry[1] < end)
+        segments, snapshots = log.segments[: number + 1], list(log.snapshots)
+        # All these transactions have completed, because nothing above the last stable offset is uploaded.
+        aborted = encode_aborted(log.aborted_transactions(base, end))
+        timestamps = segment.load_first_timestamp(), segment.max_timestamp
+        info = SegmentInfo(keys.topic_id, keys.partition, leader_epoch, base, end, *timestamps)
+
+        def prepare() -> SegmentObject:
+            own_indexes = indexes_from(*indexes, base - segment.base_offset, skipped_bytes)
+            producers = producers_at(log, segments, snapshots, end)
+            return build(info, source, Companions(*own_indexes, aborted, epochs, producers))
+
+        built = await asyncio.get_running_loop().run_in_executor(self.executor, prepare)
+        name = SegmentName(base, leader_epoch, self._new_id())
+        await self._pace.take(built.size)
+        await self._store.put(keys.key(name), built)
+        self.uploads += 1
+        self.uploaded_bytes += built.size
+        return Entry(
+            start,
+            end,
+            name,
+            built.size,
+            source.size,
+            start_position - skipped_bytes,
+            *timestamps,
+            has_aborted_transactions=bool(aborted),
+        )
+
+
+def producers_at(log: Log, segments: list[Segment], snapshots: list[int], offset: int) -> bytes:
+    """Return the producer snapshot at `offset`, which lies in the last of `segments`. Blocks.
+
+    If there is no snapshot at that offset, it is rebuilt from an older one and the log. Without a usable snapshot,
+    producers that wrote only before the oldest segment are unknown, as after a recovery. Raises OSError, CorruptBatch.
+    """
+    producers = ProducerState()
+    covered = segments[0].base_offset
+    for snapshot in (
+        snapshots[bisect_right(snapshots, offset) - 1 :: -1] if snapshots and snapshots[0] <= offset else ()
+    ):
+        if snapshot < covered:
+            break
+        try:
+            data = log.disk.read_bytes(snapshot_path(log.directory, snapshot))
+            entries = decode_snapshot(data)
+        except (FileNotFoundError, CorruptSnapshot):
+            continue
+        if snapshot == offset:
+            return data
+        producers.load(entries, snapshot, log.now_ms)
+        covered = snapshot
+        break
+    for segment in segments[max(bisect_right(segments, covered, key=lambda one: one.base_offset) - 1, 0) :]:
+        for position, header in segment.headers():
+            if covered <= header.base_offset < offset:
+                note_batch(producers, segment, position, header)
+    producers.settle()
+    return encode_snapshot(producers)
+
+
+class FileSource:
+    """See `strandline_tiered.object_store.Source`: `size` bytes of a sealed segment's file, from `position` on."""
+
+    __slots__ = ("_file", "_position", "size")
+
+    def __init__(self, file: File, size: int, position: int = 0) -> None:
+        self._file = file
+        self._position = position
+        self.size = size
+
+    def read(self, start: int, length: int) -> bytes:
+        """See `Source.read`."""
+        return self._file.pread(length, self._position + start)
+
+
+class Pace:
+    """Limits the average byte rate. An upload waits until the earlier ones would have finished at that rate."""
+
+    def __init__(self, bytes_per_second: int, clock: Clock) -> None:
+        """`bytes_per_second` is 0 for no limit."""
+        self._rate = bytes_per_second
+        self._clock = clock
+        self._free_at = 0.0
+
+    async def take(self, byte_count: int) -> None:
+        """Reserve time for `byte_count` bytes, and wait until that time begins."""
+        if self._rate > 0:
+            now = self._clock.monotonic()
+            turn = max(now, self._free_at)
+            self._free_at = turn + byte_count / self._rate
+            if turn > now:
+                await asyncio.sleep(turn - now)

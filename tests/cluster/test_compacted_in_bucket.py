@@ -1,0 +1,435 @@
+"""Compacted topics are copied to the bucket, stay whole on every volume, and come back from the bucket (design 7.5)."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+from tests.harness.compacted_trio import CONFIG, FILLER, restored, table
+from tests.harness.doubles.faulty_store import FaultyStore
+from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.in_process import run, until
+from tests.harness.raw_client import FETCH_V, fetch, row, values
+from tests.harness.tiered_trio import Away
+from tests.harness.trio import TOPIC, ask, states
+
+from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
+from strandline_broker.errors import ErrorCode
+from strandline_broker.log.retention import plan_room
+from strandline_broker.monitoring.reports import TierReport
+from strandline_broker.server import registration
+from strandline_broker.tiering import archiver, compacted, download
+from strandline_broker.wire.apis import ApiKey
+from strandline_operator.cli.batch_check import BatchCheck
+from strandline_tiered import protocol
+from strandline_tiered.envelope import UnsupportedVersion, unseal
+from strandline_tiered.manifest_format import MANIFEST_MAGIC
+from strandline_tiered.protocol_rules import RULES
+from strandline_tiered.verify import check_deeply
+
+BIG = b"v" * 2_000
+OFFLOADING = {"local.retention.bytes": "1", "retention.ms": "-1"}
+
+
+def assert_restores_to(tmp_path, bucket, expected):
+    async def scenario():
+        async with restored(tmp_path, bucket) as topic:
+            await topic.assert_views(expected)
+
+    run(scenario())
+
+
+def test_a_restore_returns_every_key_on_every_replica(tmp_path):
+    bucket = MemoryStore()
+    expected = {b"kept": b"2", b"paid": b"yes"}
+
+    async def lost():
+        async with table(tmp_path, bucket, CONFIG | OFFLOADING) as topic:
+            for key, value in ((b"kept", b"1"), (b"gone", b"1"), (b"kept", b"2"), (b"gone", None)):
+                await topic.put(key, value)
+                await topic.upload()
+            await topic.put(b"paid", b"yes", producer_id=7)
+            await topic.put(b"kept", b"aborted", producer_id=8)
+            await topic.end_transaction(7, committed=True)
+            await topic.end_transaction(8, committed=False)
+            await topic.upload()
+            await asyncio.sleep(3)
+            await topic.assert_views(expected)
+            assert [topic.three.partition(n).log.start_offset for n in range(3)] == [0, 0, 0]
+            assert not any(CONSUMER_OFFSETS in key and key.endswith(".seg") for key in bucket.objects)
+
+    async def new():
+        async with restored(tmp_path, bucket) as topic:
+            await topic.assert_views(expected)
+            assert topic.three.log_ends() == dict.fromkeys(range(3), 8)
+            await until(lambda: not states(topic.three)[0].recovering)
+            await topic.put(b"new", b"1")
+            await topic.upload()
+            return topic.bucket
+
+    run(lost())
+    run(new())
+
+
+@pytest.mark.parametrize("has_rule", [True, False])
+@pytest.mark.parametrize("removed", ["tombstone", "marker"])
+def test_a_removal_during_an_outage_does_not_bring_a_key_back(tmp_path, monkeypatch, has_rule, removed):
+    """The bucket has a value, and the cleaner removes what deletes or aborts it before that is uploaded."""
+    monkeypatch.setattr(archiver, "KEEP_TOMBSTONES_S", 0.0)
+    monkeypatch.setattr(archiver.Archiver, "check_rewrite", lambda self: None)
+    if not has_rule:
+        rules = replace(RULES, has_needed_tombstones=lambda *_: True)
+        monkeypatch.setattr(archiver, "Context", lambda *a, **k: protocol.Context(*a, **k, rules=rules))
+    bucket = MemoryStore()
+    store = FaultyStore(bucket)
+
+    async def lost():
+        async with table(tmp_path, bucket, store=store) as topic:
+            await topic.put(b"other", b"1")
+            await topic.put(b"key", b"1", producer_id=7 if removed == "marker" else None)
+            await topic.roll()
+            if removed == "marker":
+                await topic.end_transaction(7, committed=False)
+                await topic.put(b"other", b"1", producer_id=7)
+                await topic.end_transaction(7, committed=True)
+            await until(lambda: topic.manifest is not None and topic.manifest.end_offset == 2)
+            store.plan = Away()
+            if removed == "tombstone":
+                await topic.put(b"key", None)
+            await topic.roll()
+            await until(lambda: topic.archiver.failures > 0)
+            await topic.clean(rounds=4)
+            assert topic.leader.log.compaction.offsets.removed_below > 2
+            store.plan = None
+            await topic.upload()
+
+    run(lost())
+    assert_restores_to(tmp_path, bucket, {b"other": b"1"} | ({} if has_rule else {b"key": b"1"}))
+
+
+def test_the_cleaner_keeps_a_tombstone_until_it_is_uploaded(tmp_path):
+    async def scenario():
+        bucket = MemoryStore()
+        async with table(tmp_path, bucket, store=(store := FaultyStore(bucket))) as topic:
+            await topic.put(b"key", b"1")
+            await topic.upload()
+            store.plan = Away()
+            await topic.put(b"key", None)
+            await topic.clean()
+            assert topic.has_tombstone()
+            store.plan = None
+            await topic.upload()
+            await topic.clean()
+            assert not topic.has_tombstone()
+
+    run(scenario())
+
+
+def test_a_restored_partition_serves_and_cleans_only_with_its_whole_log(tmp_path, monkeypatch):
+    """The bucket has a value in an old object, and its expired tombstone in a newer one."""
+    monkeypatch.setattr(archiver.Archiver, "check_rewrite", lambda self: None)
+    monkeypatch.setattr(download, "PIECE_BYTES", 1)
+    bucket = MemoryStore()
+
+    async def lost():
+        async with table(tmp_path, bucket, store=(store := FaultyStore(bucket))) as topic:
+            await topic.put(b"key", b"1")
+            await topic.put(b"other", b"1")
+            await topic.upload()
+            store.plan = Away()
+            await topic.put(b"key", None)
+            await topic.clean()
+            store.plan = None
+            await topic.upload()
+
+    async def new():
+        read, proceed = download.LogDownload._read, asyncio.Event()
+
+        async def stalled_read(self, offset):
+            if offset == 2:
+                await proceed.wait()
+            return await read(self, offset)
+
+        monkeypatch.setattr(download.LogDownload, "_read", stalled_read)
+        async with restored(tmp_path, bucket) as topic:
+            await until(lambda: topic.three.leader() is not None and topic.leader.log.end_offset == 2)
+            assert await topic.three.write(b"early") == [ErrorCode.NOT_LEADER_OR_FOLLOWER]
+            async with topic.three.client(topic.three.leader()) as client:
+                for offset in (0, 4):
+                    early = row(
+                        await client.ask(ApiKey.FETCH, FETCH_V, fetch(TOPIC, {0: offset}, max_wait_ms=1))
+                    )
+                    assert early.error_code == ErrorCode.NOT_LEADER_OR_FOLLOWER
+            assert not await topic.three.leader().cleaning.cleaner.clean_once()
+            interrupted = topic.leader_id
+            await topic.three.crash(interrupted)
+            proceed.set()
+            await topic.three.start(interrupted)
+            await topic.assert_views({b"other": b"1"})
+            assert topic.has_tombstone()
+            await topic.upload()
+            await asyncio.sleep(3)  # this cluster's virtual clock began at the same time as the lost one's
+            await topic.clean(rounds=1)
+            assert not topic.has_tombstone()
+            await topic.assert_views({b"other": b"1"})
+
+    run(lost())
+    run(new())
+
+
+@pytest.mark.parametrize("committed", [True, False])
+def test_a_transaction_that_is_open_at_the_end_of_the_bucket_gets_its_outcome(tmp_path, committed):
+    bucket = MemoryStore()
+
+    async def lost():
+        async with table(tmp_path, bucket) as topic:
+            await topic.put(b"a", b"old")
+            await topic.put(b"a", b"new", producer_id=7)
+            await topic.roll()
+            await topic.put(b"b", b"new", producer_id=7)
+            await topic.roll()
+            await topic.end_transaction(7, committed=committed)
+            await topic.three.leader().cleaning.cleaner.clean_once()
+            await until(lambda: topic.manifest is not None and topic.manifest.end_offset == 3)
+
+    run(lost())
+    assert_restores_to(tmp_path, bucket, {b"a": b"new", b"b": b"new"} if committed else {b"a": b"old"})
+
+
+def test_a_rewrite_replaces_superseded_records_and_deletes_their_objects(tmp_path):
+    bucket = MemoryStore()
+
+    async def lost():
+        async with table(tmp_path, bucket) as topic:
+            for number in range(4):
+                await topic.put(b"key", BIG + bytes([number]))
+                await topic.upload()
+            old = topic.segment_keys()
+            await topic.clean(rounds=1)
+            await until(lambda: not set(old) & set(topic.segment_keys()))
+            assert topic.manifest.size == topic.leader.log.size_bytes < 2 * len(BIG)
+            report = TierReport(topic.leader_id, topic.three.leader().tiering)
+            report.add([topic.leader])
+            (shown,) = report.body()["topics"]
+            assert (shown["sizeBytes"], shown["unprotectedBytes"]) == (topic.manifest.size, 0)
+
+    run(lost())
+    assert_restores_to(tmp_path, bucket, {b"key": BIG + bytes([3])})
+
+
+def test_only_the_new_part_of_a_merged_segment_is_uploaded(tmp_path):
+    async def scenario():
+        bucket = MemoryStore()
+        config = CONFIG | {"index.interval.bytes": "1"}
+        async with table(tmp_path, bucket, config, store=(store := FaultyStore(bucket))) as topic:
+            await topic.put(b"big", BIG)
+            await topic.upload()
+            store.plan = Away()
+            await topic.put(b"small", b"1")
+            await topic.put(b"tiny", b"1")
+            await topic.clean(rounds=1)
+            assert len(topic.leader.log.segments) == 2
+            store.plan = None
+            await topic.upload()
+            first, second = topic.manifest.entries
+            assert second.log_bytes < len(BIG) < first.log_bytes
+            await check_deeply(bucket, topic.archiver.keys, second, BatchCheck)
+            assert (await topic.leader.tier.remote.read(2, 1))[:8] == (2).to_bytes(8, "big")
+
+    run(scenario())
+
+
+def test_max_compaction_lag_also_removes_records_from_the_bucket(tmp_path, monkeypatch):
+    monkeypatch.setattr(compacted, "MIN_REFRESH_MS", 12_000)
+
+    async def scenario():
+        async with table(tmp_path, MemoryStore(), CONFIG | {"max.compaction.lag.ms": "1000"}) as topic:
+            await topic.put(b"big", BIG)
+            await topic.put(b"person", b"secret")
+            await topic.upload()
+            await topic.put(b"person", None)
+            await topic.clean(rounds=1)
+            await asyncio.sleep(7)
+            assert any(b"secret" in data for data in topic.bucket.objects.values())
+            await until(lambda: not any(b"secret" in data for data in topic.bucket.objects.values()))
+
+    run(scenario())
+
+
+def test_the_deadline_seals_and_uploads_an_idle_topic(tmp_path):
+    async def scenario():
+        async with table(tmp_path, MemoryStore(), tiering_max_unuploaded_age_ms="2000") as topic:
+            await topic.put(b"key", b"1")
+            await asyncio.sleep(1)
+            stats = topic.three.leader().tiering.stats(topic.leader)
+            assert stats.unprotected_bytes == topic.leader.log.size_bytes > 0
+            assert stats.unprotected_age_ms >= 1000
+            await asyncio.sleep(2)
+            assert topic.manifest.end_offset == 1
+
+    run(scenario())
+
+
+def test_a_topic_that_opts_out_is_not_uploaded(tmp_path):
+    async def scenario():
+        async with table(tmp_path, MemoryStore(), CONFIG | {"remote.storage.enable": "false"}) as topic:
+            await topic.put(b"key", b"1")
+            await topic.roll()
+            await asyncio.sleep(2)
+            assert (topic.leader.tier, topic.segment_keys()) == (None, [])
+
+    run(scenario())
+
+
+def test_a_new_replica_copies_the_whole_log(tmp_path):
+    async def scenario():
+        config = CONFIG | OFFLOADING | {"cleanup.policy": "compact,delete"}
+        async with table(tmp_path, MemoryStore(), config, replicas=2) as topic:
+            for key in (b"a", b"b"):
+                await topic.put(key, b"1")
+                await topic.upload()
+            target = {"partition_index": 0, "replicas": [0, 1, 2]}
+            body = {"topics": ({"name": TOPIC, "partitions": (target,)},), "timeout": 5000}
+            await ask(topic.three, ApiKey.ALTER_PARTITION_REASSIGNMENTS, 1, body)
+            await asyncio.sleep(3)
+            assert not plan_room([topic.leader.log], 1 << 30, lambda log: log.end_offset)
+            await topic.assert_views({b"a": b"1", b"b": b"1"})
+
+    run(scenario())
+
+
+def test_an_unclean_leader_gets_the_records_that_the_bucket_has(tmp_path):
+    async def scenario():
+        async with table(tmp_path, MemoryStore(), replicas=2) as topic:
+            former = topic.leader_id
+            (behind,) = set(topic.three.isr()) - {former}
+            await topic.put(b"gone", b"1")
+            await topic.three.crash(behind)
+            await topic.three.in_sync(1)
+            await topic.put(b"gone", None)
+            await topic.put(b"uploaded", b"1")
+            await topic.upload()
+            await topic.put(b"lost", b"1")
+            await topic.three.crash(former)
+            await topic.three.start(behind)
+            await topic.assert_views({b"uploaded": b"1"}, in_sync=1)
+            await topic.put(b"new", b"1")
+            await topic.three.start(former)
+            await topic.assert_views({b"uploaded": b"1", b"new": b"1"}, in_sync=2)
+
+    run(scenario())
+
+
+def test_retention_and_delete_records_apply_to_the_volumes_and_the_bucket(tmp_path):
+    bucket = MemoryStore()
+    config = CONFIG | {"cleanup.policy": "compact,delete", "retention.bytes": str(3 * len(BIG))}
+
+    async def lost():
+        async with table(tmp_path, bucket, config) as topic:
+            for key in (b"a", b"b", b"c"):
+                await topic.put(key, BIG)
+                await topic.upload()
+            await topic.put(b"d", BIG)
+            await topic.put(b"e", BIG)
+            await topic.upload()
+            await until(lambda: len(topic.segment_keys()) == 2)
+            await topic.assert_views(dict.fromkeys((b"c", b"d", b"e"), BIG))
+            assert await topic.leader.delete_records(4) == 4
+            await topic.assert_views({b"e": BIG})
+
+    run(lost())
+    assert_restores_to(tmp_path, bucket, {b"e": BIG})
+
+
+def test_a_lost_object_is_uploaded_again(tmp_path):
+    bucket = MemoryStore()
+
+    async def lost():
+        async with table(tmp_path, bucket) as topic:
+            for key in (b"a", b"b"):
+                await topic.put(key, b"1")
+                await topic.upload()
+            await bucket.delete(topic.segment_keys()[:1])
+            topic.archiver.scrub()
+            await until(lambda: bool(topic.archiver.losses))
+            await until(lambda: not topic.archiver.losses)
+
+    run(lost())
+    assert_restores_to(tmp_path, bucket, {b"a": b"1", b"b": b"1"})
+
+
+async def consume(topic):
+    """Return the values that a consumer reads from the leader, across both tiers."""
+    found, offset = [], 0
+    async with topic.three.client(topic.three.leader()) as client:
+        while offset < topic.leader.high_watermark:
+            seen = values(row(await client.ask(ApiKey.FETCH, FETCH_V, fetch(TOPIC, {0: offset}))))
+            found += [value for at, value in seen if at >= offset]
+            offset = max([offset, *(at + 1 for at, _ in seen)])
+    return [value for value in found if value != b"x"]
+
+
+def test_a_topic_that_becomes_compacted_keeps_the_tombstones_of_its_offloaded_records(tmp_path):
+    bucket = MemoryStore()
+
+    async def lost():
+        async with table(tmp_path, bucket, CONFIG | OFFLOADING | {"cleanup.policy": "delete"}) as topic:
+            await topic.put(b"key", b"1")
+            await topic.put(b"other", b"2")
+            await topic.upload()
+            await topic.put(FILLER, b"x")
+            await until(lambda: topic.leader.log.start_offset == 2)
+            await topic.configure(CONFIG | OFFLOADING)
+            await topic.put(b"key", None)
+            for _ in range(3):
+                await topic.upload()
+                await topic.clean(rounds=1)
+            await topic.upload()
+            assert topic.manifest.compacted
+            assert topic.leader.log.start_offset == 2
+            assert await consume(topic) == [b"1", b"2", None]
+
+    run(lost())
+    assert_restores_to(tmp_path, bucket, {b"other": b"2"})
+
+
+def test_a_topic_that_is_no_longer_compacted_is_offloaded(tmp_path):
+    async def scenario():
+        async with table(tmp_path, MemoryStore()) as topic:
+            await topic.put(b"key", b"1")
+            await topic.put(b"key", b"2")
+            await topic.clean(rounds=1)
+            await topic.upload()
+            await topic.configure(CONFIG | OFFLOADING | {"cleanup.policy": "delete"})
+            await topic.put(b"key", b"3")
+            await until(lambda: topic.leader.log.start_offset == 3)
+            await topic.upload()
+            assert not topic.manifest.compacted
+            assert (await consume(topic))[-2:] == [b"2", b"3"]
+
+    run(scenario())
+
+
+def test_uploads_begin_when_every_broker_has_the_format_version(tmp_path, monkeypatch):
+    async def scenario():
+        monkeypatch.setattr(registration, "FORMAT_VERSION", 3)
+        async with table(tmp_path, MemoryStore()) as topic:
+            await topic.put(b"key", b"1")
+            await topic.clean(rounds=1)
+            monkeypatch.undo()
+            for broker_id in range(3):
+                await asyncio.sleep(1)
+                assert (topic.leader.tier, topic.manifest) == (None, None)
+                await topic.three.stop(broker_id)
+                await topic.three.start(broker_id)
+                await topic.serving()
+            await until(lambda: topic.leader.tier is not None)
+            await topic.upload()
+            # An earlier release reads only version 1, so it stops at this manifest and never offloads the log.
+            (key,) = [key for key in topic.bucket.objects if key.endswith(str(topic.manifest.name))]
+            with pytest.raises(UnsupportedVersion):
+                unseal(MANIFEST_MAGIC, 1, topic.bucket.objects[key])
+            assert topic.leader.tier.news.tiered_through == 0
+
+    run(scenario())

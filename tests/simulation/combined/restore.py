@@ -1,0 +1,173 @@
+"""Restores the bucket into a new cluster after each schedule, and compares its records with the clients' history.
+
+During the run, every authoritative manifest of a compacted partition is replayed too, because the cluster could have been
+lost at that moment.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING
+from uuid import UUID
+
+from tests.harness.doubles.bucket_objects import verify_segment
+from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.in_process import cluster, run, running, until
+from tests.harness.raw_client import FETCH_V, Client, fetch, row
+from tests.simulation.combined import checks
+from tests.simulation.combined.feature import Feature, World
+from tests.simulation.combined.history import Replay, Seen, read_committed
+
+from strandline_broker.log.transactions import decode_aborted
+from strandline_broker.replica.partition import Recovery
+from strandline_broker.wire.apis import ApiKey
+from strandline_operator.cli.tier_restore import make_objects, tiers
+from strandline_tiered.keys import SegmentName, parse_key
+from strandline_tiered.object_store import PartsSource
+from strandline_tiered.restore import BucketRestore, read_cluster
+from strandline_tiered.restore_plan import Choice, OffsetsPlan, plan_topics
+
+if TYPE_CHECKING:
+    from tests.harness.in_process import Cluster
+    from tests.simulation.combined.checks import Finding
+    from tests.simulation.journal import TopicPartition
+    from tests.simulation.mutant import Patch
+
+    from strandline_broker.server.broker import Broker
+    from strandline_tiered.manifest import Entry
+
+
+class Restore(Feature):
+    """Checks what a restore returns, at the end of the schedule and after each manifest of a compacted partition."""
+
+    counts = ("compacted manifests replayed", "compacted ranges replaced", "records restored")
+
+    def __init__(self, world: World) -> None:
+        super().__init__(world)
+        self._replays: list[Replay] = []
+        self._records: dict[SegmentName, list[Seen]] = {}
+        self._entries: dict[TopicPartition, list[Entry]] = {}
+        self._objects: dict[str, bytes] = {}
+        # The partitions that a restore must return, and whether each one is compacted.
+        self._expected: dict[TopicPartition, bool] = {}
+
+    def patches(self) -> list[Patch]:
+        """Observe each authoritative manifest."""
+        ledger = self.world.tiers.ledger
+        on_truth = ledger.on_truth
+
+        def observed(log: TopicPartition) -> None:
+            on_truth(log)
+            self._replay_manifest(log)
+
+        return [(ledger, "on_truth", observed)]
+
+    def _replay_manifest(self, log: TopicPartition) -> None:
+        ledger = self.world.tiers.ledger
+        manifest = ledger.truth(log)
+        if manifest is None or not manifest.compacted:
+            return
+        former, entries = self._entries.get(log, []), ledger.entries(log)
+        if entries == former:
+            return
+        self._entries[log] = entries
+        self.journal.count("compacted manifests replayed")
+        self.journal.count("compacted ranges replaced", entries[: len(former)] != former)
+        records = [seen for entry in entries for seen in self._read(log, entry)]
+        self._replays.append(
+            self._replay(log, str(manifest.name), records, manifest.end_offset, compacted=True)
+        )
+
+    def _read(self, log: TopicPartition, entry: Entry) -> list[Seen]:
+        if entry.name not in self._records:
+            data = self.world.tiers.ledger.object_of(log, entry)
+            aborted = decode_aborted(verify_segment(PartsSource([data])).aborted_transactions)
+            transactions = [(one.producer_id, one.first_offset) for one in aborted]
+            self._records[entry.name], _ = read_committed(
+                data[: entry.log_bytes], transactions, entry.start_offset
+            )
+        return self._records[entry.name]
+
+    def _replay(
+        self, log: TopicPartition, where: str, records: list[Seen], end: int, *, compacted: bool
+    ) -> Replay:
+        deleted_below = self.journal.delete_requests[log]
+        kept = [seen for seen in records if seen.offset >= deleted_below]
+        return Replay(log, where, compacted, kept, deleted_below, end)
+
+    async def inspect(self) -> None:
+        """Lose the cluster at this moment, when every acknowledged record is uploaded."""
+        self._objects = dict(self.world.tiers.ledger.bucket.objects)
+        self._expected = {
+            partition.log: partition.leader.log.config.compact
+            for partition in self.world.live_partitions()
+            if partition.leader is not None and partition.leader.tier is not None
+        }
+
+    def check_afterwards(self) -> Iterator[Finding]:
+        """Restore the bucket, and compare every replay with the history."""
+        findings: list[Finding] = []
+        if self._expected:
+            run(self._restore(findings))
+        yield from findings
+        yield from checks.check_bucket_replays(self.world.history, self._replays)
+
+    async def _restore(self, findings: list[Finding]) -> None:
+        bucket = MemoryStore()
+        bucket.objects.update(self._objects)
+        (source,) = {
+            parsed.topic.cluster_id for parsed in map(parse_key, self._objects) if parsed is not None
+        }
+        async with cluster(Path("/restored")) as made:
+            made.bucket = bucket
+            async with running(made, log_cleaner_enable="false") as broker:
+                findings += await self._restore_topics(made, broker, bucket, source)
+
+    async def _restore_topics(
+        self, made: Cluster, broker: Broker, bucket: MemoryStore, source: UUID
+    ) -> list[Finding]:
+        assert broker.tiering is not None
+        found = await read_cluster(bucket, source)
+        plan = plan_topics(found, target=broker.tiering.cluster_id, choice=Choice(), tiers=tiers)
+        await BucketRestore(bucket).topics(plan.topics)
+        objects = make_objects(plan.topics, OffsetsPlan(), source=source, cluster="test", brokers=1)
+        for one in objects.partition_sets:
+            await made.store.create(one["kind"], one)
+        planned = {
+            (self.journal.label(topic.keys.topic, topic.keys.topic_id.bytes), partition.keys.partition)
+            for topic in plan.topics
+            for partition in topic.partitions
+        }
+        client = await made.connect(broker)
+        for log in sorted(planned & self._expected.keys()):
+            await self._consume(broker, client, log)
+        return [
+            ("not restored", f"{log}: {plan.problems}") for log in sorted(self._expected.keys() - planned)
+        ]
+
+    async def _consume(self, broker: Broker, client: Client, log: TopicPartition) -> None:
+        """Read a restored partition with `read_committed`. No acknowledged record may be missing."""
+        topic, index = log[0].partition("#")[0], log[1]
+        await until(
+            lambda: (
+                (one := broker.replicas.find(topic, index)) is not None
+                and one.is_leader
+                and one.recovery is Recovery.NONE
+                and one.last_stable_offset == one.log.end_offset
+            )
+        )
+        partition = broker.replicas.partition(topic, index)
+        records: list[Seen] = []
+        offset = partition.log_start_offset
+        while offset < partition.log.end_offset:
+            request = fetch(topic, {index: offset}, max_wait_ms=500) | {"isolation_level": 1}
+            response = row(await client.ask(ApiKey.FETCH, FETCH_V, request))
+            assert not response.error_code, f"{log} at {offset}: error {response.error_code}"
+            aborted = [(one.producer_id, one.first_offset) for one in response.aborted_transactions or ()]
+            seen, offset = read_committed(bytes(response.records or b""), aborted, offset)
+            records += seen
+        self.journal.count("records restored", len(records))
+        replay = self._replay(log, "the restored cluster", records, offset, compacted=self._expected[log])
+        self._replays.append(replace(replay, end_offset=None))
