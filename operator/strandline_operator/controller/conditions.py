@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any
@@ -94,6 +94,11 @@ def plural(count: int, noun: str) -> str:
     return f"{count} {noun}{'' if count == 1 else 's'}"
 
 
+def first_names(names: Sequence[str], limit: int = 5) -> str:
+    """Return `a, b`, or `a, b, c, d, e and 7 more`."""
+    return ", ".join(names[:limit]) + (f" and {len(names) - limit} more" if len(names) > limit else "")
+
+
 def name_brokers(ids: Iterable[int], limit: int = 5) -> str:
     """Return `broker 1`, `brokers 0 and 2`, or `brokers 0, 1, 2, 3, 4 and 7 more`."""
     names = list(map(str, ids))
@@ -155,49 +160,32 @@ def conditions(
         ready_message = first.message
     elif concerns := [*concerns, *(t for t in found if t.told)]:
         ready_reason, ready_message = concerns[0].reason, f"{ready_message}; but {concerns[0].message}"
-    wanted: list[tuple[str, bool | None, str, str]] = [
-        ("Ready", first is None, ready_reason, ready_message),
-        (
-            "Reconciling",
-            working is not None and stalled is None,
-            working.reason if working and not stalled else "Done",
-            working.message if working and not stalled else "",
-        ),
-        (
-            "Stalled",
-            stalled is not None,
-            stalled.reason if stalled else "No",
-            stalled.message if stalled else "",
-        ),
-    ]
-    wanted += [(one.kind, one.holds, one.reason, one.message) for one in findings]
-    named = {t.reason for t in found if t.own_condition}
-    wanted += [
-        (reason, True, reason, next(t.message for t in found if t.reason == reason and t.own_condition))
-        for reason in sorted(named)
-    ]
+    wanted = [Finding("Ready", ready_reason, ready_message, first is None)]
+    for kind, cause, idle in (
+        ("Reconciling", None if stalled else working, "Done"),
+        ("Stalled", stalled, "No"),
+    ):
+        wanted.append(
+            Finding(kind, cause.reason if cause else idle, cause.message if cause else "", bool(cause))
+        )
+    # The first problem with a reason provides the message.
+    own = {one.reason: one.message for one in reversed(found) if one.own_condition}
+    wanted += [*findings, *(Finding(reason, reason, own[reason], holds=True) for reason in sorted(own))]
     before = {condition.get("type"): condition for condition in previous}
-    return [
-        {
-            "type": str(kind),
-            "status": _status(holds),
-            "observedGeneration": generation,
-            "lastTransitionTime": _transition_time(before.get(kind), _status(holds), now_ms),
-            "reason": str(reason),
-            "message": message,
-        }
-        for kind, holds, reason, message in wanted
-    ]
+    return [_condition(one, before.get(one.kind) or {}, generation, now_ms) for one in wanted]
 
 
-def _status(holds: bool | None) -> str:
-    return "Unknown" if holds is None else str(holds)
-
-
-def _transition_time(before: Mapping[str, Any] | None, status: str, now_ms: int) -> str:
-    if before is not None and before.get("status") == status:
-        return str(before.get("lastTransitionTime") or format_time(now_ms))
-    return format_time(now_ms)
+def _condition(finding: Finding, before: Mapping[str, Any], generation: int, now_ms: int) -> dict[str, Any]:
+    status = "Unknown" if finding.holds is None else str(finding.holds)
+    since = before.get("lastTransitionTime") if before.get("status") == status else None
+    return {
+        "type": str(finding.kind),
+        "status": status,
+        "observedGeneration": generation,
+        "lastTransitionTime": str(since or format_time(now_ms)),
+        "reason": str(finding.reason),
+        "message": finding.message,
+    }
 
 
 def flipped(old: Mapping[str, Any], new: Mapping[str, Any]) -> bool:

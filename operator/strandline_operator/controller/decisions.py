@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import logging
 from collections import ChainMap
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import TypeVar
 from uuid import UUID
@@ -129,9 +129,7 @@ def decide(world: World, previous: DecisionCache | None = None) -> Decision:
     decision.wake_at_ms = min(times, default=None)
     for name in names:
         served = _served(world, world.inventory.sets_named(name))
-        cache.tally.put(
-            name, tuple(count(sets, world, decision.factors.get(sets.topic_id)) for sets in served)
-        )
+        cache.tally.put(name, [count(sets, world, decision.factors.get(sets.topic_id)) for sets in served])
         cache.tally.bucket.put(name, [world.tiers.get(sets.topic_id) for sets in served])
     _decide_cluster_status(world, decision, (*internal.problems, *scaling.problems), internal)
     decision.quiet &= not decision.actions and world.settled
@@ -144,17 +142,11 @@ def _select_topics(world: World, previous: DecisionCache) -> tuple[set[str], Dec
     if before is None or cache.shared_inputs != previous.shared_inputs:
         names = world.inventory.names
     else:
-        cache.factors, cache.ids, cache.tally = (
-            previous.factors.copy(),
-            previous.ids.copy(),
-            previous.tally.copy(),
-        )
+        cache.factors, cache.ids = previous.factors.copy(), previous.ids.copy()
         cache.imbalanced, cache.unwritten = previous.imbalanced.copy(), previous.unwritten.copy()
-        cache.internal_factors = previous.internal_factors
-        ids = {
-            *_differences(before.tiers, world.tiers),
-            *_differences(before.tier_problems, world.tier_problems),
-        }
+        cache.internal_factors, cache.tally = previous.internal_factors, previous.tally.copy()
+        ids = _differences(before.tiers, world.tiers)
+        ids |= _differences(before.tier_problems, world.tier_problems)
         ids |= before.purged ^ world.purged if before.state is not world.state else set()
         names = {sets.topic_name for one in ids if (sets := world.inventory.by_id.get(one)) is not None}
         names.update(world.inventory.changed, previous.pending, _differences(before.unopened, world.unopened))
@@ -208,9 +200,8 @@ def _reconcile_topic(world: World, topic: Topic, placer: Placer, decision: Decis
     patch = replace(status_patch(TOPIC, topic.meta, status), owner=key._replace(task="status"))
     write = StatusWrite(patch, flipped(topic.status, status))
     cache.unwritten.setdefault(topic.topic_name, []).append(write)
-    return (
-        is_idle and not write.flips
-    )  # A flipped condition contains the current time, so it cannot be cached.
+    # A flipped condition contains the current time, so it cannot be cached.
+    return is_idle and not write.flips
 
 
 def _decide_partitions(
@@ -252,14 +243,9 @@ def _served(world: World, found: Iterable[TopicSets]) -> list[TopicSets]:
     return [sets for sets in found if not sets.deleting and sets.topic_id not in world.purged]
 
 
-def _differences(former: Mapping[K, object], new: Mapping[K, object]) -> Iterator[K]:
-    """Yield the keys that were added, changed or removed."""
-    if former is new:
-        return
-    for key, value in new.items():
-        if former.get(key) != value:
-            yield key
-    yield from former.keys() - new.keys()
+def _differences(old: Mapping[K, object], new: Mapping[K, object]) -> set[K]:
+    """Return the keys that were added, changed or removed."""
+    return set() if old is new else {key for key in old.keys() | new.keys() if old.get(key) != new.get(key)}
 
 
 def _decide_state(world: World) -> list[Action]:
@@ -337,9 +323,8 @@ def _decide_cluster_status(
 
 def _cluster_problems(world: World) -> list[Problem]:
     assert world.cluster is not None
-    problems = []
     try:
         cluster_settings.validate(world.cluster.config, tiering=cluster_settings.has_tiering(world))
     except InvalidTopicConfig as error:
-        problems.append(Problem(Reason.INVALID_CONFIG, f"spec.config: {error}", stalled=True))
-    return problems
+        return [Problem(Reason.INVALID_CONFIG, f"spec.config: {error}", stalled=True)]
+    return []

@@ -30,14 +30,14 @@ from strandline_operator.controller.world import TopicSets, World
 STATUS_KEY = "internalTopics"
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class InternalOutcome:
     """The writes, the problems, the partition counts by name (`made`), and the target replication factors by id."""
 
-    actions: tuple[Action, ...] = ()
-    problems: tuple[Problem, ...] = ()
-    made: Mapping[str, int] | None = None
-    factors: Mapping[UUID, int] = field(default_factory=dict)
+    actions: list[Action] = field(default_factory=list)
+    problems: list[Problem] = field(default_factory=list)
+    made: dict[str, int] = field(default_factory=dict)
+    factors: dict[UUID, int] = field(default_factory=dict)
 
 
 def decide_internal(world: World, placer: Placer) -> InternalOutcome:
@@ -45,11 +45,10 @@ def decide_internal(world: World, placer: Placer) -> InternalOutcome:
     cluster = world.cluster
     if cluster is None:
         return InternalOutcome()
-    recorded = {
-        name: int(count)
-        for name, count in (cluster.status.get(STATUS_KEY) or {}).items()
-        if name in INTERNAL_TOPICS
-    }
+    recorded = cluster.status.get(STATUS_KEY) or {}
+    outcome = InternalOutcome(
+        made={name: int(recorded[name]) for name in recorded if name in INTERNAL_TOPICS}
+    )
     try:
         own = {name: text for name, text in cluster.config.items() if name in CLUSTER_SETTINGS}
         config = own | world.topic_defaults
@@ -57,37 +56,24 @@ def decide_internal(world: World, placer: Placer) -> InternalOutcome:
         if TRANSACTION_STATE in recorded or (world.state is not None and world.state.uses_transactions):
             wanted.append(internal_topics.transaction_state(config, brokers=cluster.replicas))
     except InvalidTopicConfig:
-        return InternalOutcome(made=recorded)  # The Cluster's status already reports the error.
-    outcomes = [_decide_one(world, topic, recorded.get(topic.name, 0), placer) for topic in wanted]
-    made = dict(recorded)
-    factors: dict[UUID, int] = {}
-    for outcome in outcomes:
-        made |= outcome.made or {}
-        factors |= outcome.factors
-    return InternalOutcome(
-        actions=tuple(action for outcome in outcomes for action in outcome.actions),
-        problems=tuple(problem for outcome in outcomes for problem in outcome.problems),
-        made=made,
-        factors=factors,
-    )
+        return outcome  # The Cluster's status already reports the error.
+    for topic in wanted:
+        _decide_one(world, topic, placer, outcome)
+    return outcome
 
 
-def _decide_one(world: World, wanted: InternalTopic, recorded: int, placer: Placer) -> InternalOutcome:
-    sets = world.live_sets(wanted.name)
+def _decide_one(world: World, wanted: InternalTopic, placer: Placer, outcome: InternalOutcome) -> None:
+    sets, recorded = world.live_sets(wanted.name), outcome.made.get(wanted.name, 0)
     present = {slice_.slice_index: slice_ for slice_ in sets.slices} if sets is not None else {}
-    there = sum(len(slice_.partitions) for slice_ in present.values())
-    if 0 in present or recorded:
-        if there < recorded:
-            return InternalOutcome(problems=(_lost(wanted.name, recorded, there),))
-        made = {wanted.name: there}
-        if sets is None:
-            return InternalOutcome(made=made)
-        return InternalOutcome(
-            tuple(_reconfigure(sets, wanted)), made=made, factors=_factors(world, sets, wanted)
-        )
-    if not world.settled or len(world.usable) < wanted.replication_factor:
-        return InternalOutcome()
-    return InternalOutcome(actions=_create(world, wanted, present, placer))
+    stored = sets.partition_count if sets is not None else 0
+    if stored < recorded:
+        outcome.problems.append(_lost(wanted.name, recorded, stored))
+    elif sets is not None and (0 in present or recorded):
+        outcome.made[wanted.name] = stored
+        outcome.actions += _reconfigure(sets, wanted)
+        outcome.factors |= _factors(world, sets, wanted)
+    elif world.settled and len(world.usable) >= wanted.replication_factor:
+        outcome.actions += _create(world, wanted, present, placer)
 
 
 def _factors(world: World, sets: TopicSets, wanted: InternalTopic) -> Mapping[UUID, int]:

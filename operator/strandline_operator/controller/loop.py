@@ -381,12 +381,14 @@ class Controller:
         (_, world, decision), applied = self._to_plan, Applied()
         assert decision.unplanned is not None
         try:
-            planned = await asyncio.to_thread(make_plan, world, decision.unplanned, decision.factors)
-            await self._writer.apply([planned.status.patch] if planned.status is not None else [], applied)
+            writes, has_failed = await asyncio.to_thread(
+                make_plan, world, decision.unplanned, decision.factors
+            )
+            await self._writer.apply([write.patch for write in writes], applied)
         finally:
             self._to_plan = None
             self._queue.add(_PASS)
-        is_rejected = planned.refused or (REBALANCE, key.name) in self._writer.rejections
+        is_rejected = has_failed or (REBALANCE, key.name) in self._writer.rejections
         return Result(requeue_after_s=REPLAN_S if is_rejected else REPLAN_AFTER_WRITE_S)
 
     def _observe(self) -> World:

@@ -11,6 +11,7 @@ and only to leave a broker that is being emptied.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from functools import cached_property
 from uuid import UUID
 
 from strandline_broker.cluster import placement, transitions
@@ -42,9 +43,6 @@ class Reassigner:
         self._goals = goals
         self._examined = examined
         self._planned = frozenset(topic for topic, _ in goals)
-        self._room = 0
-        self._counted = False
-        self._last: tuple[TopicSets | None, int | None] = None, None
 
     def is_idle(self, sets: TopicSets, state: PartitionState) -> bool:
         """Return whether no partition of the topic with this state, ignoring epochs, needs to move."""
@@ -53,16 +51,10 @@ class Reassigner:
         return sets.topic_name not in self._planned and self._is_in_place(sets, state)
 
     def _is_in_place(self, sets: TopicSets, state: PartitionState) -> bool:
-        factor = self._factor(sets)
+        factor = self._factors.get(sets.topic_id)
         if transitions.is_reassigning(state) or _has_stale_override(state, factor):
             return False
         return transitions.required_factor(state, factor) in (None, len(state.replicas))
-
-    def _factor(self, sets: TopicSets) -> int | None:
-        """Return a topic's target replication factor. The last result is cached, because each partition needs it."""
-        if self._last[0] is not sets:
-            self._last = sets, self._factors.get(sets.topic_id)
-        return self._last[1]
 
     def advance(self, sets: TopicSets, number: int, state: PartitionState) -> PartitionState:
         """Return the state with its reassignment started or redirected, or the same object if that must wait."""
@@ -73,13 +65,13 @@ class Reassigner:
             return self._start(state, planned)
         if self._is_in_place(sets, state):
             return state
-        if _has_stale_override(state, self._factor(sets)):
+        if _has_stale_override(state, self._factors.get(sets.topic_id)):
             return transitions.override_factor(state, 0)
         goal = transitions.target_of(state)
-        factor = transitions.required_factor(state, self._factor(sets)) or len(goal)
+        factor = transitions.required_factor(state, self._factors.get(sets.topic_id)) or len(goal)
         if factor == len(goal):
             return self._start(state, goal) if state.target else state
-        if state.leader == NO_LEADER or (factor > len(goal) and not self._has_room()):
+        if state.leader == NO_LEADER or (factor > len(goal) and self._free_slots <= 0):
             return state
         try:
             return self._start(state, self._placer.change_factor(state, factor))
@@ -93,30 +85,25 @@ class Reassigner:
         if len(kept) == len(goal):
             return self._start(state, goal) if state.target else state
         factor = min(len(goal), len({*kept, *(broker.broker_id for broker in world.usable)}))
-        if factor == 0 or not world.settled or (factor > len(kept) and not self._has_room()):
+        if factor == 0 or not world.settled or (factor > len(kept) and self._free_slots <= 0):
             return state
         return self._start(state, self._placer.add_replicas(kept, factor))
 
     def _start(self, state: PartitionState, target: tuple[int, ...]) -> PartitionState:
         """Start a reassignment if a slot is free and the target brokers accept replicas."""
         added = set(target).difference(state.replicas)
-        if not can_begin(state, target, self._world) or (added and not self._has_room()):
+        if not can_begin(state, target, self._world) or (added and self._free_slots <= 0):
             return state
         if added:
-            self._room -= 1
+            self._free_slots -= 1
         return transitions.start_reassignment(state, target)
 
-    def _has_room(self) -> bool:
-        if not self._counted:
-            self._counted = True
-            self._room = max_moving(self._world) - sum(
-                alike
-                for sets in self._examined
-                for slice_ in sets.slices
-                for state, alike in slice_.groups
-                if is_copied(state, self._world)
-            )
-        return self._room > 0
+    @cached_property
+    def _free_slots(self) -> int:
+        groups = (group for sets in self._examined for slice_ in sets.slices for group in slice_.groups)
+        return max_moving(self._world) - sum(
+            count for state, count in groups if is_copied(state, self._world)
+        )
 
 
 def _has_stale_override(state: PartitionState, factor: int | None) -> bool:

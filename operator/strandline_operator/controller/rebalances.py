@@ -12,7 +12,7 @@ import logging
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 from uuid import UUID
 
 from strandline_broker.cluster import transitions
@@ -67,11 +67,8 @@ class Scaling:
     """When the next move may start, if it waits only for its time."""
 
 
-@dataclass(frozen=True, slots=True)
-class Intent:
-    """The operator's own goal: to empty the `leaving` brokers or, if there are none, to use new brokers."""
-
-    leaving: frozenset[int]
+Intent = frozenset[int]
+"""The operator's own goal: to empty these brokers or, if there are none, to use new brokers."""
 
 
 def change_state(
@@ -91,9 +88,9 @@ def change_state(
 class Rebalances:
     """Decides about all Rebalances in one pass."""
 
-    def __init__(self, world: World, wish: Intent | None, decision: Scaling) -> None:
+    def __init__(self, world: World, intent: Intent | None, decision: Scaling) -> None:
         self._world = world
-        self._intent = wish
+        self._intent = intent
         self._decision = decision
         self._all = sorted(world.rebalances or (), key=lambda one: (one.meta.creation_timestamp, one.name))
 
@@ -106,10 +103,7 @@ class Rebalances:
                 current = self._reconcile(one, current)
             except Exception as error:
                 logger.exception("cannot reconcile Rebalance %s", one.name)
-                failure = internal_error(error)
-                self._decision.statuses += _status_writes(
-                    one, {"message": failure.message}, self._world.now_ms, failure
-                )
+                self._decision.statuses += _failure_writes(one, error, self._world.now_ms)
         for one in self._all:
             # `kubectl wait` ignores the conditions of an earlier generation.
             if one.ended and one.status.get("observedGeneration", one.meta.generation) != one.meta.generation:
@@ -138,7 +132,7 @@ class Rebalances:
     def _is_intended(self, one: Rebalance) -> bool:
         if self._intent is None or not _is_automatic(one):
             return False
-        return self._has_current_brokers(one) if self._intent.leaving else not one.leaving
+        return self._has_current_brokers(one) if self._intent else not one.leaving
 
     def _has_current_brokers(self, one: Rebalance) -> bool:
         """Return whether a Rebalance covers all brokers to empty, and none that is wanted again. Some may be gone."""
@@ -146,13 +140,13 @@ class Rebalances:
         done = one.leaving - self._world.emptied
         return self._world.emptied <= one.leaving and all(b >= self._world.cluster.replicas for b in done)
 
-    def _create(self, wish: Intent) -> None:
+    def _create(self, intent: Intent) -> None:
         ours = [one for one in self._all if _is_automatic(one)]
         suffixes = (one.name.rpartition("-")[2] for one in ours)
         number = 1 + max((int(suffix) for suffix in suffixes if suffix.isdecimal()), default=0)
         spec: dict[str, Any] = {"clusterRef": {"name": self._world.cluster_name}, "mode": "Run"}
-        if wish.leaving:
-            spec["leavingBrokers"] = sorted(wish.leaving)
+        if intent:
+            spec["leavingBrokers"] = sorted(intent)
         labels = {LABEL_CLUSTER: self._world.cluster_name, LABEL_CREATED_BY: CREATED_BY_OPERATOR}
         name = f"{self._world.cluster_name}-{number}"
         self._decision.actions.append(Create(REBALANCE, new_object(REBALANCE, name, spec, labels=labels)))
@@ -275,9 +269,8 @@ class Rebalances:
         self._decision.statuses += _status_writes(one, columns, self._world.now_ms)
 
     def _end(self, one: Rebalance, phase: str, message: str, **columns: Any) -> None:
-        time = format_time(self._world.now_ms)
-        self._decision.statuses += _status_writes(
-            one, {"phase": phase, "message": message, "completionTime": time, **columns}, self._world.now_ms
+        self._report(
+            one, phase=phase, message=message, completionTime=format_time(self._world.now_ms), **columns
         )
 
 
@@ -302,6 +295,11 @@ def _status_writes(
     tests = (("/metadata/resourceVersion", one.resource_version),)
     patch = Patch(REBALANCE, one.name, one.uid, tests, tuple(operations), "status", Priority.STATUS)
     yield StatusWrite(patch, flips=flips)
+
+
+def _failure_writes(one: Rebalance, error: Exception, now_ms: int) -> Iterator[StatusWrite]:
+    failure = internal_error(error)
+    return _status_writes(one, {"message": failure.message}, now_ms, failure)
 
 
 def _rebalance_conditions(
@@ -350,15 +348,8 @@ def partition_of(sets: TopicSets, number: int) -> PartitionState | None:
     return None
 
 
-class Planned(NamedTuple):
-    """The status with the plan or the reason for its rejection. None if the stored status is current."""
-
-    status: StatusWrite | None
-    refused: bool
-
-
-def make_plan(world: World, one: Rebalance, factors: Mapping[UUID, int]) -> Planned:
-    """Plan a Rebalance. It takes seconds for very many partitions."""
+def make_plan(world: World, one: Rebalance, factors: Mapping[UUID, int]) -> tuple[list[StatusWrite], bool]:
+    """Return the write of a Rebalance's plan, and whether planning failed. It takes seconds for very many partitions."""
     emptied = one.leaving | world.emptied
     brokers = tuple(b for b in world.live if not b.draining and b.broker_id not in emptied)
     cordoned = world.closed - emptied
@@ -368,13 +359,10 @@ def make_plan(world: World, one: Rebalance, factors: Mapping[UUID, int]) -> Plan
         made = planner.plan(served, wish, world.sizes, factors)
     except Exception as error:
         logger.exception("cannot plan Rebalance %s", one.name)
-        failure = internal_error(error)
-        return Planned(
-            next(_status_writes(one, {"message": failure.message}, world.now_ms, failure), None), refused=True
-        )
+        return [*_failure_writes(one, error, world.now_ms)], True
     if made.refusals:
         columns: dict[str, Any] = {"phase": "Refused", "message": "; ".join(made.refusals)}
-        return Planned(next(_status_writes(one, columns, world.now_ms), None), refused=True)
+        return [*_status_writes(one, columns, world.now_ms)], True
     columns = {
         "phase": "Planned",
         "message": made.remark,
@@ -394,4 +382,4 @@ def make_plan(world: World, one: Rebalance, factors: Mapping[UUID, int]) -> Plan
             for move, byte_count in zip(made.moves, made.move_bytes, strict=True)
         ],
     }
-    return Planned(next(_status_writes(one, columns, world.now_ms), None), refused=False)
+    return [*_status_writes(one, columns, world.now_ms)], False

@@ -88,28 +88,22 @@ class _Assignments:
     @cached_property
     def by_goals(self) -> frozenset[int]:
         """The brokers with replicas of visible topics after all running reassignments."""
-        return frozenset(
-            broker_id for state in self._states(deleting=False) for broker_id in transitions.target_of(state)
-        )
+        return frozenset(b for state in self._states(deleting=False) for b in transitions.target_of(state))
 
     @cached_property
     def by_topics(self) -> frozenset[int]:
         """The brokers with current or target replicas of visible topics."""
-        return self._of(deleting=False)
+        return frozenset(
+            b for state in self._states(deleting=False) for b in (*state.replicas, *state.target)
+        )
 
     @cached_property
     def by_deleted(self) -> frozenset[int]:
         """The brokers with replicas of deleted topics that can still be undeleted."""
-        return self._of(deleting=True)
+        return frozenset(b for state in self._states(deleting=True) for b in (*state.replicas, *state.target))
 
     def __contains__(self, broker_id: int) -> bool:
         return broker_id in self.by_topics or broker_id in self.by_deleted
-
-    def _of(self, *, deleting: bool) -> frozenset[int]:
-        found: set[int] = set()
-        for state in self._states(deleting=deleting):
-            found.update(state.replicas, state.target)
-        return frozenset(found)
 
     def _states(self, *, deleting: bool) -> Iterator[PartitionState]:
         for sets in self._world.sets:
@@ -212,17 +206,10 @@ def _intent(world: World, assigned: _Assignments) -> Intent | None:
     assert world.cluster is not None
     assert world.state is not None
     if world.emptied and world.emptied & assigned.by_goals:
-        return Intent(world.emptied)
+        return world.emptied
     spread_over = world.state.spread_over
-    usable = {broker.broker_id for broker in world.usable}
-    if (
-        spread_over is None
-        or not world.cluster.rebalance_automatic
-        or not world.gathered
-        or usable <= spread_over
-    ):
-        return None
-    return Intent(frozenset())
+    has_new = spread_over is not None and any(broker.broker_id not in spread_over for broker in world.usable)
+    return frozenset() if has_new and world.cluster.rebalance_automatic and world.gathered else None
 
 
 def _leaving_problems(world: World, assigned: _Assignments, current: Rebalance | None) -> Iterator[Problem]:
@@ -268,19 +255,11 @@ def _hidden_progress(world: World, brokers: Sequence[int]) -> Problem:
 
 def _progress(current: Rebalance) -> Problem:
     status = current.status
-    what = (
-        f"emptying {name_brokers(sorted(current.leaving))}"
-        if current.leaving
-        else "spreading partitions over all brokers"
-    )
+    emptied = sorted(current.leaving)
+    what = f"emptying {name_brokers(emptied)}" if emptied else "spreading partitions over all brokers"
     if status.get("phase") == "Refused":
-        return Problem(
-            Reason.SCALE_DOWN_REFUSED,
-            f"{what} is not possible: {status['message']}",
-            stalled=True,
-            ready=True,
-            told=True,
-        )
+        message = f"{what} is not possible: {status['message']}"
+        return Problem(Reason.SCALE_DOWN_REFUSED, message, stalled=True, ready=True, told=True)
     if current.plan is None:
         return Problem(Reason.REBALANCING, f"{what}: a plan is being computed", ready=True)
     message = f"{what}: {status.get('message', '')}"

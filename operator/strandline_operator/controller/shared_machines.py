@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import Final
 
 from strandline_broker.cluster.transitions import target_of
-from strandline_operator.controller.conditions import Problem, Reason, name_brokers
+from strandline_operator.controller.conditions import Problem, Reason, first_names, name_brokers
 from strandline_operator.controller.world import World
-
-_NAMED_TOPICS: Final = 3
 
 
 def shared_machines(world: World, *, rebalancing: bool) -> Iterator[Problem]:
@@ -29,14 +26,8 @@ def shared_machines(world: World, *, rebalancing: bool) -> Iterator[Problem]:
     elif rebalancing:
         return  # the running plan may separate them
     else:
-        advice = (
-            "Brokers run on enough machines: apply a Rebalance with mode Run (strandline rebalance --run)"
-        )
-    names = sorted(topics)
-    more = f" and {len(names) - _NAMED_TOPICS} more" if len(names) > _NAMED_TOPICS else ""
-    message = (
-        f"partitions of {', '.join(names[:_NAMED_TOPICS])}{more} have two replicas on one machine. {advice}"
-    )
+        advice = "There are enough machines: apply a Rebalance with mode Run (strandline rebalance --run)"
+    message = f"partitions of {first_names(sorted(topics), 3)} have two replicas on one machine. {advice}"
     yield Problem(Reason.MACHINES_SHARED, message, ready=True, note=True)
 
 

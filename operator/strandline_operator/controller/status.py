@@ -7,11 +7,9 @@ during a bucket outage, so the Cluster becomes unready only when producers are r
 
 from __future__ import annotations
 
-import copy
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
-from itertools import islice
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from strandline_broker.cluster.model import (
@@ -35,6 +33,7 @@ from strandline_operator.controller.conditions import (
     Problem,
     Reason,
     conditions,
+    first_names,
     name_brokers,
     plural,
 )
@@ -62,115 +61,79 @@ _PENDING: Final = (
 )
 _THROTTLED: Final = "ProducersThrottled"
 _NAMED_BROKERS: Final = 5
-_NAMED_TOPICS: Final = 5
+# The reasons of the Events for each of the bucket's conditions: when it turns bad, and when it turns good.
+_EVENTS: Final = {
+    REACHABLE: ("BucketUnreachable", "BucketReachable"),
+    PROTECTED: ("RecordsUnprotected", "RecordsProtected"),
+    DISK_PRESSURE: ("DiskPressure", "DiskPressureOver"),
+}
 # The syntax of a Kubernetes reason. A bucket's error code comes from its server and may not match.
 _REASON: Final = re.compile(r"[A-Za-z]([A-Za-z0-9_,:]{0,100}[A-Za-z0-9_])?", re.ASCII)
 
-# Partitions named in a message before it says "and N more".
-_NAMED_PARTITIONS = 5
 
-
-@dataclass(frozen=True, slots=True)
-class Found:
-    """A number of affected partitions, and the names of the first few."""
-
-    number: int = 0
-    names: tuple[str, ...] = ()
-
-    @classmethod
-    def of(cls, names: Sequence[str]) -> Found:
-        """Summarize a list of partition names."""
-        return cls(len(names), tuple(names[:_NAMED_PARTITIONS]))
-
-    @classmethod
-    def of_all(cls, parts: Sequence[Found]) -> Found:
-        """Return the sum."""
-        names = (name for one in parts for name in one.names)
-        return cls(sum(one.number for one in parts), tuple(islice(names, _NAMED_PARTITIONS)))
-
-    def __str__(self) -> str:
-        shown = ", ".join(self.names)
-        more = self.number - len(self.names)
-        return f"{shown} and {more} more" if more > 0 else shown
-
-
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Counts:
-    """The health of the partitions of one or more topics.
+    """The health of the partitions of one or more topics. The lists hold the names of the affected partitions.
 
     `replaced` are offline partitions whose in-sync replicas are all alive but have lost their logs. `unopened` partitions
     have a live leader that cannot open their log.
     """
 
     partitions: int = 0
-    under_replicated: Found = Found()
-    under_min_isr: Found = Found()
-    offline: Found = Found()
-    replaced: Found = Found()
-    unopened: Found = Found()
     reassigning: int = 0
+    under_replicated: list[str] = field(default_factory=list)
+    under_min_isr: list[str] = field(default_factory=list)
+    offline: list[str] = field(default_factory=list)
+    replaced: list[str] = field(default_factory=list)
+    unopened: list[str] = field(default_factory=list)
 
-    @classmethod
-    def of_all(cls, parts: Sequence[Counts]) -> Counts:
-        """Return the sum."""
-        return cls(
-            sum(one.partitions for one in parts),
-            Found.of_all([one.under_replicated for one in parts]),
-            Found.of_all([one.under_min_isr for one in parts]),
-            Found.of_all([one.offline for one in parts]),
-            Found.of_all([one.replaced for one in parts]),
-            Found.of_all([one.unopened for one in parts]),
-            sum(one.reassigning for one in parts),
-        )
+    def add(self, other: Counts) -> None:
+        """Add the other counts to these."""
+        self.partitions += other.partitions
+        self.reassigning += other.reassigning
+        for name in ("under_replicated", "under_min_isr", "offline", "replaced", "unopened"):
+            getattr(self, name).extend(getattr(other, name))
+
+    def status_fields(self) -> dict[str, int]:
+        """Return the fields that the statuses of Topics and Clusters share."""
+        return {
+            "partitions": self.partitions,
+            "underReplicated": len(self.under_replicated),
+            "underMinIsr": len(self.under_min_isr),
+            "offline": len(self.offline) + len(self.unopened),
+            "reassigning": self.reassigning,
+        }
 
 
+@dataclass(slots=True)
 class Tally:
-    """The counts of all topics. An update takes constant time."""
+    """The counts of all visible topics by name. Only topics with a problem or a reassignment keep their `Counts`."""
 
-    def __init__(self) -> None:
-        self.topics = 0
-        self.bucket = BucketTotal()
-        self._counts: dict[str, tuple[Counts, ...]] = {}
-        # The number of healthy partitions, the counts of all other topics, and the cached sum of those.
-        self._plain = 0
-        self._noteworthy: dict[str, tuple[Counts, ...]] = {}
-        self._total: Counts | None = None
+    topics: dict[str, int] = field(default_factory=dict)
+    partitions: dict[str, int] = field(default_factory=dict)
+    affected: dict[str, list[Counts]] = field(default_factory=dict)
+    bucket: BucketTotal = field(default_factory=BucketTotal)
 
     def copy(self) -> Tally:
         """Return an independent copy."""
-        other = copy.copy(self)
-        other.bucket, other._counts, other._noteworthy = (
-            self.bucket.copy(),
-            self._counts.copy(),
-            self._noteworthy.copy(),
-        )
-        return other
+        return Tally(self.topics.copy(), self.partitions.copy(), self.affected.copy(), self.bucket.copy())
 
-    def put(self, name: str, counts: tuple[Counts, ...]) -> None:
+    def put(self, name: str, counts: list[Counts]) -> None:
         """Replace the counts of the topics with this name."""
-        if self._counts.get(name, ()) == counts:
-            return
-        former = self._counts.pop(name, ())
+        for table in (self.topics, self.partitions, self.affected):
+            table.pop(name, None)
         if counts:
-            self._counts[name] = counts
-        self.topics += len(counts) - len(former)
-        if self._noteworthy.pop(name, None) is None:
-            self._plain -= sum(one.partitions for one in former)
-        else:
-            self._total = None
-        if all(one == Counts(one.partitions) for one in counts):
-            self._plain += sum(one.partitions for one in counts)
-        else:
-            self._noteworthy[name] = counts
-            self._total = None
+            self.topics[name], self.partitions[name] = len(counts), sum(one.partitions for one in counts)
+        if any(one != Counts(one.partitions) for one in counts):
+            self.affected[name] = counts
 
-    @property
     def total(self) -> Counts:
-        """The sum. It names the affected partitions of the alphabetically first topics."""
-        if self._total is None:
-            noteworthy = (one for _, counts in sorted(self._noteworthy.items()) for one in counts)
-            self._total = Counts.of_all(list(noteworthy))
-        return replace(self._total, partitions=self._total.partitions + self._plain)
+        """Return the sum, with the affected partitions in the alphabetical order of their topics."""
+        total = Counts()
+        for name in sorted(self.affected):
+            for counts in self.affected[name]:
+                total.add(counts)
+        return replace(total, partitions=sum(self.partitions.values()))
 
 
 def count(sets: TopicSets, world: World, factor: int | None = None) -> Counts:
@@ -180,17 +143,9 @@ def count(sets: TopicSets, world: World, factor: int | None = None) -> Counts:
     """
     live = world.live_by_id
     unopened = world.unopened.get(sets.topic_name, frozenset())
-    total = reassigning = 0
-    found: dict[str, list[str]] = {
-        "under_replicated": [],
-        "under_min_isr": [],
-        "offline": [],
-        "replaced": [],
-        "unopened": [],
-    }
+    counts = Counts(sets.partition_count)
     for slice_ in sets.slices:
-        total += len(slice_.partitions)
-        reassigning += sum(
+        counts.reassigning += sum(
             alike
             for state, alike in slice_.groups
             if is_reassigning(state) or required_factor(state, factor) not in (None, len(state.replicas))
@@ -204,21 +159,17 @@ def count(sets: TopicSets, world: World, factor: int | None = None) -> Counts:
             in_sync = len(_in_sync(state, live))
             name = f"{sets.topic_name}-{number}"
             if number in unopened and state.leader in live:
-                found["unopened"].append(name)
+                counts.unopened.append(name)
             if in_sync < len(state.replicas) - len(state.adding):
-                found["under_replicated"].append(name)
+                counts.under_replicated.append(name)
             if in_sync < effective_min_isr(minimum, state):
-                found["under_min_isr"].append(name)
+                counts.under_min_isr.append(name)
             if state.leader == NO_LEADER or state.leader not in live:
-                found["offline"].append(name)
+                counts.offline.append(name)
                 members = (*state.isr, *state.elr)
                 if members and all(ref.broker_id in live for ref in members) and not in_sync:
-                    found["replaced"].append(name)
-    return Counts(
-        total,
-        reassigning=reassigning,
-        **{key: Found.of(names) for key, names in found.items()},
-    )
+                    counts.replaced.append(name)
+    return counts
 
 
 def _is_healthy(state: PartitionState, live: Live) -> bool:
@@ -231,36 +182,30 @@ def _in_sync(state: PartitionState, live: Live) -> list[ReplicaRef]:
 
 def partition_problems(counts: Counts) -> list[Problem]:
     """Return the problems of a topic or cluster that follow from its partitions."""
+
+    def describe(names: Sequence[str], what: str) -> str:
+        return f"{len(names)} of {counts.partitions} partitions {what}: {first_names(names)}"
+
     problems = []
     sentences = []
-    if counts.offline.number:
+    if counts.offline:
+        offline = describe(counts.offline, "have no leader")
+        sentences.append(f"{offline}; they come back when a broker with an in-sync replica does")
+    if counts.replaced:
         sentences.append(
-            f"{counts.offline.number} of {counts.partitions} partitions have no leader: {counts.offline}; they come back "
-            "when a broker with an in-sync replica does"
-        )
-    if counts.replaced.number:
-        sentences.append(
-            f"The volumes of all in-sync replicas of {counts.replaced} were replaced: set "
+            f"The volumes of all in-sync replicas of {first_names(counts.replaced)} were replaced: set "
             "unclean.leader.election.enable to true on the topic to continue without the records"
         )
-    if counts.unopened.number:
-        sentences.append(
-            f"{counts.unopened.number} of {counts.partitions} partitions have a leader that cannot open them, and tries "
-            f"again: {counts.unopened}; /readyz of that broker has the cause"
-        )
+    if counts.unopened:
+        unopened = describe(counts.unopened, "have a leader that cannot open them, and tries again")
+        sentences.append(f"{unopened}; /readyz of that broker has the cause")
     if sentences:
         problems.append(Problem(Reason.PARTITIONS_OFFLINE, ". ".join(sentences)))
-    if counts.under_min_isr.number > counts.offline.number:
-        message = (
-            f"{counts.under_min_isr.number} of {counts.partitions} partitions reject acks=all, because fewer replicas are "
-            f"in sync than min.insync.replicas: {counts.under_min_isr}"
-        )
-        problems.append(Problem(Reason.PARTITIONS_UNDER_MIN_ISR, message))
-    if counts.under_replicated.number:
-        message = (
-            f"{counts.under_replicated.number} of {counts.partitions} partitions have replicas that are not in sync: "
-            f"{counts.under_replicated}"
-        )
+    if len(counts.under_min_isr) > len(counts.offline):
+        what = "reject acks=all, because fewer replicas are in sync than min.insync.replicas"
+        problems.append(Problem(Reason.PARTITIONS_UNDER_MIN_ISR, describe(counts.under_min_isr, what)))
+    if counts.under_replicated:
+        message = describe(counts.under_replicated, "have replicas that are not in sync")
         problems.append(Problem(Reason.PARTITIONS_UNDER_REPLICATED, message, note=True))
     return problems
 
@@ -281,15 +226,8 @@ def topic_status(
         if counts.reassigning:
             found.append(progress(world, sets, factor))
         found += factor_overrides(sets, topic.replicas if topic.declares_replicas else current_replicas(sets))
-        status |= {
-            "topicId": str(sets.topic_id),
-            "partitions": counts.partitions,
-            "replicas": replication_factor(sets.head),
-            "underReplicated": counts.under_replicated.number,
-            "underMinIsr": counts.under_min_isr.number,
-            "offline": counts.offline.number + counts.unopened.number,
-            "reassigning": counts.reassigning,
-        }
+        status |= {"topicId": str(sets.topic_id), "partitions": counts.partitions}
+        status |= {"replicas": replication_factor(sets.head), **counts.status_fields()}
         status |= topic_columns(world.tiers, sets.topic_id, topic.status, tiering=_has_tiering(world))
     elif not found:
         found.append(Problem(Reason.CREATING, "partitions are being created", own_condition=False))
@@ -306,7 +244,7 @@ def topic_status(
 def cluster_status(world: World, tally: Tally, others: Sequence[Problem]) -> dict[str, Any]:
     """Return the status of the Cluster."""
     assert world.cluster is not None
-    cluster, counts = world.cluster, tally.total
+    cluster, counts = world.cluster, tally.total()
     running = len(world.live)
     missing = set(range(cluster.replicas)).difference(world.live_by_id)
     planned = _planned_absences(world, missing, others)
@@ -332,12 +270,8 @@ def cluster_status(world: World, tally: Tally, others: Sequence[Problem]) -> dic
         "replicas": world.known_brokers,
         "readyReplicas": running,
         "selector": f"{LABEL_CLUSTER}={cluster.name}",
-        "topics": tally.topics,
-        "partitions": counts.partitions,
-        "underReplicated": counts.under_replicated.number,
-        "underMinIsr": counts.under_min_isr.number,
-        "offline": counts.offline.number + counts.unopened.number,
-        "reassigning": counts.reassigning,
+        "topics": sum(tally.topics.values()),
+        **counts.status_fields(),
         "conditions": conditions(
             problems,
             findings=[*bucket_findings(world, tally.bucket.known), *restore.findings(world)],
@@ -428,10 +362,8 @@ def status_patch(
 
 def bucket_findings(world: World, tiered: TopicBytes) -> list[Finding]:
     """Return the bucket's conditions. `tiered` is the sum of all tiered topics."""
-    found = []
-    if world.cluster is not None and world.cluster.spec.get("tiering"):
-        found += [_reachable(world), _protected(world, tiered)]
-    return found + list(_disk_pressure(world))
+    found = [_reachable(world), _protected(world, tiered)] if _has_tiering(world) else []
+    return [*found, *_disk_pressure(world)]
 
 
 def bucket_problems(world: World) -> list[Problem]:
@@ -509,11 +441,9 @@ def _protected(world: World, tiered: TopicBytes) -> Finding:
         and (sets := world.inventory.by_id.get(topic_id)) is not None
     ]
     if lost:
-        named = ", ".join(sorted(lost)[:_NAMED_TOPICS])
-        more = f" and {len(lost) - _NAMED_TOPICS} more" if len(lost) > _NAMED_TOPICS else ""
         sentences.append(
-            f"objects of {named}{more} are missing from the bucket, and no broker deleted them: the conditions of these "
-            "Topics name them; look for a lifecycle rule"
+            f"objects of {first_names(sorted(lost))} are missing from the bucket, and no broker deleted them: the "
+            "conditions of these Topics name them; look for a lifecycle rule"
         )
     if late:
         since = min(reports[one].unprotected_since for one in late)
@@ -558,35 +488,19 @@ def bucket_notices(
 ) -> tuple[Notice, ...]:
     """Return the notices for conditions that differ from the `previous` ones."""
     before = {condition.get("type"): condition for condition in previous}
-    notices = []
+    events = []
     for finding in findings:
-        former = before.get(finding.kind) or {}
-        if finding.kind in POSITIVE:
-            news = finding.holds is False or (finding.holds is True and former.get("status") == "False")
-            news &= former.get("status") != str(finding.holds)
-            # A user may be waiting for the first upload.
-            news |= (
-                former.get("reason") == UPLOADS_PENDING
-                and finding.holds is True
-                and finding.reason != UPLOADS_PENDING
-            )
-            bad = finding.holds is False
-        else:
-            news, bad = former.get("reason") != finding.reason, True
-        if news:
-            notices.append(
-                Notice(CLUSTER, cluster_name, _event(finding.kind, bad=bad), finding.message, warning=bad)
-            )
+        former, (bad, good) = before.get(finding.kind) or {}, _EVENTS[finding.kind]
+        # A user may be waiting for the first upload, so that is an Event too.
+        is_first_upload = former.get("reason") == UPLOADS_PENDING and finding.reason != UPLOADS_PENDING
+        if finding.kind not in POSITIVE:
+            if former.get("reason") != finding.reason:
+                events.append((bad, finding.message, True))
+        elif finding.holds is False and former.get("status") != "False":
+            events.append((bad, finding.message, True))
+        elif finding.holds and (former.get("status") == "False" or is_first_upload):
+            events.append((good, finding.message, False))
     if DISK_PRESSURE in before and all(finding.kind != DISK_PRESSURE for finding in findings):
         message = "the volumes have free space again, and producers are no longer limited"
-        notices.append(Notice(CLUSTER, cluster_name, _event(DISK_PRESSURE, bad=False), message))
-    return tuple(notices)
-
-
-def _event(kind: str, *, bad: bool) -> str:
-    names = {
-        REACHABLE: ("BucketUnreachable", "BucketReachable"),
-        PROTECTED: ("RecordsUnprotected", "RecordsProtected"),
-        DISK_PRESSURE: ("DiskPressure", "DiskPressureOver"),
-    }
-    return names[kind][0 if bad else 1]
+        events.append((_EVENTS[DISK_PRESSURE][1], message, False))
+    return tuple(Notice(CLUSTER, cluster_name, *event) for event in events)

@@ -84,24 +84,19 @@ class TierPoller:
     async def look(self, session: aiohttp.ClientSession) -> None:
         """Poll every live broker once, and pass the result to the controller."""
         view = self._controller.view
-        if view.cluster is None:
-            self._sizes, self._problems = {}, {}
-        else:
-            leases = [lease for lease in view.leases.values() if self._controller.holds(lease.broker_id)]
-            limit = asyncio.Semaphore(CONCURRENCY)
-            async with asyncio.TaskGroup() as group:
-                asked = {
-                    lease.broker_id: group.create_task(self._poll_broker(session, lease, limit))
-                    for lease in leases
-                }
-            responses = {
-                broker_id: shares
-                for broker_id, task in asked.items()
-                if (shares := task.result()) is not None
-            }
-            topics = [sets for sets in self._controller.topics() if not sets.deleting]
-            self._sizes = combine(self._sizes, responses, topics)
-            self._problems = combine_problems(self._problems, responses, topics)
+        leases = [
+            lease
+            for lease in view.leases.values()
+            if view.cluster and self._controller.holds(lease.broker_id)
+        ]
+        limit = asyncio.Semaphore(CONCURRENCY)
+        polled = await asyncio.gather(*(self._poll_broker(session, lease, limit) for lease in leases))
+        responses = {
+            lease.broker_id: one for lease, one in zip(leases, polled, strict=True) if one is not None
+        }
+        topics = [sets for sets in self._controller.topics() if view.cluster and not sets.deleting]
+        self._sizes = combine(self._sizes, responses, topics)
+        self._problems = combine_problems(self._problems, responses, topics)
         self._controller.report_sizes(self._sizes, self._problems, dict(self._room))
 
     async def _poll_broker(

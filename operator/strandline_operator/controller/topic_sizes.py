@@ -8,6 +8,7 @@ topic does not change its status constantly.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
@@ -60,12 +61,8 @@ class SizeReport(NamedTuple):
 
 
 SizeReports = Mapping[UUID, SizeReport]
-
-
 TopicSizes = Mapping[UUID, TopicBytes]
 """By topic id. Topics of unknown size are missing."""
-
-
 TopicProblems = Mapping[UUID, tuple[TierProblem, ...]]
 """By topic id, ordered by partition. Topics without problems are missing."""
 
@@ -112,19 +109,17 @@ def topic_columns(
     return _columns(sizes.get(topic_id), shown, _TEXTS if tiering else ("size",))
 
 
+@dataclass(slots=True)
 class BucketTotal:
     """The sizes of all tiered topics. The sum is recomputed only after a change."""
 
-    def __init__(self) -> None:
-        self._known: dict[str, tuple[TopicBytes, ...]] = {}
-        self._unknown: set[str] = set()
-        self._sum: TopicBytes | None = None
+    _known: dict[str, tuple[TopicBytes, ...]] = field(default_factory=dict)
+    _unknown: set[str] = field(default_factory=set)
+    _sum: TopicBytes | None = None
 
     def copy(self) -> BucketTotal:
         """Return an independent copy."""
-        other = BucketTotal()
-        other._known, other._unknown, other._sum = self._known.copy(), self._unknown.copy(), self._sum
-        return other
+        return BucketTotal(self._known.copy(), self._unknown.copy(), self._sum)
 
     def put(self, name: str, sizes: Sequence[TopicBytes | None]) -> None:
         """Replace the sizes of the topics with this name. None means unknown."""

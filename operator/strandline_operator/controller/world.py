@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from bisect import bisect_left, insort
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -99,8 +99,6 @@ class Inventory:
         self._objects: dict[tuple[str, str], Topic] = {}
         self._slices: dict[str, PartitionSet] = {}
         self._served: dict[str, tuple[TopicSets, ...]] = {}
-        # `_order` holds the sort keys (name and id) of `_sets`.
-        self._order: list[tuple[str, str]] = []
         self._sets: list[TopicSets] = []
 
     @classmethod
@@ -170,43 +168,30 @@ class Inventory:
             self._put(old, TopicSets(one.topic_id, tuple(slices), grace) if slices else None)
 
     def _put(self, old: TopicSets | None, new: TopicSets | None) -> None:
-        for one, sign in ((old, -1), (new, 1)):
-            if one is None:
-                continue
-            name = one.topic_name
-            others = tuple(other for other in self._served.get(name, ()) if other.topic_id != one.topic_id)
-            if sign > 0:
-                others = tuple(
-                    sorted((*others, one), key=lambda s: (s.head.creation_timestamp, str(s.topic_id)))
-                )
-            _put_or_drop(self._served, name, others)
-            if sign > 0:
-                self.by_id[one.topic_id] = one
-            else:
-                del self.by_id[one.topic_id]
-            self._place(one, present=sign > 0)
-            self._count(one, sign)
-            self.changed.add(name)
-        self.load.replace(_served_slices(old), _served_slices(new))
+        if old is not None:
+            del self.by_id[old.topic_id], self._sets[bisect_left(self._sets, _sort_key(old), key=_sort_key)]
+            self.deleted.pop(old.topic_id, None)
+            named = tuple(one for one in self.sets_named(old.topic_name) if one.topic_id != old.topic_id)
+            _put_or_drop(self._served, old.topic_name, named)
+        if new is not None:
+            self.by_id[new.topic_id] = new
+            insort(self._sets, new, key=_sort_key)
+            if new.deleting:
+                self.deleted[new.topic_id] = new
+            named = (*self.sets_named(new.topic_name), new)
+            by_age = sorted(named, key=lambda one: (one.head.creation_timestamp, one.topic_id))
+            self._served[new.topic_name] = tuple(by_age)
+        self.changed.update(one.topic_name for one in (old, new) if one is not None)
+        before, after = _served_slices(old), _served_slices(new)
+        self.partitions += sum(len(one.partitions) for one in after) - sum(
+            len(one.partitions) for one in before
+        )
+        self.replicas += sum(map(count_replicas, after)) - sum(map(count_replicas, before))
+        self.load.replace(before, after)
 
-    def _place(self, sets: TopicSets, *, present: bool) -> None:
-        key = (sets.topic_name, str(sets.topic_id))
-        at = bisect_left(self._order, key)
-        if present:
-            self._order.insert(at, key)
-            self._sets.insert(at, sets)
-        else:
-            del self._order[at], self._sets[at]
 
-    def _count(self, sets: TopicSets, sign: int) -> None:
-        if sets.deleting:
-            if sign > 0:
-                self.deleted[sets.topic_id] = sets
-            else:
-                del self.deleted[sets.topic_id]
-            return
-        self.partitions += sign * sets.partition_count
-        self.replicas += sign * sum(map(count_replicas, sets.slices))
+def _sort_key(sets: TopicSets) -> tuple[str, UUID]:
+    return sets.topic_name, sets.topic_id
 
 
 def _served_slices(sets: TopicSets | None) -> tuple[PartitionSet, ...]:
@@ -384,7 +369,7 @@ def group_sets(
         )
         for topic_id, slices in by_id.items()
     ]
-    return tuple(sorted(found, key=lambda s: (s.topic_name, str(s.topic_id))))
+    return tuple(sorted(found, key=_sort_key))
 
 
 def unopened_partitions(leases: Iterable[BrokerLease]) -> dict[str, frozenset[int]]:

@@ -416,11 +416,11 @@ class Trace:
             if not quietly:
                 self.output += describe(action)
         if not actions and not decision.statuses and decision.unplanned is not None:
-            made = make_plan(await self.world(), decision.unplanned, decision.factors)
-            if made.status is not None:
-                await self._apply(made.status.patch)
+            writes, _ = make_plan(await self.world(), decision.unplanned, decision.factors)
+            if writes:
+                await self._apply(writes[0].patch)
                 if not quietly:
-                    self.output += describe(made.status.patch)
+                    self.output += describe(writes[0].patch)
                 return True
         if actions or decision.statuses:
             return True
