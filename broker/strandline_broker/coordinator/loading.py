@@ -23,7 +23,6 @@ from strandline_broker.cluster.backoff import Backoff
 from strandline_broker.coordinator.slot import M, Phase, Slot
 from strandline_broker.errors import DecodeError, ErrorCode, KafkaError
 from strandline_broker.machine import Replayed
-from strandline_broker.replica.partition import ROW_BASE_OFFSET, ROW_ERROR
 from strandline_broker.replica.remote import RemoteError
 from strandline_broker.wire.batch import (
     Record,
@@ -33,6 +32,7 @@ from strandline_broker.wire.batch import (
     iter_records,
     read_end_txn_marker,
 )
+from strandline_broker.wire.produce import ProduceResult, new_result
 
 if TYPE_CHECKING:
     import random
@@ -231,11 +231,9 @@ class _Waiter:
     def __init__(self) -> None:
         self.error = ErrorCode.NONE
 
-    def partition_done(self, row: list[object]) -> None:
+    def partition_done(self, row: ProduceResult) -> None:
         """See `replica.partition.AppendWaiter`."""
-        error = row[ROW_ERROR]
-        assert isinstance(error, int)
-        self.error = ErrorCode(error)
+        self.error = ErrorCode(row.error_code)
 
 
 def batches(records: Iterable[KeyValue]) -> Iterator[Sequence[KeyValue]]:
@@ -260,13 +258,11 @@ def append_and_replay(slot: Slot[M], records: Sequence[KeyValue], now_ms: int) -
     """
     batch = bytearray(build_batch([Record(timestamp=now_ms, key=key, value=value) for key, value in records]))
     waiter = _Waiter()
-    row: list[object] = [slot.partition.index, 0, -1, -1, -1]
+    row = new_result(slot.partition.index)
     slot.partition.stage(waiter, row, memoryview(batch), now_ms, slot.partition.log.config)
     wants_sync = slot.partition.commit()
     if waiter.error is not ErrorCode.NONE:
         raise KafkaError(waiter.error)
-    base = row[ROW_BASE_OFFSET]
-    assert isinstance(base, int)
     for number, (key, value) in enumerate(records):
-        slot.machine.replay(key, value, offset=base + number, timestamp_ms=now_ms)
+        slot.machine.replay(key, value, offset=row.base_offset + number, timestamp_ms=now_ms)
     return wants_sync

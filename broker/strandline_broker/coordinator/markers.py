@@ -29,8 +29,9 @@ from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.limits import RateLimitedLog
 from strandline_broker.machine import TxnPartition
 from strandline_broker.net.peers import PeerError
-from strandline_broker.replica.partition import ROW_ERROR, Marker
+from strandline_broker.replica.partition import Marker
 from strandline_broker.wire.apis import ApiKey
+from strandline_broker.wire.produce import ProduceResult, new_result
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Mapping
@@ -111,12 +112,10 @@ class _Append:
         self.waits_below_min_isr = True
         self._ticket = ticket
 
-    def partition_done(self, row: list[object]) -> None:
+    def partition_done(self, row: ProduceResult) -> None:
         """Pass the outcome on."""
-        error = row[ROW_ERROR]
-        assert isinstance(error, int)
-        if error:
-            self._ticket.refuse(ErrorCode(error))
+        if row.error_code:
+            self._ticket.refuse(ErrorCode(row.error_code))
         else:
             self._ticket.answer({})
 
@@ -139,7 +138,7 @@ class MarkerWriter:
             partition = self._replicas.find_for_broker(key, index)
             if partition is None:
                 raise self._replicas.why_absent(key, index)
-            row: list[object] = [index, 0, -1, -1, -1]
+            row = new_result(index)
             partition.write_marker(_Append(ticket), row, marker, self._clock.now_ms())
         except KafkaError as error:
             ticket.refuse(error.code)

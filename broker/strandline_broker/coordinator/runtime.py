@@ -35,6 +35,7 @@ from strandline_broker.limits import RateLimitedLog
 from strandline_broker.replica.partition import Marker, Recovery
 from strandline_broker.seams.collector import gc_disabled
 from strandline_broker.wire.batch import NO_PRODUCER_EPOCH, NO_PRODUCER_ID, Record, build_batch
+from strandline_broker.wire.produce import new_result
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Hashable, Iterator
@@ -189,7 +190,7 @@ class CoordinatorRuntime(Generic[M]):
                 transactional=effects.producer is not None,
             )
         )
-        row: list[object] = [partition.index, 0, -1, -1, -1]
+        row = new_result(partition.index)
         try:
             if not slot.leading:
                 raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
@@ -211,7 +212,7 @@ class CoordinatorRuntime(Generic[M]):
 
         The ticket also fails with NOT_LEADER_OR_FOLLOWER while the shard is not active.
         """
-        row: list[object] = [index, 0, -1, -1, -1]
+        row = new_result(index)
         try:
             slot = self.slot(index)
             append = PendingBatch(

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Generic, TypeVar
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.machine import StateMachine
-from strandline_broker.replica.partition import ROW_ERROR
+from strandline_broker.wire.produce import ProduceResult
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -92,15 +92,13 @@ class PendingBatch(Generic[M]):
         self.error = ErrorCode.NONE
         self._settled = on_settled
 
-    def partition_done(self, row: list[object]) -> None:
+    def partition_done(self, row: ProduceResult) -> None:
         """Record the outcome.
 
         It is handled in a later loop iteration, because the partition is in the middle of a change.
         """
-        error = row[ROW_ERROR]
-        assert isinstance(error, int)
-        self.error = ErrorCode(error)
+        self.error = ErrorCode(row.error_code)
         self.settled = True
-        if error and self.slot.partition.log.failed:
+        if row.error_code and self.slot.partition.log.failed:
             self.slot.broken = True
         self._settled()

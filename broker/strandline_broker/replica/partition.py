@@ -44,6 +44,7 @@ from strandline_broker.replica.leadership import Leadership
 from strandline_broker.replica.remote import OffsetAt, RemoteError
 from strandline_broker.replica.tier import PartitionTier
 from strandline_broker.wire.batch import NO_SEQUENCE
+from strandline_broker.wire.produce import ProduceResult
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Container, Iterable
@@ -437,7 +438,7 @@ class Partition:
     def stage(
         self,
         waiter: AppendWaiter,
-        row: list[object],
+        row: ProduceResult,
         records: memoryview,
         now_ms: int,
         checked: LogConfig | None = None,
@@ -467,9 +468,9 @@ class Partition:
             self.note_rejected(error.code)
             raise
         self.bytes_in += len(records)
-        row[ROW_BASE_OFFSET] = staged.base_offset
-        row[ROW_APPEND_TIME] = staged.log_append_time_ms
-        row[ROW_START_OFFSET] = self.log.start_offset if self.tier is None else self.tier.log_start
+        row.base_offset = staged.base_offset
+        row.append_time_ms = staged.log_append_time_ms
+        row.log_start_offset = self.log.start_offset if self.tier is None else self.tier.log_start
         self._staged.append((waiter, row, staged.last_offset + 1))
         return len(self._staged) == 1
 
@@ -506,7 +507,7 @@ class Partition:
             )
         return self.log.producers.verify(producer_id, producer_epoch, sequence, bumps_epoch=bumps_epoch)
 
-    def write_marker(self, waiter: AppendWaiter, row: list[object], marker: Marker, now_ms: int) -> bool:
+    def write_marker(self, waiter: AppendWaiter, row: ProduceResult, marker: Marker, now_ms: int) -> bool:
         """Stage a transaction marker. Return whether it is the first batch staged since the last commit.
 
         As with `stage`, `commit` writes the marker, and `waiter` is notified when it is committed. Markers are exempt from
@@ -517,7 +518,7 @@ class Partition:
         if not self.is_leader or self.recovery is Recovery.LOG or self.isr_size < self.min_isr:
             self._refuse_append()
         offset = self.log.stage_marker(self.leader_epoch, now_ms, **marker._asdict())
-        row[ROW_BASE_OFFSET] = offset
+        row.base_offset = offset
         self._staged.append((waiter, row, offset + 1))
         return len(self._staged) == 1
 
@@ -1041,20 +1042,13 @@ class AppendWaiter(Protocol):
     acks: int
     waits_below_min_isr: bool
 
-    def partition_done(self, row: list[object]) -> None:
+    def partition_done(self, row: ProduceResult) -> None:
         """Handle the completion of one partition. `row` contains its result."""
         ...
 
 
-# Positions in the row that a produce response encodes: (partition, error, base offset, append time, log start[, message,
-# record errors, leader]).
-ROW_ERROR = 1
-ROW_BASE_OFFSET = 2
-ROW_APPEND_TIME = 3
-ROW_START_OFFSET = 4
-ROW_LEADER = 7
-PendingAppend = tuple[AppendWaiter, list[object], int]
-"""(waiter, response row, end offset that must be reached before the acknowledgement)"""
+PendingAppend = tuple[AppendWaiter, ProduceResult, int]
+"""(waiter, result, end offset that must be reached before the acknowledgement)"""
 
 
 class PendingAppends:
@@ -1087,9 +1081,9 @@ class PendingAppends:
             _keep(queue, [entry for entry in queue if entry[0].waits_below_min_isr])
             settle(entries, ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND)
 
-    def forget(self, waiter: AppendWaiter) -> list[list[object]]:
+    def forget(self, waiter: AppendWaiter) -> list[ProduceResult]:
         """Remove a waiter that has timed out and return its incomplete rows."""
-        rows: list[list[object]] = []
+        rows: list[ProduceResult] = []
         for queue in (self.until_synced, self.until_committed):
             rows.extend(entry[1] for entry in queue if entry[0] is waiter)
             _keep(queue, [entry for entry in queue if entry[0] is not waiter])
@@ -1104,9 +1098,7 @@ def _keep(queue: deque[PendingAppend], kept: list[PendingAppend]) -> None:
 def settle(entries: Iterable[PendingAppend], code: ErrorCode) -> None:
     """Fail appends with an error code. Their outcome is unknown to the clients, which may retry."""
     for waiter, row, _ in entries:
-        row[ROW_ERROR] = code
-        row[ROW_BASE_OFFSET] = -1
-        row[ROW_APPEND_TIME] = -1
+        row.fail(code)
         waiter.partition_done(row)
 
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Final, NamedTuple
 
 from strandline_broker.errors import DecodeError, EncodeError
 from strandline_broker.wire.primitives import (
@@ -40,14 +40,14 @@ ProducePartition = tuple[int, memoryview | None]
 NodeEndpoint = tuple[int, str, int, str | None]
 """(node id, host, port, rack or None)"""
 _NO_LEADER: Final = (-1, -1)
-_NO_DETAILS: Final[tuple[Any, ...]] = (None, (), None)
 _ACKS_TIMEOUT = struct.Struct(">hi").unpack_from
 _INDEX_AND_LENGTH = struct.Struct(">iBBB").unpack_from
 _INT16_AT = struct.Struct(">h").unpack_from
 _INT32_AT = INT32.unpack_from
 _PARTITION_V3 = struct.Struct(">ihqq").pack
 _PARTITION_V5 = struct.Struct(">ihqqq").pack
-_PARTITION_V9 = struct.Struct(">ihqqqBBB").pack
+_NOT_REJECTED: Final = b"\x01\x00\x00"
+"""No record errors, a null message and no tagged fields, in flexible versions."""
 _PREFIX = struct.Struct(">ii").pack
 _PREFIX_FLEXIBLE = struct.Struct(">iiB").pack
 _LEADER_TAG = struct.Struct(">BBBiiB").pack
@@ -70,6 +70,48 @@ class ProduceRequest:
         self.acks = acks
         self.timeout_ms = timeout_ms
         self.topics = topics
+
+
+class Rejection(NamedTuple):
+    """What a response adds to the error code of a rejected batch."""
+
+    message: str | None = None
+    record_errors: Sequence[tuple[int, str | None]] = ()
+    """The (index in the batch, message) of each invalid record."""
+    leader: tuple[int, int] | None = None
+    """The (broker id, epoch) of the current leader."""
+
+
+_NO_DETAILS: Final = Rejection()
+
+
+class ProduceResult:
+    """The outcome of an append to one partition. Offsets and times that do not apply are -1.
+
+    Use `new_result` to create one. The class has no `__init__`, so that the produce handler can save that call.
+    """
+
+    __slots__ = ("append_time_ms", "base_offset", "error_code", "index", "log_start_offset", "rejection")
+
+    index: int
+    error_code: int
+    base_offset: int
+    append_time_ms: int
+    log_start_offset: int
+    rejection: Rejection | None
+
+    def fail(self, error_code: int) -> None:
+        """Report an error instead of the batch's offset and append time."""
+        self.error_code = error_code
+        self.base_offset = self.append_time_ms = -1
+
+
+def new_result(index: int) -> ProduceResult:
+    """Return the result for a partition to which nothing has been appended yet."""
+    result = ProduceResult()
+    result.index, result.error_code, result.rejection = index, 0, None
+    result.base_offset = result.append_time_ms = result.log_start_offset = -1
+    return result
 
 
 def decode_produce(frame: memoryview, body_offset: int, version: int) -> ProduceRequest:
@@ -190,15 +232,13 @@ def _bad_count(count: int) -> DecodeError:
 def encode_produce_response(
     version: int,
     correlation_id: int,
-    topics: Sequence[tuple[TopicKey, Sequence[Sequence[Any]]]],
+    topics: Sequence[tuple[TopicKey, Sequence[ProduceResult]]],
     throttle_time_ms: int = 0,
     node_endpoints: Sequence[NodeEndpoint] = (),
 ) -> bytes:
     """Encode a whole response frame, length prefix and header included.
 
-    A partition is `(index, error code, base offset, log append time in ms or -1, log start offset)`, optionally followed by
-    `error message | None, ((batch index, message | None), ...), (leader id, leader epoch) | None`. Fields that the version
-    lacks are omitted. `topics` has names up to version 12 and 16-byte ids from version 13 on.
+    Fields that the version lacks are omitted. `topics` has names up to version 12 and 16-byte ids from version 13 on.
     """
     try:
         if version >= FIRST_FLEXIBLE:
@@ -211,21 +251,28 @@ def encode_produce_response(
 def _encode_flexible(
     version: int,
     correlation_id: int,
-    topics: Sequence[tuple[TopicKey, Sequence[Sequence[Any]]]],
+    topics: Sequence[tuple[TopicKey, Sequence[ProduceResult]]],
     throttle_time_ms: int,
     node_endpoints: Sequence[NodeEndpoint],
 ) -> bytes:
     parts = [encode_uvarint(len(topics) + 1)]
     append = parts.append
-    for key, partitions in topics:
+    for key, results in topics:
         append(_encode_key(version, key))
-        append(encode_uvarint(len(partitions) + 1))
-        for partition in partitions:
-            if len(partition) == 5:
-                append(_PARTITION_V9(*partition, 1, 0, 0))
-            else:
-                append(_PARTITION_V5(*partition[:5]))
-                append(_encode_details(version, partition))
+        append(encode_uvarint(len(results) + 1))
+        for result in results:
+            append(
+                _PARTITION_V5(
+                    result.index,
+                    result.error_code,
+                    result.base_offset,
+                    result.append_time_ms,
+                    result.log_start_offset,
+                )
+            )
+            append(
+                _NOT_REJECTED if result.rejection is None else _encode_rejection(version, result.rejection)
+            )
         append(b"\x00")
     append(_pack_int32(throttle_time_ms))
     if node_endpoints and version >= 10:
@@ -236,9 +283,9 @@ def _encode_flexible(
     return _PREFIX_FLEXIBLE(len(body) + 5, correlation_id, 0) + body
 
 
-def _encode_details(version: int, partition: Sequence[Any]) -> bytes:
+def _encode_rejection(version: int, rejection: Rejection) -> bytes:
     """Encode record errors, message and leader of a partition for flexible versions."""
-    message, errors, leader = (*partition, *_NO_DETAILS[len(partition) - 5 :])[5:]
+    message, errors, leader = rejection
     parts = [encode_uvarint(len(errors) + 1)]
     for batch_index, text in errors:
         parts += (_pack_int32(batch_index), encode_compact_nullable_string(text), b"\x00")
@@ -273,24 +320,22 @@ def _encode_key(version: int, key: TopicKey) -> bytes:
 def _encode_legacy(
     version: int,
     correlation_id: int,
-    topics: Sequence[tuple[TopicKey, Sequence[Sequence[Any]]]],
+    topics: Sequence[tuple[TopicKey, Sequence[ProduceResult]]],
     throttle_time_ms: int,
 ) -> bytes:
     parts = [_pack_int32(len(topics))]
     append = parts.append
-    for key, partitions in topics:
+    for key, results in topics:
         if type(key) is not str:
             raise EncodeError(f"version {version} carries topic names, not {key!r}")
         append(encode_string(key))
-        append(_pack_int32(len(partitions)))
-        for partition in partitions:
-            if version < 5:
-                append(_PARTITION_V3(*partition[:4]))
-                continue
-            append(_PARTITION_V5(*partition[:5]))
+        append(_pack_int32(len(results)))
+        for result in results:
+            fields = (result.index, result.error_code, result.base_offset, result.append_time_ms)
+            append(_PARTITION_V3(*fields) if version < 5 else _PARTITION_V5(*fields, result.log_start_offset))
             if version < 8:
                 continue
-            message, errors, _ = (*partition, *_NO_DETAILS[len(partition) - 5 :])[5:]
+            message, errors, _ = result.rejection or _NO_DETAILS
             append(_pack_int32(len(errors)))
             for batch_index, text in errors:
                 parts += (_pack_int32(batch_index), encode_nullable_string(text))

@@ -26,6 +26,7 @@ from strandline_broker.seams.disk import FileSlice
 from strandline_broker.wire import cold
 from strandline_broker.wire.apis import ApiKey, decode_request_header
 from strandline_broker.wire.batch import Record, build_batch
+from strandline_broker.wire.produce import ProduceResult, new_result
 
 NOW_MS = 1_700_000_000_000
 VERSION = 12
@@ -76,7 +77,7 @@ class Waiter:
     acks = 1
     waits_below_min_isr = False
 
-    def partition_done(self, row: list[object]) -> None:
+    def partition_done(self, row: ProduceResult) -> None:
         """Take the answer."""
 
 
@@ -119,7 +120,7 @@ class Broker:
         lead_alone(partition, 1)
         for number in range(5):
             batch = build_batch([Record(value=b"%d" % number, timestamp=NOW_MS)])
-            partition.stage(cast("Any", Waiter()), [0] * 8, memoryview(bytearray(batch)), NOW_MS)
+            partition.stage(cast("Any", Waiter()), new_result(0), memoryview(bytearray(batch)), NOW_MS)
             partition.commit()
         return partition
 

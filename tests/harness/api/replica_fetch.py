@@ -30,6 +30,7 @@ from strandline_broker.wire.fetch import (
     decode_fetch_response,
     encode_fetch_request,
 )
+from strandline_broker.wire.produce import ProduceResult, new_result
 
 TOPIC_ID = bytes(15) + b"t"
 VERSION = 17
@@ -172,7 +173,7 @@ class Leader:
 
     def write(self, index: int) -> None:
         partition = self.replicas.partitions[index]
-        partition.stage(cast("Any", Waiter()), [0] * 8, memoryview(bytearray(BATCH)), NOW_MS)
+        partition.stage(cast("Any", Waiter()), new_result(0), memoryview(bytearray(BATCH)), NOW_MS)
         partition.commit()
 
 
@@ -180,7 +181,7 @@ class Waiter:
     acks = -1
     waits_below_min_isr = False
 
-    def partition_done(self, row: list[object]) -> None:
+    def partition_done(self, row: ProduceResult) -> None:
         """Take the answer."""
 
 

@@ -21,6 +21,7 @@ from strandline_broker.seams.clock import SystemClock
 from strandline_broker.tiering.bucket_log import BucketLog, BucketReader
 from strandline_broker.tiering.uploader import SegmentUploader
 from strandline_broker.wire.batch import Record, build_batch
+from strandline_broker.wire.produce import ProduceResult, new_result
 from strandline_tiered.epochs import history_of
 from strandline_tiered.keys import ManifestName, PartitionKeys
 from strandline_tiered.manifest import Manifest, Stamped, Uploaded, apply, empty_manifest
@@ -74,7 +75,7 @@ class Waiter:
     acks = 1
     waits_below_min_isr = False
 
-    def partition_done(self, row: list[object]) -> None:
+    def partition_done(self, row: ProduceResult) -> None:
         """Take the answer."""
 
 
@@ -87,7 +88,7 @@ def append(partition: Partition, first: int, batches: int, *, value_bytes: int =
             for offset in range(base, base + PER_BATCH)
         ]
         batch = build_batch(records, producer_id=7, producer_epoch=0, base_sequence=base)
-        partition.stage(cast("Any", Waiter()), [0] * 8, memoryview(bytearray(batch)), NOW_MS)
+        partition.stage(cast("Any", Waiter()), new_result(0), memoryview(bytearray(batch)), NOW_MS)
         partition.commit()
 
 

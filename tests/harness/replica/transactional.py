@@ -19,6 +19,7 @@ from strandline_broker.wire.batch import (
     iter_records,
     read_end_txn_marker,
 )
+from strandline_broker.wire.produce import new_result
 
 Seen = list[tuple[int, bytes | None]]
 
@@ -43,7 +44,7 @@ def write(
     verification = partition.verify(producer_id, epoch, sequence) if transactional else None
     first = partition.log.end_offset
     partition.stage(
-        cast("Any", Waiter()), [0] * 8, memoryview(bytearray(batch)), NOW_MS, verification=verification
+        cast("Any", Waiter()), new_result(0), memoryview(bytearray(batch)), NOW_MS, verification=verification
     )
     partition.commit()
     return first
@@ -52,7 +53,7 @@ def write(
 def end(partition: Partition, producer_id: int, epoch: int, *, commit: bool, version: int = 1) -> int:
     """End a transaction as its coordinator does; return the offset of the marker."""
     marker = Marker(producer_id, epoch, 0, commit, version)
-    partition.write_marker(cast("Any", Waiter()), [0] * 8, marker, NOW_MS)
+    partition.write_marker(cast("Any", Waiter()), new_result(0), marker, NOW_MS)
     partition.commit()
     return partition.log.end_offset - 1
 

@@ -12,7 +12,7 @@ from tests.simulation.schedule import BROKERS, TopicPlan
 
 from strandline_broker.cluster import internal_topics
 from strandline_broker.replica import compaction
-from strandline_broker.replica.partition import ROW_BASE_OFFSET, Partition
+from strandline_broker.replica.partition import Partition
 from strandline_broker.wire.batch import read_header
 
 if TYPE_CHECKING:
@@ -78,7 +78,7 @@ class Compaction(Feature):
         def observed_write_marker(partition: Partition, waiter: Any, row: Any, *rest: Any) -> bool:
             first = write_marker(partition, waiter, row, *rest)
             log = (self.journal.label(partition.topic, partition.topic_id), partition.index)
-            self._marker_offsets.setdefault(log, set()).add(row[ROW_BASE_OFFSET])
+            self._marker_offsets.setdefault(log, set()).add(row.base_offset)
             return first
 
         def small_segments(*args: Any) -> dict[str, str]:

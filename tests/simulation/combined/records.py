@@ -14,7 +14,7 @@ from tests.simulation.schedule import TransactionPlan, draw_step
 from tests.simulation.seats import Seat, Seats
 from tests.simulation.transaction_schedule import TRANSACTION_FAULTS
 
-from strandline_broker.replica.partition import ROW_BASE_OFFSET, Partition
+from strandline_broker.replica.partition import Partition
 from strandline_broker.wire.batch import iter_records
 
 if TYPE_CHECKING:
@@ -60,7 +60,7 @@ class Records(Feature):
         def observed_stage(partition: Partition, waiter: Any, row: Any, records: Any, *rest: Any) -> bool:
             first = stage(partition, waiter, row, records, *rest)
             if partition.topic in self.journal.deletable:
-                batch = (id_of(next(iter_records(records))), row[ROW_BASE_OFFSET])
+                batch = (id_of(next(iter_records(records))), row.base_offset)
                 self._labels[batch] = self.journal.label(partition.topic, partition.topic_id)
             return first
 

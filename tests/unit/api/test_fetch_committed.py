@@ -9,6 +9,7 @@ from tests.harness.log.support import make_batch
 
 from strandline_broker.replica.partition import Marker, Partition
 from strandline_broker.wire.batch import iter_batches
+from strandline_broker.wire.produce import new_result
 
 START = 5
 """Where the log of partition 1 ends before a test writes to it."""
@@ -18,13 +19,13 @@ def write(partition: Partition, producer_id: int, sequence: int = 0, *, size: in
     """Append one record of a transaction."""
     batch = memoryview(make_batch(producer=(producer_id, 0, sequence), transactional=True, size=size))
     verification = partition.verify(producer_id, 0, sequence)
-    partition.stage(cast("Any", Waiter()), [0] * 8, batch, NOW_MS, None, verification)
+    partition.stage(cast("Any", Waiter()), new_result(0), batch, NOW_MS, None, verification)
     partition.commit()
 
 
 def end(partition: Partition, producer_id: int, *, committed: bool) -> None:
     marker = Marker(producer_id, 0, 0, committed, 1)
-    partition.write_marker(cast("Any", Waiter()), [0] * 8, marker, NOW_MS)
+    partition.write_marker(cast("Any", Waiter()), new_result(0), marker, NOW_MS)
     partition.commit()
 
 

@@ -15,6 +15,7 @@ from tests.harness.log.support import NOW_MS, make_batch
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.replica.disk_pressure import Pressure
 from strandline_broker.replica.partition import Marker
+from strandline_broker.wire.produce import new_result
 
 NONE = ErrorCode.NONE
 
@@ -51,7 +52,7 @@ def batch(sequence: int = 0, *, epoch: int = 0, producer_id: int = 7, count: int
 def end(bench: Bench, *, epoch: int = 0, index: int = 0, committed: bool = True, version: int = 1) -> None:
     waiter: Any = SimpleNamespace(acks=-1, waits_below_min_isr=True, partition_done=lambda row: None)
     partition = bench.partitions[index]
-    partition.write_marker(waiter, [index, 0, -1, -1, -1], Marker(7, epoch, 0, committed, version), NOW_MS)
+    partition.write_marker(waiter, new_result(index), Marker(7, epoch, 0, committed, version), NOW_MS)
     partition.commit()
 
 
@@ -178,7 +179,7 @@ def test_with_version_2_an_unknown_producer_begins_at_zero() -> None:
         bench = Bench(gate=Gate())
         bench.partitions[0].stage(
             SimpleNamespace(acks=1, waits_below_min_isr=False, partition_done=lambda row: None),  # type: ignore[arg-type]
-            [0, 0, -1, -1, -1], memoryview(make_batch()), NOW_MS - 60_000
+            new_result(0), memoryview(make_batch()), NOW_MS - 60_000
         )  # fmt: skip
         bench.partitions[0].commit()
         pending = bench.send(batch(5), version=12, transactional_id="app")

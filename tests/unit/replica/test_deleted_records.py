@@ -14,6 +14,7 @@ from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
 from strandline_broker.replica.partition import FlushMode, Partition
 from strandline_broker.wire.batch import Record, build_batch
+from strandline_broker.wire.produce import ProduceResult, new_result
 
 NOW_MS = 1_700_000_000_000
 
@@ -24,7 +25,7 @@ class Producer:
     acks = 1
     waits_below_min_isr = False
 
-    def partition_done(self, row: list[object]) -> None:
+    def partition_done(self, row: ProduceResult) -> None:
         """Take the answer."""
 
 
@@ -47,7 +48,7 @@ def _partition() -> Partition:
     partition = Partition("t", bytes(16), 0, log, FlushMode.REPLICATED, 0)
     partition.lead(ReplicaRef(0, 1), state_of((0, 1), (1, 1), (2, 1)), 1, 0.0)
     batch = build_batch([Record(value=b"v") for _ in range(10)])
-    partition.stage(Producer(), [0] * 8, memoryview(bytearray(batch)), NOW_MS)
+    partition.stage(Producer(), new_result(0), memoryview(bytearray(batch)), NOW_MS)
     partition.commit()
     return partition
 

@@ -35,6 +35,7 @@ from strandline_broker.replica.partition import FlushMode, Partition, Recovery
 from strandline_broker.replica.tier import PartitionTier, Renewal
 from strandline_broker.seams.clock import ManualClock
 from strandline_broker.wire.batch import Record, build_batch
+from strandline_broker.wire.produce import new_result
 
 TOPIC_ID = UUID(int=5)
 KEY: TopicIdPartition = (TOPIC_ID, 0)
@@ -392,7 +393,7 @@ def test_it_is_not_told_while_somebody_is_eligible_who_left_without_what_was_rec
         await bench.begin(state_of((0, 1), (1, 1), recovering=True))
         bench.fetched(1)
         batch = bytearray(build_batch([Record(value=b"an offset out of the snapshot")]))
-        bench.partition.stage(cast("Any", Waiter()), [0, 0, -1, -1, -1], memoryview(batch), NOW_MS)
+        bench.partition.stage(cast("Any", Waiter()), new_result(0), memoryview(batch), NOW_MS)
         bench.partition.commit()
         bench.partition.recovered()
         bench.clock.advance(11.0)

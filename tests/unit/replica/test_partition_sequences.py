@@ -10,8 +10,9 @@ from strandline_broker.cluster.model import ReplicaRef
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
-from strandline_broker.replica.partition import NEW_LEADER_MS, ROW_ERROR, FlushMode, Partition
+from strandline_broker.replica.partition import NEW_LEADER_MS, FlushMode, Partition
 from strandline_broker.wire.batch import Record, build_batch
+from strandline_broker.wire.produce import ProduceResult, new_result
 
 NOW_MS = 1_700_000_000_000
 
@@ -22,13 +23,13 @@ class Waiter:
     acks = -1
     waits_below_min_isr = False
 
-    def partition_done(self, row: list[object]) -> None:
+    def partition_done(self, row: ProduceResult) -> None:
         """Take the answer."""
 
 
-def _stage(partition: Partition, sequence: int, now_ms: int) -> list[object]:
+def _stage(partition: Partition, sequence: int, now_ms: int) -> ProduceResult:
     batch = build_batch([Record(value=b"v")], producer_id=7, producer_epoch=0, base_sequence=sequence)
-    row: list[object] = [0] * 8
+    row = new_result(0)
     partition.stage(Waiter(), row, memoryview(bytearray(batch)), now_ms)
     return row
 
@@ -102,7 +103,7 @@ def test_who_refuses_for_want_of_disk_space_excuses_the_gaps_that_follow() -> No
     capacity, disk.capacity = disk.capacity, 0
     row = _stage(partition, 1, LATER_MS)
     partition.commit()
-    assert row[ROW_ERROR] is ErrorCode.KAFKA_STORAGE_ERROR
+    assert row.error_code is ErrorCode.KAFKA_STORAGE_ERROR
     disk.capacity = capacity
     assert _gap_is(ErrorCode.NOT_LEADER_OR_FOLLOWER, partition, LATER_MS)
     _stage(partition, 1, LATER_MS)
@@ -113,7 +114,7 @@ def test_other_refusals_stay_what_they_are() -> None:
     partition = _partition()
     lead_alone(partition, 1)
     with pytest.raises(KafkaError) as refused:
-        partition.stage(Waiter(), [0] * 8, memoryview(bytearray(61)), NOW_MS)
+        partition.stage(Waiter(), new_result(0), memoryview(bytearray(61)), NOW_MS)
     assert refused.value.code is ErrorCode.INVALID_RECORD
 
 

@@ -3,9 +3,14 @@
 from __future__ import annotations
 
 from strandline_broker.errors import ErrorCode
-from strandline_broker.replica.partition import ROW_APPEND_TIME, ROW_BASE_OFFSET, ROW_ERROR, PendingAppends
+from strandline_broker.replica.partition import PendingAppends
+from strandline_broker.wire.produce import ProduceResult, new_result
 
-NOT_TOLD: list[object] = [0, ErrorCode.NONE, 7, 1_700_000_000_000, 0]
+NOT_TOLD = (ErrorCode.NONE, 7, 1_700_000_000_000)
+
+
+def _outcomes(*rows):
+    return [(row.error_code, row.base_offset, row.append_time_ms) for row in rows]
 
 
 class Waiter:
@@ -14,27 +19,22 @@ class Waiter:
     def __init__(self, pending: PendingAppends, *, acks: int = -1, waits_below_min_isr: bool = False) -> None:
         self.acks = acks
         self.waits_below_min_isr = waits_below_min_isr
-        self.told: list[list[object]] = []
+        self.told: list[ProduceResult] = []
         self.left_behind: list[int] = []
         self._pending = pending
 
-    def partition_done(self, row: list[object]) -> None:
+    def partition_done(self, row: ProduceResult) -> None:
         """Take the answer."""
         self.told.append(row)
         self.left_behind.append(len(self._pending.until_synced) + len(self._pending.until_committed))
 
-    def waits(self, offset: int) -> list[object]:
+    def waits(self, offset: int) -> ProduceResult:
         """Wait for what `acks` says until `offset` is passed; return the row."""
-        row = list(NOT_TOLD)
+        row = new_result(0)
+        row.error_code, row.base_offset, row.append_time_ms = NOT_TOLD
         queue = self._pending.until_committed if self.acks == -1 else self._pending.until_synced
         queue.append((self, row, offset))
         return row
-
-
-def _refusal(code: ErrorCode) -> list[object]:
-    row = list(NOT_TOLD)
-    row[ROW_ERROR], row[ROW_BASE_OFFSET], row[ROW_APPEND_TIME] = code, -1, -1
-    return row
 
 
 def test_all_fail_at_once_each_with_its_row() -> None:
@@ -42,7 +42,7 @@ def test_all_fail_at_once_each_with_its_row() -> None:
     one, all_in_sync = Waiter(pending, acks=1), Waiter(pending, waits_below_min_isr=True)
     rows = [one.waits(3), all_in_sync.waits(5)]
     pending.fail(ErrorCode.NOT_LEADER_OR_FOLLOWER)
-    assert rows == [_refusal(ErrorCode.NOT_LEADER_OR_FOLLOWER)] * 2
+    assert _outcomes(*rows) == [(ErrorCode.NOT_LEADER_OR_FOLLOWER, -1, -1)] * 2
     assert (one.told, all_in_sync.told) == ([rows[0]], [rows[1]])
     assert one.left_behind == all_in_sync.left_behind == [0], "nobody is told who could be told again"
 
@@ -58,8 +58,9 @@ def test_only_the_impatient_are_told_of_an_isr_below_its_minimum() -> None:
         hasty.waits(3), synced.waits(4), patient.waits(5), patient.waits(6), hasty.waits(7)
     )  # fmt: skip
     pending.fail_under_min_isr()
-    assert hasty.told == [first, last] == [_refusal(ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND)] * 2
-    assert (patient.told, synced.told, kept) == ([], [], NOT_TOLD)
+    assert hasty.told == [first, last]
+    assert _outcomes(first, last) == [(ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND, -1, -1)] * 2
+    assert (patient.told, synced.told, _outcomes(kept)) == ([], [], [NOT_TOLD])
     assert [offset for _, _, offset in pending.until_committed] == [5, 6]
     assert [offset for _, _, offset in pending.until_synced] == [4]
 
@@ -72,7 +73,7 @@ def test_who_waited_too_long_is_forgotten_in_both_queues_and_not_told() -> None:
     late.acks = 1
     rows.insert(0, late.waits(4))
     assert pending.forget(late) == rows
-    assert (late.told, rows) == ([], [NOT_TOLD] * 3)
+    assert (late.told, _outcomes(*rows)) == ([], [NOT_TOLD] * 3)
     assert [entry[0] for entry in (*pending.until_synced, *pending.until_committed)] == [other]
     assert pending.forget(late) == []
 

@@ -14,6 +14,7 @@ from strandline_broker.log.producers import ProducerEntry
 from strandline_broker.replica.partition import Partition, Recovery, recovery_of
 from strandline_broker.replica.remote import TailState
 from strandline_broker.wire.batch import Record, build_batch
+from strandline_broker.wire.produce import new_result
 
 OWN = ReplicaRef(0, 1)
 
@@ -36,7 +37,7 @@ def may_tell(partition: Partition) -> bool:
 def refused(partition: Partition) -> ErrorCode:
     batch = build_batch([Record(value=b"v")])
     with pytest.raises(KafkaError) as caught:
-        partition.stage(cast("Any", Waiter()), [0] * 8, memoryview(bytearray(batch)), NOW_MS)
+        partition.stage(cast("Any", Waiter()), new_result(0), memoryview(bytearray(batch)), NOW_MS)
     return caught.value.code
 
 

@@ -19,6 +19,7 @@ from strandline_broker.replica.remote import OffsetAt, RemoteUnavailable
 from strandline_broker.replica.tier import PartitionTier
 from strandline_broker.wire.batch import Record, build_batch
 from strandline_broker.wire.fetch import TierStart
+from strandline_broker.wire.produce import ProduceResult, new_result
 
 NOW_MS = 1_700_000_000_000
 COUNT = 10
@@ -53,7 +54,7 @@ class Waiter:
     acks = 1
     waits_below_min_isr = False
 
-    def partition_done(self, row: list[object]) -> None:
+    def partition_done(self, row: ProduceResult) -> None:
         """Take the answer."""
 
 
@@ -63,7 +64,7 @@ def led() -> tuple[Partition, Remote]:
     lead_alone(partition, 1)
     for number in range(COUNT):
         batch = build_batch([Record(value=b"v", timestamp=number)])
-        partition.stage(cast("Any", Waiter()), [0] * 8, memoryview(bytearray(batch)), NOW_MS)
+        partition.stage(cast("Any", Waiter()), new_result(0), memoryview(bytearray(batch)), NOW_MS)
         partition.commit()
     tier = partition.start_tiering()
     remote = Remote()
@@ -198,7 +199,10 @@ def followed() -> PartitionTier:
     lead_alone(partition, 1)
     for number in range(120):
         partition.stage(
-            cast("Any", Waiter()), [0] * 8, memoryview(bytearray(build_batch([Record(value=b"v")]))), NOW_MS
+            cast("Any", Waiter()),
+            new_result(0),
+            memoryview(bytearray(build_batch([Record(value=b"v")]))),
+            NOW_MS,
         )
         partition.commit()
         if number % 10 == 9:

@@ -15,6 +15,7 @@ from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
 from strandline_broker.replica.partition import FlushMode, Marker, Partition
 from strandline_broker.wire.batch import iter_batches, iter_records, read_end_txn_marker
+from strandline_broker.wire.produce import ProduceResult, new_result
 
 PRODUCER = 7
 
@@ -28,7 +29,7 @@ class Waiter:
     def __init__(self) -> None:
         self.done = 0
 
-    def partition_done(self, row: list[object]) -> None:
+    def partition_done(self, row: ProduceResult) -> None:
         self.done += 1
 
 
@@ -45,7 +46,7 @@ class Replica:
     def write(self, sequence: int = 0, *, epoch: int = 0, producer_id: int = PRODUCER) -> None:
         batch = memoryview(make_batch(producer=(producer_id, epoch, sequence), transactional=True))
         verification = self.partition.verify(producer_id, epoch, sequence)
-        self.partition.stage(cast("Any", Waiter()), [0] * 8, batch, NOW_MS, None, verification)
+        self.partition.stage(cast("Any", Waiter()), new_result(0), batch, NOW_MS, None, verification)
         self.partition.commit()
 
     def end(
@@ -53,7 +54,7 @@ class Replica:
     ) -> Waiter:
         waiter = Waiter()
         marker = Marker(PRODUCER, epoch, coordinator, committed, version)
-        self.partition.write_marker(cast("Any", waiter), [0] * 8, marker, NOW_MS)
+        self.partition.write_marker(cast("Any", waiter), new_result(0), marker, NOW_MS)
         self.partition.commit()
         return waiter
 
@@ -187,7 +188,7 @@ def test_many_transactions_in_any_order() -> None:
     for count, producer_id in enumerate(reversed(range(50))):
         assert replica.stable == 0, count
         waiter: Any = Waiter()
-        replica.partition.write_marker(waiter, [0] * 8, Marker(producer_id, 0, 0, True, 1), NOW_MS)
+        replica.partition.write_marker(waiter, new_result(0), Marker(producer_id, 0, 0, True, 1), NOW_MS)
         replica.partition.commit()
     assert replica.stable == 100
 

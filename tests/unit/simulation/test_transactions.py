@@ -19,7 +19,7 @@ from tests.simulation.transaction_schedule import (
 from tests.simulation.transactions import ends_of, fenced_for_nothing, lives_of, sort_records
 
 from strandline_broker.wire.batch import Record, build_batch, build_end_txn_marker
-from strandline_broker.wire.produce import decode_produce, encode_produce_response
+from strandline_broker.wire.produce import decode_produce, encode_produce_response, new_result
 
 PARTITION = ("a", 0)
 
@@ -210,7 +210,9 @@ def test_batches_of_transactions_are_sent_as_kafka_has_it(version: int) -> None:
     assert (request.transactional_id, request.acks, request.timeout_ms) == ("id", -1, 500)
     ((topic, ((index, records),)),) = request.topics
     assert (topic, index, bytes(records or b"")) == ("a", 1, batch)
-    response = encode_produce_response(version, 7, [("a", [[1, 47, -1, -1, -1]])], 0, [])
+    result = new_result(1)
+    result.fail(47)
+    response = encode_produce_response(version, 7, [("a", [result])], 0, [])
     assert messages.read_produced_in_transaction(response[4:]) == (47, -1)
 
 

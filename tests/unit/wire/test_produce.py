@@ -12,7 +12,13 @@ from tests.harness.wire import oracle
 
 from strandline_broker.errors import DecodeError, EncodeError
 from strandline_broker.wire.apis import decode_request_header
-from strandline_broker.wire.produce import MAX_PARTITIONS, decode_produce, encode_produce_response
+from strandline_broker.wire.produce import (
+    MAX_PARTITIONS,
+    Rejection,
+    decode_produce,
+    encode_produce_response,
+    new_result,
+)
 
 VERSIONS = range(3, 14)
 INT32 = st.integers(-(2**31), 2**31 - 1)
@@ -114,6 +120,16 @@ DETAILED = st.builds(lambda p, d, n: p + d[:n], PARTITION, DETAILS, st.integers(
 ENDPOINTS = st.lists(st.tuples(INT32, oracle.TEXT, INT32, st.none() | oracle.TEXT), max_size=3)
 
 
+def results(topics):
+    def result(fields):
+        found = new_result(fields[0])
+        found.error_code, found.base_offset, found.append_time_ms, found.log_start_offset = fields[1:5]
+        found.rejection = Rejection(*fields[5:]) if fields[5:] else None
+        return found
+
+    return [(key, [result(fields) for fields in partitions]) for key, partitions in topics]
+
+
 def kio_response(version: int, topics: Any, throttle: int, endpoints: Any) -> bytes:
     schema = oracle.response_schema(0, version)
     types = oracle.types_beside(schema)
@@ -167,14 +183,14 @@ def test_responses_of_every_version_equal_kio_byte_for_byte(
 ) -> None:
     keys: st.SearchStrategy[Any] = IDS if version >= 13 else NAMES
     topics = data.draw(st.lists(st.tuples(keys, st.lists(DETAILED, max_size=3)), max_size=3))
-    ours = encode_produce_response(version, 77, topics, throttle, endpoints)
+    ours = encode_produce_response(version, 77, results(topics), throttle, endpoints)
     assert ours == kio_response(version, topics, throttle, endpoints)
 
 
 def test_counts_that_need_two_bytes() -> None:
     topics = [(f"topic-{i}" * 30, [(p, 0, i, -1, 0) for p in range(130)]) for i in range(130)]
     for version in (8, 12):
-        assert encode_produce_response(version, 77, topics) == kio_response(version, topics, 0, ())
+        assert encode_produce_response(version, 77, results(topics)) == kio_response(version, topics, 0, ())
 
 
 def test_what_does_not_fit_the_version_is_our_bug() -> None:
@@ -185,4 +201,4 @@ def test_what_does_not_fit_the_version_is_our_bug() -> None:
     with pytest.raises(EncodeError):
         encode_produce_response(5, 1, [(bytes(16), [])])
     with pytest.raises(EncodeError):
-        encode_produce_response(9, 1, [("t", [(0, 99999, 0, -1, 0)])])
+        encode_produce_response(9, 1, results([("t", [(0, 99999, 0, -1, 0)])]))

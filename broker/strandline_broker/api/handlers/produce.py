@@ -27,7 +27,7 @@ import logging
 import struct
 from functools import partial
 from math import ceil
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING
 from uuid import UUID
 
 from strandline_broker.api.authorization import WRITE_TOPIC, WRITE_TRANSACTIONAL_ID
@@ -41,7 +41,6 @@ from strandline_broker.log.validate import DeepValidationRequiredError, validate
 from strandline_broker.machine import TxnPartition
 from strandline_broker.net.connection import HOLD, Pending
 from strandline_broker.replica.disk_pressure import Pressure
-from strandline_broker.replica.partition import ROW_APPEND_TIME, ROW_BASE_OFFSET, ROW_ERROR, ROW_LEADER
 from strandline_broker.security.quotas import Limit
 from strandline_broker.wire.batch import (
     ATTRIBUTES_OFFSET,
@@ -49,7 +48,13 @@ from strandline_broker.wire.batch import (
     PRODUCER_ID_OFFSET,
     TRANSACTIONAL_FLAG,
 )
-from strandline_broker.wire.produce import decode_produce, encode_produce_response
+from strandline_broker.wire.produce import (
+    ProduceResult,
+    Rejection,
+    decode_produce,
+    encode_produce_response,
+    new_result,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -119,13 +124,13 @@ class ProduceOperation(Pending):
         self.waits_below_min_isr = False
         self.deadline = deadline
         self.throttle_ms = 0
-        self.topics: list[tuple[str | bytes, list[list[object]]]] = []
+        self.topics: list[tuple[str | bytes, list[ProduceResult]]] = []
         self.node_endpoints: list[BrokerAddress] = []
         self.partitions: list[Partition] = []
         # Unfinished partitions plus one, so that the request cannot complete while it is still being staged.
         self.unsettled = 1
 
-    def partition_done(self, row: list[object]) -> None:
+    def partition_done(self, row: ProduceResult) -> None:
         """Count a finished partition, and send the response after the last one."""
         self.unsettled -= 1
         if self.unsettled == 0:
@@ -162,7 +167,7 @@ class _DeferredBatch:
         self,
         partition: Partition,
         key: str | bytes,
-        row: list[object],
+        row: ProduceResult,
         batch: memoryview,
         config: LogConfig | None,
         verification: Verification | None,
@@ -234,12 +239,14 @@ class ProduceHandler:
             self._paced_bytes += len(frame)
         by_key = self._replicas.by_key
         for key, parts in request.topics:
-            rows: list[list[object]] = []
+            rows: list[ProduceResult] = []
             operation.topics.append((key, rows))
             topic = by_key.get(key)
             refusal = refusals.get(key) if refusals else None
             for index, records in parts:
-                row: list[object] = [index, 0, -1, -1, -1]
+                row = ProduceResult()  # `new_result`, inlined
+                row.index, row.error_code, row.rejection = index, 0, None
+                row.base_offset = row.append_time_ms = row.log_start_offset = -1
                 rows.append(row)
                 partition = topic.partitions.get(index) if topic is not None else None
                 try:
@@ -266,9 +273,7 @@ class ProduceHandler:
                         continue
                 except KafkaError as error:
                     refused = True
-                    self._refuse(row, error, partition)
-                    if error.code is ErrorCode.NOT_LEADER_OR_FOLLOWER:
-                        self._add_leader_hint(connection, operation, row, key)
+                    self._refuse(connection, operation, key, row, error, partition)
                     continue
                 operation.unsettled += 1
                 operation.partitions.append(partition)
@@ -342,7 +347,7 @@ class ProduceHandler:
         self,
         partition: Partition,
         key: str | bytes,
-        row: list[object],
+        row: ProduceResult,
         records: memoryview,
         config: LogConfig | None,
         verification: Verification | None,
@@ -376,9 +381,7 @@ class ProduceHandler:
                         raise refused[batch.partition]
                     await self._validate_and_stage(operation, batch)
                 except KafkaError as error:
-                    self._refuse(batch.row, error, batch.partition)
-                    if error.code is ErrorCode.NOT_LEADER_OR_FOLLOWER:
-                        self._add_leader_hint(connection, operation, batch.row, batch.key)
+                    self._refuse(connection, operation, batch.key, batch.row, error, batch.partition)
                     if operation.acks == 0:
                         connection.close("an acks=0 produce request was rejected")
                     operation.partition_done(batch.row)
@@ -445,14 +448,23 @@ class ProduceHandler:
                 partition.log.sync_soon()
             return
 
-    def _refuse(self, row: list[object], error: KafkaError, partition: Partition | None) -> None:
+    def _refuse(
+        self,
+        connection: Connection,
+        operation: ProduceOperation,
+        key: str | bytes,
+        row: ProduceResult,
+        error: KafkaError,
+        partition: Partition | None,
+    ) -> None:
         """Fill in the row of a rejected batch. All rejections pass through here, so the partition sees each of them."""
         if partition is not None:
             partition.note_rejected(error.code)
-        row[ROW_ERROR] = int(error.code)
-        row[ROW_BASE_OFFSET] = -1
-        row[ROW_APPEND_TIME] = -1
-        row.extend((error.message or None, error.record_errors, None))
+        leader = None
+        if error.code is ErrorCode.NOT_LEADER_OR_FOLLOWER:
+            leader = self._hint_at_leader(connection, operation, key, row.index)
+        row.fail(error.code)
+        row.rejection = Rejection(error.message or None, error.record_errors, leader)
         if partition is not None and error.code is ErrorCode.CORRUPT_MESSAGE:
             self._log.log(
                 logging.WARNING,
@@ -460,17 +472,17 @@ class ProduceHandler:
                 f"rejected a batch for {partition.topic}-{partition.index}: {error}",
             )
 
-    def _add_leader_hint(
-        self, connection: Connection, operation: ProduceOperation, row: list[object], key: str | bytes
-    ) -> None:
-        """Add the current leader to the row and its address to the response (KIP-951)."""
-        leader = self._replicas.current_leader(key, cast("int", row[0]))
+    def _hint_at_leader(
+        self, connection: Connection, operation: ProduceOperation, key: str | bytes, index: int
+    ) -> tuple[int, int] | None:
+        """Return a partition's current leader and epoch, and add the leader's address to the response (KIP-951)."""
+        leader = self._replicas.current_leader(key, index)
         if leader is None or leader[0] < 0:
-            return
-        row[ROW_LEADER] = leader
+            return None
         known = {address.broker_id for address in operation.node_endpoints}
         if leader[0] not in known:
             operation.node_endpoints += leader_endpoints(self._view, connection.listener.name, (leader[0],))
+        return leader
 
     def end_of_burst(self) -> None:
         """Write the staged batches, and respond to the requests that do not have to wait."""
@@ -509,8 +521,7 @@ class ProduceHandler:
             if operation.deadline <= now:
                 for partition in operation.partitions:
                     for row in partition.pending_appends.forget(operation):
-                        row[ROW_ERROR] = int(ErrorCode.REQUEST_TIMED_OUT)
-                        row[ROW_BASE_OFFSET] = -1
+                        row.fail(ErrorCode.REQUEST_TIMED_OUT)
                         operation.partition_done(row)
 
 
@@ -541,4 +552,4 @@ def _transaction_error(code: ErrorCode, version: int) -> KafkaError:
     return KafkaError(code, "the partition does not belong to an open transaction of this producer")
 
 
-_NO_ROW: list[object] = []
+_NO_ROW = new_result(-1)
