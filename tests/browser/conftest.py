@@ -1,7 +1,7 @@
-"""The page at `/` of a broker, in Chromium: `make test-browser`, which is `pytest tests/browser -m browser`.
+"""The console and a broker's status page in Chromium: `make test-browser`, which is `pytest tests/browser -m browser`.
 
 Needs Chromium, as Debian's package `chromium` installs it, and the Python package playwright, whose own browsers are not
-needed. Without `-m browser` nothing here is even imported.
+needed. Without `-m browser`, the test modules are not imported.
 """
 
 from __future__ import annotations
@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
-from tests.browser.contents import GROUP, RECORDS, TOPICS
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page
@@ -30,26 +29,16 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 @pytest.fixture(scope="session")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DevCluster]:
-    """Three brokers with some topics, and a group with an odd name that has read a part."""
-    from confluent_kafka import Consumer, Producer, TopicPartition
-    from confluent_kafka.admin import AdminClient, NewTopic
+    from tests.browser.contents import populate
     from tests.harness.dev_cluster import DevCluster
+    from tests.harness.ports import reserve_ports
 
-    with DevCluster(
-        tmp_path_factory.mktemp("browser") / "data", brokers=3, internal_partitions=None
-    ) as running:
-        client = {"bootstrap.servers": running.bootstrap, "client.id": GROUP}
-        admin = AdminClient(client)
-        wanted = [NewTopic(name, count) for name, count in TOPICS.items()]
-        for future in admin.create_topics(wanted).values():
-            future.result(60)
-        producer = Producer(client)
-        for _ in range(RECORDS):
-            producer.produce("orders", b"secret content", partition=0)
-        assert producer.flush(60) == 0
-        consumer = Consumer({**client, "group.id": GROUP})
-        consumer.commit(offsets=[TopicPartition("orders", 0, 8)], asynchronous=False)
-        consumer.close()
+    options = (
+        *("--listener", f"SASL_PLAINTEXT://127.0.0.1:{reserve_ports(3)}"),
+        *("--config", "log_retention_check_interval_ms=1000"),
+    )
+    with DevCluster(tmp_path_factory.mktemp("browser") / "data", brokers=3, options=options) as running:
+        populate(running)
         yield running
 
 
@@ -61,31 +50,47 @@ def browser() -> Iterator[Browser]:
     path = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
     if path is None:
         pytest.skip("Chromium is not installed (Debian: apt-get install chromium)")
-    # No name but this machine's means anything: whatever the browser itself would like to reach.
-    alone = "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"
+    # Keeps the browser itself from contacting other hosts.
+    only_loopback = "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"
     with sync_playwright() as driver:
-        running = driver.chromium.launch(executable_path=path, args=["--no-sandbox", alone])
+        running = driver.chromium.launch(executable_path=path, args=["--no-sandbox", only_loopback])
         yield running
         running.close()
 
 
 @pytest.fixture
-def page(cluster: DevCluster, browser: Browser) -> Iterator[Page]:
-    """The live page. In the end, nothing may have come from elsewhere, and the console must be clean."""
-    found = re.search(r"see the cluster at (http\S+)/$", cluster.tail(), re.MULTILINE)
-    assert found is not None
-    context = browser.new_context(viewport={"width": 1280, "height": 900})
+def page(browser: Browser) -> Iterator[Page]:
+    """An empty page. The test fails if it has a script error, opens a dialog, or requests anything from elsewhere."""
+    context = browser.new_context(viewport={"width": 1280, "height": 900}, timezone_id="Asia/Tokyo")
     opened = context.new_page()
     requests: list[str] = []
-    complaints: list[str] = []
+    messages: list[str] = []
     opened.on("request", lambda request: requests.append(request.url))
-    opened.on("console", lambda message: complaints.append(message.text))
-    opened.on("pageerror", lambda error: complaints.append(str(error)))
-    opened.on("dialog", lambda dialog: complaints.append(f"dialog: {dialog.message}"))
-    opened.goto(f"{found[1]}/")
-    opened.get_by_role("cell", name=GROUP, exact=True).wait_for(timeout=60_000)
+    opened.on("console", lambda message: messages.append(message.text))
+    opened.on("pageerror", lambda error: messages.append(str(error)))
+    opened.on("dialog", lambda dialog: messages.append(f"dialog: {dialog.message}"))
     yield opened
+    origin = opened.url.partition("#")[0]
     context.close()
-    assert not complaints
+    # Chromium logs every error response, and some tests expect one.
+    assert [text for text in messages if not text.startswith("Failed to load resource")] == []
     assert requests
-    assert [url for url in requests if not url.startswith((f"{found[1]}/", "data:"))] == []
+    assert [url for url in requests if not url.startswith(origin) or "token" in url] == []
+
+
+@pytest.fixture
+def console(cluster: DevCluster, page: Page) -> Page:
+    """The console that `strandline dev` starts."""
+    page.goto((cluster.data_dir / "console.url").read_text().strip())
+    page.get_by_role("link", name="orders").wait_for(timeout=60_000)
+    return page
+
+
+@pytest.fixture
+def status_page(cluster: DevCluster, page: Page) -> Page:
+    """The page on the HTTP port of broker 0."""
+    found = re.search(r"see the cluster at (http\S+)$", cluster.tail(), re.MULTILINE)
+    assert found is not None
+    page.goto(found[1])
+    page.get_by_role("link", name="orders").wait_for(timeout=60_000)
+    return page

@@ -1,6 +1,7 @@
 """The broker's HTTP port: `/healthz`, `/readyz`, `/metrics` (Prometheus) and `/v1/{partitions,storage,tiers}` (JSON).
 
-`/` serves the status page, `page.html`, which displays `/v1/overview` and `/v1/topics/NAME` (see `monitoring.overview`).
+`/` serves the web front end (`monitoring.assets`), which displays `/v1/overview` and `/v1/topics/NAME` (see
+`monitoring.overview`). No route returns records or ACLs.
 
 The server starts after the Kafka listeners, so that importing aiohttp does not delay them. It is read-only but
 unauthenticated, so bind it to an address that only the cluster's own tools can reach.
@@ -14,15 +15,12 @@ from __future__ import annotations
 import asyncio
 import functools
 import logging
-from base64 import b64encode
-from hashlib import sha256
-from importlib import resources
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 import orjson
 from aiohttp import web
 
-from strandline_broker.monitoring import group_lag
+from strandline_broker.monitoring import assets, group_lag
 from strandline_broker.monitoring.metrics import (
     MetricsRegistry,
     begin_snapshot,
@@ -53,6 +51,7 @@ _SAMPLE_INTERVAL_S = 5.0
 _SLICE = 100
 _SHUTDOWN_S = 1.0
 _MAX_REASONS = 20
+_CACHED_TOPICS = 16
 _RESPONSE_HEADERS: Final = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
 _PROMETHEUS_TEXT = "text/plain; version=0.0.4; charset=utf-8"
 
@@ -102,15 +101,19 @@ class HttpServer:
         self._lags = _Cached(group_lag.GroupLags(broker).compute, now, group_lag.KEPT_S if kept_s else 0.0)
         self._rendered = _Cached(self._render, now, kept_s)
         self._rows = _Cached(self._report, now, kept_s)
-        self._overview = Overview(broker, self._sampler, self._lags.get, _slices)
+        self._overview = Overview(broker, self._sampler, self._lags.get, _slices, self._report)
         self._shares = _Cached(self._overview.share, now, kept_s)
         self._overviews = _Cached(self._overview.build, now, kept_s, lambda: self._overview.rest_s)
         self._topics = _Cached(self._report_topics, now, kept_s)
+        per_topic = functools.lru_cache(_CACHED_TOPICS)
+        self._details = per_topic(lambda name: _Cached(lambda: self._overview.topic(name), now, kept_s))
+        self._topic_rows = per_topic(lambda name: _Cached(lambda: self._report(name), now, kept_s))
 
     async def start(self, host: str, port: int) -> tuple[str, int]:
         """Listen (port 0: any free one) and return the address. Raises OSError."""
         app = web.Application(client_max_size=64 * 1024, middlewares=[self._mark_active])
-        app.router.add_get("/", self._page)
+        assets.add_routes(app)
+        app.router.add_get("/v1/session", self._show_session)
         app.router.add_get("/v1/overview", self._show_overview)
         app.router.add_get("/v1/topics/{name}", self._show_topic)
         app.router.add_get("/v1/share", self._show_share)
@@ -190,15 +193,8 @@ class HttpServer:
             if since < begun_by or handler not in open_now:
                 del self._silent[handler]
 
-    async def _page(self, _: web.Request) -> web.Response:
-        body, policy = await asyncio.to_thread(_load_page)
-        headers = {
-            "Content-Security-Policy": policy,
-            "Cache-Control": "no-cache",
-            "Referrer-Policy": "no-referrer",
-            "X-Content-Type-Options": "nosniff",
-        }
-        return web.Response(body=body, content_type="text/html", charset="utf-8", headers=headers)
+    async def _show_session(self, _: web.Request) -> web.Response:
+        return web.json_response({"server": "broker", "views": []}, headers=_RESPONSE_HEADERS)
 
     async def _show_overview(self, request: web.Request) -> web.Response:
         found = await self._overviews.get()
@@ -211,7 +207,8 @@ class HttpServer:
         return web.Response(body=found.compressed, content_type="application/json", headers=headers)
 
     async def _show_topic(self, request: web.Request) -> web.Response:
-        body = self._overview.topic(request.match_info["name"])
+        name = request.match_info["name"]
+        body = await self._details(name).get()
         if body is None:
             return web.Response(status=404, text="no such topic\n", headers=_RESPONSE_HEADERS)
         return web.Response(body=body, content_type="application/json", headers=_RESPONSE_HEADERS)
@@ -284,18 +281,17 @@ class HttpServer:
 
     async def _partitions(self, request: web.Request) -> web.Response:
         topic = request.query.get("topic")
-        rows = await self._rows.get()
-        if topic is not None:
-            rows = [row for row in rows if row["topic"] == topic]
+        rows = await (self._rows if topic is None else self._topic_rows(topic)).get()
         body = await asyncio.to_thread(
             orjson.dumps, {"broker": self._broker.config.broker_id, "partitions": rows}
         )
         return web.Response(body=body, content_type="application/json")
 
-    async def _report(self) -> list[dict[str, Any]]:
+    async def _report(self, topic: str | None = None) -> list[dict[str, Any]]:
         rows: list[dict[str, Any]] = []
         broker = self._broker
-        partitions = sorted(broker.replicas, key=lambda partition: (partition.topic, partition.index))
+        wanted = (partition for partition in broker.replicas if topic in (None, partition.topic))
+        partitions = sorted(wanted, key=lambda partition: (partition.topic, partition.index))
         async for some in _slices(partitions):
             now = broker.clock.monotonic()
             rows += report(some, self._sampler, now, broker.tiering, broker.replication.copying)
@@ -327,19 +323,3 @@ async def _slices(partitions: Iterable[Partition]) -> AsyncIterator[list[Partiti
     for start in range(0, len(whole), _SLICE):
         yield whole[start : start + _SLICE]
         await asyncio.sleep(0)
-
-
-@functools.cache
-def _load_page() -> tuple[bytes, str]:
-    """Return the page and its Content-Security-Policy, which allows only the page's own inline script and style."""
-    text = resources.files(__package__).joinpath("page.html").read_text("utf-8")
-
-    def hashed(tag: str) -> str:
-        found = text.partition(f"<{tag}>")[2].partition(f"</{tag}>")[0]
-        return f"'sha256-{b64encode(sha256(found.encode()).digest()).decode()}'"
-
-    policy = (
-        f"default-src 'none'; script-src {hashed('script')}; style-src {hashed('style')}; connect-src 'self'; "
-        "img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
-    )
-    return text.encode(), policy

@@ -9,7 +9,8 @@ broker that does not respond in time is flagged in the overview and omitted from
 demand and cached for at least a second, regardless of how many pages are open.
 
 Brokers do not watch Topics or Rebalances, so their conditions and plans are listed every `CONDITIONS_S`, or less often
-if listing is slow. `/v1/topics/NAME` serves the details of one topic.
+if listing is slow. `/v1/topics/NAME` serves the details of one topic, with the offsets that its leaders report at
+`/v1/partitions`.
 """
 
 from __future__ import annotations
@@ -21,7 +22,8 @@ import logging
 from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from urllib.parse import quote
 
 import aiohttp
 import orjson
@@ -44,13 +46,15 @@ from strandline_broker.errors import KafkaError
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 
-    from strandline_broker.cluster.model import Object
+    from strandline_broker.cluster.model import Endpoint, Object
     from strandline_broker.monitoring.group_lag import Lags
     from strandline_broker.monitoring.reports import RateSampler
     from strandline_broker.replica.partition import Partition
     from strandline_broker.server.broker import Broker
 
 logger = logging.getLogger(__name__)
+
+_T = TypeVar("_T")
 
 CONDITIONS_S: Final = 5.0
 _CONDITIONS_REST: Final = 100
@@ -71,6 +75,16 @@ MAX_PARTITIONS: Final = 1_000
 """Maximum number of partitions in a topic's details."""
 _SLICE = 1_000
 _PIECE_BYTES = 1 << 16
+# Field of a partition in `/v1/topics/NAME` -> field in `/v1/partitions`.
+_OFFSET_FIELDS: Final = {
+    "start": "logStartOffset",
+    "end": "highWatermark",
+    "stable": "lastStableOffset",
+    "volumeStart": "localLogStartOffset",
+    "bucketEnd": "remoteEndOffset",
+    "volumeBytes": "sizeBytes",
+    "bucketBytes": "remoteBytes",
+}
 
 POSITIVE: Final = ("TieringReachable", "TieringProtected")
 """Conditions that are False when there is a problem. All others are True in that case."""
@@ -200,8 +214,10 @@ class Overview:
         sampler: RateSampler,
         lags: Callable[[], Awaitable[Lags]],
         slices: Callable[[Iterable[Partition]], Any],
+        report: Callable[[str], Awaitable[list[dict[str, Any]]]],
     ) -> None:
         self._broker = broker
+        self._report = report
         self._sampler = sampler
         self._lags = lags
         self._slices = slices
@@ -266,18 +282,19 @@ class Overview:
         return encoded
 
     async def _fetch_share(self, lease: BrokerLease) -> Share | None:
-        """Fetch another broker's share, or return None on failure.
+        return await self._fetch(lease, "/v1/share", Share.from_json)
+
+    async def _fetch(self, lease: BrokerLease, path: str, parse: Callable[[bytearray], _T]) -> _T | None:
+        """Fetch and parse a response of another broker, or return None on failure.
 
         The address comes from its Lease, which brokers already trust for replication.
         """
-        internal = next((one.name for one in self._broker.config.resolve_listeners() if one.internal), "")
-        endpoint = http_endpoint(lease, internal)
+        endpoint = http_endpoint(lease, self._internal_listener())
         if endpoint is None:
             return None
         if self._session is None:
             self._session = aiohttp.ClientSession()
-        host = f"[{endpoint.host}]" if ":" in endpoint.host else endpoint.host
-        url = f"http://{host}:{endpoint.port}/v1/share"
+        url = f"http://{_address(endpoint)}{path}"
         try:
             timeout = aiohttp.ClientTimeout(total=SILENT_S if lease.broker_id in self._silent else ANSWER_S)
             async with self._session.get(url, allow_redirects=False, timeout=timeout) as response:
@@ -288,19 +305,26 @@ class Overview:
                     body += piece
                     if len(body) > MAX_SHARE_BYTES:
                         raise ValueError("the response is too large")
-            share = await asyncio.to_thread(Share.from_json, body)
+            parsed = await asyncio.to_thread(parse, body)
         except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:
-            logger.debug("broker %d did not return its share: %r", lease.broker_id, error)
+            logger.debug("broker %d did not return %s: %r", lease.broker_id, path, error)
             self._silent.add(lease.broker_id)
             return None
         self._silent.discard(lease.broker_id)
-        return share
+        return parsed
 
-    def topic(self, name: str) -> bytes | None:
-        """Return the details of a topic as JSON, None if there is none of that name."""
+    def _internal_listener(self) -> str:
+        return next((one.name for one in self._broker.config.resolve_listeners() if one.internal), "")
+
+    async def topic(self, name: str) -> bytes | None:
+        """Return the details of a topic as JSON, or None if it does not exist."""
         found = self._broker.view.topic_by_name(name)
         if found is None:
             return None
+        states = list(islice(found.partitions(), MAX_PARTITIONS))
+        leaders = sorted({state.leader for _, state in states})
+        reports = await asyncio.gather(*(self._leader_offsets(leader, name) for leader in leaders))
+        offsets = dict(zip(leaders, reports, strict=True))
         rows = [
             {
                 "partition": index,
@@ -308,13 +332,23 @@ class Overview:
                 "replicas": state.replicas,
                 "inSync": sorted(state.isr_ids),
                 "adding": state.adding,
+                **offsets[state.leader].get(index, {}),
             }
-            for index, state in islice(found.partitions(), MAX_PARTITIONS)
+            for index, state in states
         ]
         left_out = found.partition_count - len(rows)
         return orjson.dumps(
             {"name": name, "config": found.config, "partitions": rows, "partitionsLeftOut": left_out}
         )
+
+    async def _leader_offsets(self, broker_id: int, topic: str) -> dict[int, dict[str, int]]:
+        """Return the offsets of the partitions that a broker leads, or nothing if the broker does not respond."""
+        if broker_id == self._broker.config.broker_id:
+            return _offsets(await self._report(topic))
+        lease = self._broker.view.leases.get(broker_id)
+        if lease is None:
+            return {}
+        return await self._fetch(lease, f"/v1/partitions?topic={quote(topic)}", _parse_offsets) or {}
 
     async def _refresh_objects(self) -> None:
         """Refresh the Topics' conditions and the active Rebalances, if that is due."""
@@ -448,17 +482,39 @@ class Overview:
 
     def _broker_row(self, lease: BrokerLease, share: Share | None) -> dict[str, Any]:
         state = lease.state.value if lease.held else "stopped"
+        internal = self._internal_listener() if len(lease.listeners) > 1 else ""
         size, free = share.disk if share is not None else (-1, -1)
         return {
             "id": lease.broker_id,
             "state": state if lease.writable else f"{state}, cannot write",
             "rack": lease.rack or "",
+            "addresses": [_address(one) for name, one in lease.listeners.items() if name != internal],
             "leads": self._layout.leads[lease.broker_id],
             "replicas": self._layout.replicas[lease.broker_id],
             "answers": share is not None,
             "diskBytes": size,
             "freeBytes": free,
         }
+
+
+def _address(endpoint: Endpoint) -> str:
+    host, port = endpoint
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def _offsets(rows: Iterable[Mapping[str, Any]]) -> dict[int, dict[str, int]]:
+    """Select the offsets and sizes from the leaders' rows of `/v1/partitions`, by partition."""
+    return {
+        row["partition"]: {name: int(row[source]) for name, source in _OFFSET_FIELDS.items() if source in row}
+        for row in ({**one, **one.get("tier", {})} for one in rows if one["role"] == "leader")
+    }
+
+
+def _parse_offsets(body: bytearray) -> dict[int, dict[str, int]]:
+    try:
+        return _offsets(orjson.loads(body)["partitions"])
+    except (TypeError, KeyError, AttributeError) as error:
+        raise ValueError(f"not a partition report: {error!r}") from error
 
 
 def _active_rebalances(objects: Iterable[Object]) -> Iterator[Rebalance]:

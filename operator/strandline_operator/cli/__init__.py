@@ -25,6 +25,7 @@ COMMANDS = {
     "consume": ("consume", "Read records from a topic."),
     "topics": ("topics", "List, describe, create, change and delete topics."),
     "groups": ("groups", "Show consumer groups and their lag, reset offsets, or delete groups."),
+    "console": ("console.command", "Browse topics, records, groups and ACLs in a web browser."),
     "brokers": ("inspect", "List and describe brokers."),
     "clusters": ("inspect", ""),
     "get": ("objects", "List objects of any kind."),

@@ -6,6 +6,7 @@ DIR/inter-broker.token  the secret with which brokers authenticate each other
 DIR/space-reserve       reserved space, freed when a start or a command finds the disk full
 DIR/bucket.json         which bucket the cluster uses
 DIR/settings.json       which protective broker settings the last start had
+DIR/console.url         the console's URL with its token, while a supervisor runs; readable only by its owner
 DIR/bucket/             the default bucket for sealed segments
 DIR/broker-<i>/         data/, pid (while the process runs), broker.log; kept after the broker is removed
 """
@@ -70,6 +71,11 @@ class DataDir:
     def settings_file(self) -> Path:
         """The record of the last start's settings; see `dev.settings`."""
         return self.path / "settings.json"
+
+    @property
+    def console_file(self) -> Path:
+        """The URL of the console; see `dev.console`."""
+        return self.path / "console.url"
 
     @property
     def users_dir(self) -> Path:

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import re
-from importlib import resources
 from pathlib import Path
 
 import pytest
 
-from strandline_broker.monitoring.http import _load_page
+from strandline_broker.monitoring import assets
 from strandline_broker.monitoring.overview import NEXT_STEPS, POSITIVE, Share, TopicShare, problems
 from strandline_operator.controller import status
 from strandline_operator.controller.conditions import Reason
@@ -65,13 +64,10 @@ def test_what_is_no_share_is_refused(body: bytes) -> None:
         Share.from_json(body)
 
 
-def test_the_page_needs_nothing_from_elsewhere_and_takes_names_for_text() -> None:
-    text = resources.files("strandline_broker.monitoring").joinpath("page.html").read_text("utf-8")
-    assert set(re.findall(r"https?://[^\"' ]+", text)) == {"http://www.w3.org/2000/svg"}, (
-        "a name, not an address"
-    )
-    assert not re.search(r"innerHTML|outerHTML|insertAdjacent|document\.write|eval\(|style=|\bon\w+=", text)
-    assert text.count("<script>") == text.count("<style>") == 1
-    policy = _load_page()[1]
+def test_the_front_end_loads_nothing_from_elsewhere_and_parses_no_html() -> None:
+    text = "".join(path.read_text("utf-8") for path in assets.ROOT.rglob("*.*"))
+    assert set(re.findall(r"https?://[^\"' ]+", text)) == {"http://www.w3.org/2000/svg"}
+    assert not re.search(r"innerHTML|outerHTML|insertAdjacent|DOMParser|document\.write|eval\(", text)
+    policy = assets.HEADERS["Content-Security-Policy"]
     assert policy.startswith("default-src 'none'; ")
     assert "unsafe" not in policy

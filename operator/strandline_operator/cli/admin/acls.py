@@ -6,6 +6,8 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import TYPE_CHECKING
 
+import click
+
 from strandline_operator.cli.client import TIMEOUT_S, result_of
 
 if TYPE_CHECKING:
@@ -34,7 +36,10 @@ class Acl:
 
 
 def list_acls(admin: AdminClient) -> list[Acl]:
-    """Return all ACLs, sorted by principal. This needs the permission Describe on the cluster."""
+    """Return all ACLs, sorted by principal. This needs the permission Describe on the cluster.
+
+    The list is also empty if the cluster has no authorizer.
+    """
     from confluent_kafka.admin import (  # type: ignore[attr-defined]
         AclBindingFilter,
         AclOperation,
@@ -52,6 +57,14 @@ def list_acls(admin: AdminClient) -> list[Acl]:
         AclOperation.ANY,
         AclPermissionType.ANY,
     )
+    found = result_of(admin.describe_acls(everything, request_timeout=TIMEOUT_S))
+    # librdkafka turns an error response into an empty list.
+    if not found:
+        cluster = result_of(
+            admin.describe_cluster(include_authorized_operations=True, request_timeout=TIMEOUT_S)
+        )
+        if AclOperation.DESCRIBE not in (cluster.authorized_operations or ()):
+            raise click.ClickException("your user does not have the permission Describe on the cluster")
     return sorted(
         Acl(
             one.principal,
@@ -63,7 +76,7 @@ def list_acls(admin: AdminClient) -> list[Acl]:
             _name(one.permission_type),
             one.host,
         )
-        for one in result_of(admin.describe_acls(everything, request_timeout=TIMEOUT_S))
+        for one in found
     )
 
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from strandline_operator.cli.client import TIMEOUT_S, Target, explain, is_error, result_of
+from strandline_operator.cli.client import TIMEOUT_S, Target, explain, failed, is_error, result_of
 from strandline_operator.cli.counting import lags
 from strandline_operator.cli.positions import Partition, list_offsets
 
@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
 
 _NO_OFFSET: Final = -1001
+_LIST_TIMEOUT_S: Final = 5.0
 Offsets = dict[Partition, int]
 
 
@@ -68,6 +69,26 @@ def list_groups(admin: AdminClient) -> tuple[dict[str, GroupListing], list[str]]
     listed = result_of(admin.list_consumer_groups(request_timeout=TIMEOUT_S))
     found = {one.group_id: GroupListing(one.group_id, _type(one), _state(one)) for one in listed.valid}
     return found, [explain(error) for error in listed.errors]
+
+
+def list_other_groups(admin: AdminClient, known: Collection[str]) -> list[GroupListing]:
+    """Return the groups that `list_groups` omits because they do not consume partitions, such as Kafka Connect's.
+
+    Only librdkafka's older call lists them. It uses DescribeGroups, which reports nothing about share and streams groups.
+    """
+    from confluent_kafka import KafkaError, KafkaException
+
+    try:
+        found = admin.list_groups(timeout=_LIST_TIMEOUT_S)
+    except KafkaException as error:
+        raise failed(explain(error.args[0]), error.args[0]) from None
+    return [
+        GroupListing(one.id, one.protocol_type, one.state.lower())
+        if one.protocol_type
+        else GroupListing(one.id, "share or streams", "unknown")
+        for one in found
+        if one.id not in known and (one.error is None or one.error.code() == KafkaError.GROUP_ID_NOT_FOUND)
+    ]
 
 
 def describe_groups(

@@ -34,6 +34,7 @@ from strandline_broker.config.listeners import parse_protocol_map
 from strandline_broker.seams.collector import raise_gc_threshold
 from strandline_broker.tasks import Tasks
 from strandline_operator.cli import summary
+from strandline_operator.cli.dev.console import DevConsole
 from strandline_operator.cli.dev.processes import (
     STABLE_AFTER_S,
     BrokerProcess,
@@ -242,6 +243,9 @@ class DevSession:
         await view.wait_until(self._all_brokers_run)
         await self.controller.quiet.wait()
         self._ready = True
+        console = DevConsole(self._options.data_dir, self._options.port)
+        self.note(console.listen())
+        self._background.keep(console.run)
         self._announce_ready()
         self._background.keep(self._keep_reserves)
         if not self._options.plain:

@@ -1,0 +1,53 @@
+"""Serves the files in `web/`, the front end that the broker's HTTP port and `strandline console` share.
+
+The files contain no data, so they need no authentication. The front end requests `/v1/session` to learn which server it
+is talking to.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+from pathlib import Path
+from typing import Final
+
+from aiohttp import web
+
+ROOT: Final = Path(__file__).with_name("web")
+HEADERS: Final = {
+    # Trusted Types without a policy make the browser reject every attempt to parse a string as HTML.
+    "Content-Security-Policy": (
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
+        "base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
+        "require-trusted-types-for 'script'; trusted-types 'none'"
+    ),
+    "Cache-Control": "no-store",
+    "Cross-Origin-Resource-Policy": "same-origin",
+    "Referrer-Policy": "no-referrer",
+    "X-Content-Type-Options": "nosniff",
+}
+_TYPES: Final = {".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
+
+
+def add_routes(app: web.Application) -> None:
+    """Serve the front end at `/` and `/web/`."""
+    app.router.add_get("/", _serve)
+    app.router.add_get("/web/{name:.+}", _serve)
+
+
+async def _serve(request: web.Request) -> web.Response:
+    # The requested name is only a dictionary key, and never becomes a path.
+    found = (await asyncio.to_thread(_load)).get(request.match_info.get("name", "index.html"))
+    if found is None:
+        raise web.HTTPNotFound
+    body, content_type = found
+    return web.Response(body=body, content_type=content_type, charset="utf-8", headers=HEADERS)
+
+
+@functools.cache
+def _load() -> dict[str, tuple[bytes, str]]:
+    return {
+        path.relative_to(ROOT).as_posix(): (path.read_bytes(), _TYPES[path.suffix])
+        for path in ROOT.rglob("*")
+        if path.suffix in _TYPES
+    }

@@ -1,0 +1,95 @@
+// Sends requests to the server, and polls the resources that the current view displays.
+
+import { refresh } from "./dom.js";
+
+const TOKEN_KEY = "strandline-token";
+const OVERVIEW_TIMEOUT_MS = 10_000;
+const TIMEOUT_MS = 40_000;
+const RETRY_MS = 2000;
+const resources = new Map();
+let watched = new Set();
+let token = null;
+
+/** `status` is 0 if the server did not respond. */
+export class ApiError extends Error {
+  constructor(status, message) {
+    super(message);
+    this.status = status;
+  }
+}
+
+/** Move the console's token from the URL to the storage of this origin, so that links can be shared and opened in new tabs. */
+export function takeToken() {
+  const given = location.hash.match(/^#token=([\w-]+)/)?.[1];
+  if (given) {
+    token = given;
+    history.replaceState(null, "", "#/topics");
+    resources.clear();
+  }
+  try {
+    if (given) localStorage.setItem(TOKEN_KEY, given);
+    token = localStorage.getItem(TOKEN_KEY);
+  } catch {
+    // Storage is disabled, so the token lasts until the page is reloaded.
+  }
+}
+
+/** Send a request and return the response. Throws ApiError. */
+export async function request(path, { body, headers = {}, timeoutMs = TIMEOUT_MS } = {}) {
+  let response;
+  try {
+    response = await fetch(path, {
+      method: body ? "POST" : "GET",
+      body: body && JSON.stringify(body),
+      headers: token ? { ...headers, Authorization: `Bearer ${token}` } : headers,
+      signal: AbortSignal.timeout(timeoutMs),
+    });
+  } catch {
+    throw new ApiError(0, "the server is not responding");
+  }
+  if (response.ok || response.status === 304) return response;
+  const problem = await response.json().catch(() => ({}));
+  throw new ApiError(response.status, problem.error ?? (response.status === 404 ? "it does not exist" : `status ${response.status}`));
+}
+
+export async function requestJson(path, options) {
+  return (await request(path, options)).json();
+}
+
+/** Return `{data, error}` for a path, and poll it while renders keep calling this. `data` is the last good response. */
+export function watch(path, intervalMs = 3000) {
+  watched.add(path);
+  if (!resources.has(path)) {
+    resources.set(path, {});
+    poll(path, resources.get(path), intervalMs);
+  }
+  return Object.assign(resources.get(path), { intervalMs });
+}
+
+/** Run a render, and stop polling the resources that it did not watch. */
+export function startPolling(render) {
+  watched = new Set();
+  render();
+  for (const path of resources.keys()) if (!watched.has(path)) resources.delete(path);
+}
+
+async function poll(path, resource, firstIntervalMs) {
+  while (resources.get(path) === resource) {
+    if (!document.hidden || !resource.data) await load(path, resource);
+    const pauseMs = resource.error ? RETRY_MS : (resource.intervalMs ?? firstIntervalMs);
+    await new Promise((resolve) => setTimeout(resolve, pauseMs));
+  }
+}
+
+async function load(path, resource) {
+  try {
+    const headers = resource.tag ? { "If-None-Match": resource.tag } : {};
+    const response = await request(path, { headers, timeoutMs: path === "v1/overview" ? OVERVIEW_TIMEOUT_MS : TIMEOUT_MS });
+    if (response.status !== 304) resource.data = await response.json();
+    resource.tag = response.headers.get("ETag");
+    resource.error = null;
+  } catch (error) {
+    resource.error = error;
+  }
+  refresh();
+}

@@ -1,0 +1,27 @@
+// Lists consumer groups in one shape, from the console's Kafka client or from a broker's overview.
+
+import { watch } from "./api.js";
+import { sum } from "./format.js";
+import { sample } from "./trends.js";
+
+/** Return `{data, error}`. `data.groups` has each group's `name`, `lags` by topic and `lag`, and more in the console. */
+export function watchGroups(app) {
+  const { data, error } = app.isConsole ? watch("v1/groups") : { data: fromOverview(app.overview) };
+  const source = app.isConsole ? data : app.overview;
+  const groups = data?.groups.map((group) => {
+    const lags = Object.values(group.lags ?? {});
+    const lag = lags.some((one) => one !== null) ? sum(lags, (one) => one) : null;
+    return { ...group, lag, history: lag === null ? [] : sample(`group ${group.name}`, source, lag) };
+  });
+  return { data: data && { ...data, groups }, error };
+}
+
+function fromOverview(overview) {
+  const groups = new Map();
+  for (const { group, topic, lag } of overview.groups) {
+    if (!groups.has(group)) groups.set(group, { name: group, lags: Object.create(null) });
+    groups.get(group).lags[topic] = lag;
+  }
+  const errors = overview.groupsLeftOut ? ["the broker reports only the largest lags"] : [];
+  return { groups: [...groups.values()], errors };
+}

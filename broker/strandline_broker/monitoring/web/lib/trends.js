@@ -1,0 +1,75 @@
+// Remembers how values have changed since the page was opened. Neither server stores any history.
+
+import { brokerState } from "./cluster.js";
+import { brokerName, plural, sum } from "./format.js";
+
+const MAX_SAMPLES = 120;
+const MAX_SERIES = 20_000;
+const MAX_EVENTS = 8;
+// Consumers commit every few seconds, so a shorter window would show noise.
+const RATE_WINDOW_MS = 30_000;
+const LEADER_CHANGE_SHOWN_MS = 12_000;
+const series = new Map();
+let previous = null;
+
+/** Recent changes of brokers and leaders, newest first. */
+export const events = [];
+/** The time and the previous leader of recent leader changes, by "topic partition". */
+export const leaderChanges = new Map();
+
+/** Add a value to a series once per `source`, the response that it came from. Return the series as [time, value] pairs. */
+export function sample(name, source, value) {
+  const found = series.get(name) ?? { samples: [] };
+  if (found.source?.deref() !== source) {
+    found.source = new WeakRef(source);
+    found.samples = [...found.samples.slice(1 - MAX_SAMPLES), [Date.now(), value]];
+    series.delete(name);
+    series.set(name, found);
+    if (series.size > MAX_SERIES) series.delete(series.keys().next().value);
+  }
+  return found.samples;
+}
+
+export const samplesOf = (name) => series.get(name)?.samples ?? [];
+
+/** Return the recent change per second, or null if the series is too short to tell. */
+export function changePerSecond(samples) {
+  const [now, last] = samples.at(-1) ?? [];
+  const [then, first] = samples.find(([time]) => now - time <= RATE_WINDOW_MS) ?? [];
+  return now - then > 2000 ? (1000 * (last - first)) / (now - then) : null;
+}
+
+export function observeOverview(overview) {
+  if (overview === previous) return;
+  // A total that lacks one broker's share would look like a drop.
+  if (overview.brokers.every((one) => one.answers || one.state === "stopped")) {
+    for (const name of ["received", "sent"]) sample(name, overview, sum(overview.topics, (topic) => topic[name]));
+  }
+  if (previous) {
+    const texts = [...brokerEvents(previous, overview), ...recordLeaderChanges(previous, overview)];
+    events.unshift(...texts.map((text) => ({ timeMs: overview.timeMs, text })));
+    events.splice(MAX_EVENTS);
+  }
+  previous = overview;
+}
+
+function brokerEvents(before, after) {
+  const states = new Map(before.brokers.map((one) => [one.id, brokerState(one)]));
+  return after.brokers.filter((one) => states.get(one.id) !== brokerState(one)).map((one) => `broker ${one.id}: ${brokerState(one)}`);
+}
+
+function recordLeaderChanges(before, after) {
+  for (const [key, { timeMs }] of leaderChanges) if (Date.now() - timeMs > LEADER_CHANGE_SHOWN_MS) leaderChanges.delete(key);
+  const leadersBefore = new Map(before.topics.map((topic) => [topic.name, topic.leaders]));
+  const counts = new Map();
+  for (const topic of after.topics) {
+    leadersBefore.get(topic.name)?.forEach((from, partition) => {
+      const to = topic.leaders[partition] ?? from;
+      if (to === from) return;
+      leaderChanges.set(`${topic.name} ${partition}`, { timeMs: Date.now(), from });
+      const direction = `${brokerName(from)} → ${brokerName(to)}`;
+      counts.set(direction, (counts.get(direction) ?? 0) + 1);
+    });
+  }
+  return [...counts].map(([direction, count]) => `${direction}: ${plural(count, "partition")}`);
+}

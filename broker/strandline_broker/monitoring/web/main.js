@@ -1,0 +1,74 @@
+// Chooses the view for the URL, and renders the page whenever the URL or the data changes.
+
+import { startPolling, takeToken, watch } from "./lib/api.js";
+import { onRender, patch } from "./lib/dom.js";
+import { currentRoute, onNavigate } from "./lib/router.js";
+import { observeOverview } from "./lib/trends.js";
+import { disconnected, shell } from "./parts/shell.js";
+import { empty } from "./parts/widgets.js";
+import { aclsView, tenantsView, usersView } from "./views/access.js";
+import { brokersView } from "./views/brokers.js";
+import { groupView } from "./views/group.js";
+import { groupsView } from "./views/groups.js";
+import { healthView } from "./views/health.js";
+import { movesView } from "./views/moves.js";
+import { topicView } from "./views/topic.js";
+import { topicsView } from "./views/topics.js";
+
+const SECTIONS = [
+  { id: "topics", title: "Topics", list: topicsView, item: topicView },
+  { id: "groups", title: "Groups", list: groupsView, item: groupView },
+  { id: "brokers", title: "Brokers", list: brokersView },
+  { id: "health", title: "Health", list: healthView },
+  { id: "moves", title: "Moves", list: movesView, shown: (app) => app.overview.moves || app.has("rebalances") },
+  { id: "acls", title: "ACLs", list: aclsView, shown: (app) => app.has("acls") },
+  { id: "users", title: "Users", list: usersView, shown: (app) => app.has("users") },
+  { id: "tenants", title: "Tenants", list: tenantsView, shown: (app) => app.has("tenants") },
+];
+
+function page() {
+  const session = watch("v1/session", 60_000);
+  const overview = watch("v1/overview", session.data?.server === "console" ? 2000 : 1000);
+  const error = overview.error ?? session.error;
+  if (!session.data || !overview.data || error?.status === 401) return disconnected(error);
+  observeOverview(overview.data);
+  const app = {
+    session: session.data,
+    isConsole: session.data.server === "console",
+    has: (view) => session.data.views.includes(view),
+    overview: overview.data,
+    // Set while the overview is out of date.
+    outage: overview.error,
+    route: currentRoute(),
+  };
+  const sections = SECTIONS.filter((one) => !one.shown || one.shown(app));
+  const section = sections.find((one) => one.id === app.route.section);
+  const view = app.route.name === undefined ? section?.list : section?.item;
+  document.title = `${app.route.name ?? section?.title ?? "Not found"} · ${app.overview.cluster} · Strandline`;
+  return shell(app, sections, view ? view(app) : empty("This page does not exist", "Choose a section from the menu."));
+}
+
+function render() {
+  startPolling(() => patch(document.getElementById("app"), [page()]));
+}
+
+function focusSearch(event) {
+  const search = document.querySelector("main input[type=search]");
+  if (event.key !== "/" || !search || event.target.matches("input, select")) return;
+  event.preventDefault();
+  search.focus();
+}
+
+onRender(render);
+onNavigate(() => {
+  takeToken();
+  render();
+  // A link that was activated no longer exists, so keyboard users continue from the top of the new view.
+  if (document.activeElement === document.body || document.activeElement.closest("#menu")) {
+    document.querySelector("main")?.focus({ preventScroll: true });
+    scrollTo(0, 0);
+  }
+});
+addEventListener("keydown", focusSearch);
+takeToken();
+render();

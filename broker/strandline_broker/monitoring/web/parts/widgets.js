@@ -1,0 +1,88 @@
+// Small elements that the views share.
+
+import { h } from "../lib/dom.js";
+import { duration, number, sentence, visible } from "../lib/format.js";
+import { currentRoute, href, setParams } from "../lib/router.js";
+import { changePerSecond } from "../lib/trends.js";
+
+/** `tone` is "good", "warn", "bad" or undefined. */
+export const badge = (text, tone) => h("span.badge", { class: tone }, text);
+export const muted = (...content) => h("span.muted", content);
+export const topicLink = (name, tab, params) => h("a", { href: href(["topics", name, tab], params) }, name);
+export const groupLink = (name) => h("a", { href: href(["groups", name]) }, visible(name));
+export const empty = (title, ...hint) => h("div.empty", h("strong", title), h("p", hint));
+export const notice = (tone, ...content) => h("div.notice", { class: tone, role: tone === "bad" ? "alert" : null }, content);
+export const button = (text, onclick, props = {}) => h("button", { type: "button", onclick, ...props }, text);
+export const card = (title, ...content) => h("section.card", title && h("h2", title), content);
+
+export function heading(title, { parent, badges, text } = {}) {
+  return h(
+    "header.heading",
+    parent && h("a.parent", { href: href([parent.toLowerCase()]) }, parent),
+    h("div", h("h1", visible(title)), badges),
+    text && h("p", text),
+  );
+}
+
+/** Each tile is [label, value, caption], or a falsy value to omit it. */
+export function tiles(...items) {
+  return h("dl.tiles", items.filter(Boolean).map(([label, value, caption]) => h("div", h("dt", label), h("dd", value), h("dd.caption", caption))));
+}
+
+/** Render a polled resource: a placeholder, its error, or `view(data)` with a warning if the data is out of date. */
+export function loaded({ data, error }, view) {
+  return h(
+    "div.stack",
+    error && notice("bad", sentence(error.message), data ? ". The data below is out of date." : "."),
+    data ? h("div.stack", { class: error && "stale" }, view(data)) : !error && h("p.loading", { role: "status" }, "Loading…"),
+  );
+}
+
+/** A search box for the URL parameter `q`. */
+export function filterBox(label) {
+  const oninput = (event) => setParams({ q: event.target.value, page: null });
+  const value = currentRoute().params.q ?? "";
+  return h("input.filter", { type: "search", placeholder: label, "aria-label": label, "aria-keyshortcuts": "/", value, oninput });
+}
+
+/** Return the items whose text contains every word of the search box. */
+export function filtered(items, textOf) {
+  const words = (currentRoute().params.q ?? "").toLowerCase().split(/\s+/).filter(Boolean);
+  return items.filter((item) => words.every((word) => textOf(item).toLowerCase().includes(word)));
+}
+
+export function meter(label, value, max, tone) {
+  const width = `${Math.min(100, (100 * value) / Math.max(1, max))}%`;
+  const aria = { role: "progressbar", "aria-label": label, "aria-valuemin": 0, "aria-valuemax": max, "aria-valuenow": value };
+  return h("span.meter", { class: tone, ...aria }, h("i", { style: { width } }));
+}
+
+export function sparkline(samples) {
+  if (samples.length < 2) return null;
+  const top = Math.max(1, ...samples.map(([, value]) => value));
+  const [start, span] = [samples[0][0], Math.max(1, samples.at(-1)[0] - samples[0][0])];
+  const points = samples.map(([time, value]) => `${(100 * (time - start)) / span},${19 - (17 * value) / top}`).join(" ");
+  return h(
+    "svg.sparkline",
+    { viewBox: "0 0 100 20", preserveAspectRatio: "none", "aria-hidden": "true" },
+    h("polygon", { points: `0,20 ${points} 100,20` }),
+    h("polyline", { points }),
+  );
+}
+
+/** Describe whether a lag is growing or shrinking. */
+export function lagTrend(samples) {
+  const [change, lag] = [changePerSecond(samples), samples.at(-1)?.[1]];
+  if (lag === 0) return muted("caught up");
+  if (change === null) return null;
+  if (Math.abs(change) < 0.5) return muted("steady");
+  return change > 0 ? h("span.warn", `+${number(change)}/s`) : `−${number(-change)}/s, ${duration((1000 * lag) / -change)} left`;
+}
+
+export function groupState(state) {
+  return badge(sentence(state), state === "stable" ? "good" : state.includes("ing") ? "warn" : undefined);
+}
+
+export function consoleHint(what) {
+  return empty(`${what} are not available on a broker's port`, "This port has no authentication. Run ", h("code", "strandline console"), " to see them with your own credentials.");
+}

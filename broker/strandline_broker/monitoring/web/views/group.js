@@ -1,0 +1,125 @@
+// One group: its members and its lag per partition, with the members that have stopped committing.
+
+import { watch } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { UNKNOWN, compact, duration, isKnown, number, plural, sum, visible } from "../lib/format.js";
+import { watchGroups } from "../lib/groups.js";
+import { href } from "../lib/router.js";
+import { sample } from "../lib/trends.js";
+import { table } from "../parts/table.js";
+import { badge, card, consoleHint, empty, groupState, heading, lagTrend, loaded, meter, muted, notice, tiles, topicLink } from "../parts/widgets.js";
+
+// Three times the default of auto.commit.interval.ms.
+const STALLED_AFTER_MS = 15_000;
+// When each lagging partition of the displayed group was first seen with its current member and committed offset.
+let progress = { group: null, since: new Map() };
+
+export function groupView(app) {
+  const { name } = app.route;
+  if (!app.isConsole) return [heading(name, { parent: "Groups" }), lagByTopic(app), card(null, consoleHint("Members and partitions"))];
+  const resource = watch(`v1/group?${new URLSearchParams({ name })}`, 2000);
+  return [heading(name, { parent: "Groups", badges: resource.data && groupState(resource.data.state) }), loaded(resource, details)];
+}
+
+/** Return the partitions with `stalledMs`: how long a member has had records to read there without committing, or 0. */
+function withStalls(group) {
+  if (progress.group !== group) {
+    const now = Date.now();
+    const keys = group.partitions.filter((one) => one.lag > 0 && one.member).map((one) => progressKey(group, one));
+    progress = { group, now, since: new Map(keys.map((key) => [key, progress.since.get(key) ?? now])) };
+  }
+  return group.partitions.map((one) => {
+    const idleMs = progress.now - progress.since.get(progressKey(group, one));
+    return { ...one, stalledMs: idleMs >= STALLED_AFTER_MS ? idleMs : 0 };
+  });
+}
+
+const progressKey = (group, one) => JSON.stringify([group.name, one.topic, one.partition, one.member, one.committed]);
+
+function details(group) {
+  const partitions = withStalls(group);
+  const members = new Map(group.members.map((member) => [member.id, { ...member, partitions: [] }]));
+  for (const one of partitions) members.get(one.member)?.partitions.push(one);
+  const lag = sum(partitions, (one) => one.lag);
+  const stalled = partitions.filter((one) => one.stalledMs).sort((a, b) => b.lag - a.lag);
+  return [
+    tiles(
+      ["Lag", partitions.length ? compact(lag) : UNKNOWN, partitions.length > 0 && lagTrend(sample(`details ${group.name}`, group, lag))],
+      ["Members", number(members.size), plural(partitions.length, "partition")],
+      ["Type", group.type === "unknown" ? UNKNOWN : group.type, group.assignor && `${visible(group.assignor)} assignor`],
+      ["Coordinator", isKnown(group.coordinator) ? `Broker ${group.coordinator}` : UNKNOWN],
+    ),
+    stalled.length > 0 && stallNotice(stalled, members),
+    card("Members", memberTable([...members.values()])),
+    card("Partitions", partitionTable(partitions, members)),
+  ];
+}
+
+function stallNotice([worst, ...others], members) {
+  const member = members.get(worst.member);
+  return notice(
+    "warn",
+    h("strong", `${visible(member.client)} has not committed in ${worst.topic}-${worst.partition} for ${duration(worst.stalledMs)}. `),
+    `Its lag there is ${plural(worst.lag, "record")}. `,
+    others.length > 0 && `${plural(others.length, "more partition")} stalled. `,
+    nextRecordLink(worst, "See the next record"),
+  );
+}
+
+function nextRecordLink({ topic, partition, committed }, text) {
+  return h("a", { href: href(["topics", topic, "records"], { start: "offset", at: committed ?? 0, partition }) }, text);
+}
+
+function memberTable(members) {
+  const lagOf = (member) => sum(member.partitions, (one) => one.lag);
+  const client = (member) => [visible(member.client), member.partitions.some((one) => one.stalledMs) && badge("stalled", "warn")];
+  return table({
+    label: "Members",
+    prefix: "members-",
+    rows: members,
+    order: "-Lag",
+    whenEmpty: empty("No members", "No consumer of this group is running."),
+    columns: [
+      { title: "Client", cell: client, sort: (member) => member.client },
+      { title: "Host", cell: (member) => member.host.replace(/^\//, ""), sort: (member) => member.host },
+      { title: "Member id", wide: true, cell: (member) => h("code.muted", visible(member.id), member.instance && ` (instance ${visible(member.instance)})`) },
+      { title: "Partitions", numeric: true, wide: true, cell: (member) => number(member.partitions.length), sort: (member) => member.partitions.length },
+      { title: "Lag", numeric: true, cell: (member) => number(lagOf(member)), sort: lagOf },
+    ],
+  });
+}
+
+function partitionTable(partitions, members) {
+  const maxLag = partitions.reduce((max, one) => Math.max(max, one.lag ?? 0), 0);
+  const clientOf = (one) => members.get(one.member)?.client ?? "";
+  return table({
+    label: "Partitions",
+    rows: partitions,
+    order: "-Lag",
+    whenEmpty: empty("No committed offsets"),
+    columns: [
+      { title: "Partition", cell: (one) => [topicLink(one.topic), muted(` ${one.partition}`)], sort: (one) => `${one.topic} ${one.partition}` },
+      { title: "Client", cell: (one) => [one.member ? visible(clientOf(one)) : muted("unassigned"), one.stalledMs > 0 && badge("stalled", "warn")], sort: clientOf },
+      { title: "Committed", numeric: true, wide: true, cell: (one) => number(one.committed) },
+      { title: "End", numeric: true, wide: true, cell: (one) => number(one.end) },
+      { title: "Lag", numeric: true, cell: (one) => number(one.lag), sort: (one) => one.lag },
+      { title: "Backlog", wide: true, cell: (one) => one.lag > 0 && h("div.trend", meter("Lag", one.lag, maxLag, one.stalledMs ? "warn" : null), nextRecordLink(one, "Next record")) },
+    ],
+  });
+}
+
+function lagByTopic(app) {
+  const group = watchGroups(app).data.groups.find((one) => one.name === app.route.name);
+  return card(
+    "Lag by topic",
+    table({
+      label: "Lag by topic",
+      rows: Object.entries(group?.lags ?? {}),
+      whenEmpty: empty("No committed offsets"),
+      columns: [
+        { title: "Topic", cell: ([topic]) => topicLink(topic) },
+        { title: "Lag", numeric: true, cell: ([, lag]) => number(lag) },
+      ],
+    }),
+  );
+}

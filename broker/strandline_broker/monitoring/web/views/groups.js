@@ -1,0 +1,47 @@
+// The list of groups, the largest lag first.
+
+import { h } from "../lib/dom.js";
+import { UNKNOWN, number, visible } from "../lib/format.js";
+import { watchGroups } from "../lib/groups.js";
+import { table } from "../parts/table.js";
+import { card, empty, filterBox, filtered, groupLink, groupState, heading, lagTrend, loaded, muted, notice, sparkline, topicLink } from "../parts/widgets.js";
+
+const MAX_TOPIC_LINKS = 3;
+// Only these groups have partitions and offsets to show. A broker's overview has no types.
+const CONSUMER_TYPES = new Set(["classic", "consumer", "unknown", undefined]);
+
+export function groupsView(app) {
+  return [
+    heading("Groups"),
+    loaded(watchGroups(app), ({ groups, errors }) => [
+      errors.length > 0 && notice("warn", `Some groups may be missing: ${errors.join("; ")}.`),
+      card(null, h("div.toolbar", filterBox("Filter by group or topic")), groupTable(groups, app.isConsole)),
+    ]),
+  ];
+}
+
+const topicsOf = (group) => Object.keys(group.lags ?? {});
+
+function topicLinks(group) {
+  const names = topicsOf(group);
+  const links = names.slice(0, MAX_TOPIC_LINKS).map((name, index) => [index > 0 && ", ", topicLink(name)]);
+  return [links, names.length > MAX_TOPIC_LINKS && muted(` and ${names.length - MAX_TOPIC_LINKS} more`)];
+}
+
+function groupTable(groups, isConsole) {
+  return table({
+    label: "Groups",
+    rows: filtered(groups, (group) => [group.name, ...topicsOf(group)].join(" ")),
+    order: "-Lag",
+    whenEmpty: empty("No consumer groups", "A consumer creates one: ", h("code", "strandline consume TOPIC --group NAME")),
+    columns: [
+      { title: "Group", cell: (group) => (CONSUMER_TYPES.has(group.type) ? groupLink(group.name) : visible(group.name)), sort: (group) => group.name },
+      isConsole && { title: "State", cell: (group) => groupState(group.state), sort: (group) => group.state },
+      isConsole && { title: "Type", wide: true, cell: (group) => (group.type === "unknown" ? UNKNOWN : visible(group.type)), sort: (group) => group.type },
+      { title: "Topics", wide: isConsole, cell: topicLinks },
+      isConsole && { title: "Members", numeric: true, wide: true, cell: (group) => number(group.members), sort: (group) => group.members },
+      { title: "Lag", numeric: true, cell: (group) => number(group.lag), sort: (group) => group.lag },
+      { title: "Trend", wide: true, cell: (group) => h("div.trend", sparkline(group.history), lagTrend(group.history)) },
+    ],
+  });
+}

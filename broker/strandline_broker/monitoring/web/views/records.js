@@ -1,0 +1,134 @@
+// The record browser. The URL holds the search, so a result can be reloaded and shared.
+
+import { h, refresh } from "../lib/dom.js";
+import { number, plural, sentence } from "../lib/format.js";
+import { onNavigate, setParams } from "../lib/router.js";
+import { MAX_RECORDS, Search } from "../lib/search.js";
+import { recordItem } from "../parts/record.js";
+import { button, card, empty, notice } from "../parts/widgets.js";
+
+const STARTS = { "": "Newest", oldest: "Oldest", time: "Time", offset: "Offset" };
+const FIELDS = ["start", "at", "partition", "key", "text"];
+// The running search, and the form's values before they are submitted.
+let current = null;
+
+onNavigate(() => {
+  current?.search.stop();
+  current = null;
+});
+
+export function recordsTab(summary, topic, params) {
+  const values = Object.fromEntries(FIELDS.map((name) => [name, params[name] ?? ""]));
+  const identity = JSON.stringify([summary.name, values]);
+  if (current?.identity !== identity) {
+    current?.search.stop();
+    current = { identity, draft: values, search: new Search(summary.name, queryOf(values)) };
+    current.search.loadMore();
+  }
+  const { search } = current;
+  if (search.error?.status === 403) return card(null, empty("You may not read this topic", `${sentence(search.error.message)}.`));
+  const volumeStarts = new Map(topic?.partitions.map((one) => [one.partition, one.volumeStart]));
+  const context = { topic: summary.name, search, isInBucket: (record) => record.offset < volumeStarts.get(record.partition) };
+  return card(
+    null,
+    searchForm(summary.leaders.length),
+    search.error && notice("bad", sentence(search.error.message), "."),
+    search.offline.length > 0 && notice("warn", `These partitions have no leader and were not searched: ${search.offline.join(", ")}.`),
+    statusBar(search),
+    search.records.length ? recordList(search, context) : search.remaining === 0 && noRecords(values, search),
+    search.remaining > 0 && h("footer.pager", moreButton(search)),
+  );
+}
+
+function queryOf({ start, at, partition, key, text }) {
+  // The browser converts a local time, because the console may run in another time zone.
+  const localTime = /^\d{4}-\d\d-\d\d/.test(at) && Date.parse(at.length === 10 ? `${at}T00:00` : at.replace(" ", "T"));
+  const from = { oldest: "beginning", offset: at.replaceAll(",", ""), time: localTime ? `@${localTime}` : at.replace(/^\d+$/, "@$&") }[start];
+  return {
+    from: from ?? "end",
+    backward: from === undefined,
+    ...(/^\d+$/.test(partition) && { partition: Number(partition) }),
+    ...(key && { key }),
+    ...(text && { text }),
+  };
+}
+
+function submit(event) {
+  event.preventDefault();
+  const { draft } = current;
+  current.identity = null;
+  setParams({ ...draft, at: needsPosition(draft) ? draft.at.trim() : null }, { push: true });
+}
+
+const needsPosition = ({ start }) => start === "time" || start === "offset";
+
+function searchForm(partitions) {
+  const { draft } = current;
+  const bind = (name) => ({
+    value: draft[name],
+    oninput: (event) => {
+      current.draft[name] = event.target.value;
+      if (name === "start") current.draft.at = "";
+      refresh();
+    },
+  });
+  const field = (label, control, kind) => h("label", { class: kind }, h("span", label), control);
+  const select = (name, label, options) => {
+    const onchange = (event) => (!needsPosition(current.draft) || current.draft.at) && submit(event);
+    return field(label, h("select", { ...bind(name), onchange, "aria-label": label }, options.map(([value, text]) => h("option", { value }, text))));
+  };
+  const input = (name, placeholder, props) => h("input", { ...bind(name), placeholder, spellcheck: "false", autocomplete: "off", autocapitalize: "off", ...props });
+  return h(
+    "form.toolbar.search",
+    { onsubmit: submit },
+    select("start", "Start from", Object.entries(STARTS)),
+    needsPosition(draft) && field(STARTS[draft.start], input("at", draft.start === "time" ? "15m or 2026-12-24 18:00" : "42", { required: true }), "grow"),
+    select("partition", "Partition", [["", "All"], ...Array.from({ length: partitions }, (_, index) => [String(index), index])]),
+    field("Key", input("key", "Exact key"), "grow"),
+    field("Contains", input("text", "Text in the key, value or headers", { type: "search" }), "grow-more"),
+    h("button.primary", { type: "submit" }, "Search"),
+  );
+}
+
+function statusBar(search) {
+  const { records, query, isLoading, isLive } = search;
+  const parts = [
+    isLoading ? "Searching…" : `${plural(records.length, "record")}, ${query.backward ? "newest" : "oldest"} first`,
+    (query.key || query.text) && `${plural(search.searched, "offset")} searched${search.remaining ? `, ${number(search.remaining)} to go` : ""}`,
+    search.skipped > 0 && `${plural(search.skipped, "offset")} skipped to keep up`,
+    records.length === MAX_RECORDS && "earlier results were dropped",
+  ];
+  return h(
+    "div.search-status",
+    h("span", { role: "status", "aria-live": isLive ? "off" : null }, parts.filter(Boolean).join(" · ")),
+    isLoading && search.remaining !== null && button("Stop", () => search.stop()),
+    search.canTail && button("Live tail", () => (isLive ? search.stop() : search.tail()), { class: "live", "aria-pressed": String(isLive) }),
+  );
+}
+
+function recordList(search, context) {
+  const titles = ["Time", "Partition", "Offset", "Key", "Value"];
+  return h(
+    "div.records",
+    h("div.record-row.titles", { "aria-hidden": "true" }, titles.map((title) => h(`span.${title.toLowerCase()}`, title))),
+    h("ol", { "aria-label": "Records", onkeydown: moveFocus }, search.records.map((record) => recordItem(record, context))),
+  );
+}
+
+function moveFocus(event) {
+  const sibling = { ArrowDown: "nextElementSibling", ArrowUp: "previousElementSibling" }[event.key];
+  if (!sibling || !event.target.matches(".record-row")) return;
+  event.preventDefault();
+  event.target.parentNode[sibling]?.firstChild.focus();
+}
+
+function moreButton(search) {
+  const text = search.query.key || search.query.text ? "Continue the search" : search.query.backward ? "Load older records" : "Load newer records";
+  return button(text, () => search.isLoading || search.loadMore(), { "aria-disabled": String(search.isLoading) });
+}
+
+function noRecords(values, search) {
+  if (search.isLive) return empty("Waiting for records");
+  if (values.key || values.text) return empty("No record matches", "A key must match exactly. Contains finds part of a key.");
+  return needsPosition(values) ? empty("No records from this position", "Choose an earlier time or offset.") : empty("No records", "Start the live tail to see records as they arrive.");
+}

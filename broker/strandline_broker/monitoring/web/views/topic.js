@@ -1,0 +1,135 @@
+// One topic: its totals, and tabs for its records, partitions, consumers, settings and ACLs.
+
+import { watch } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { UNKNOWN, bytes, compact, isKnown, number, plural, rate, sentence, settingInUnits, sum } from "../lib/format.js";
+import { watchGroups } from "../lib/groups.js";
+import { href } from "../lib/router.js";
+import { aclTable, appliesTo } from "../parts/acl-table.js";
+import { table } from "../parts/table.js";
+import { badge, card, consoleHint, empty, filterBox, filtered, groupLink, groupState, heading, loaded, muted, tiles } from "../parts/widgets.js";
+import { recordsTab } from "./records.js";
+import { topicBadge } from "./topics.js";
+
+const TABS = { records: "Records", partitions: "Partitions", consumers: "Consumers", settings: "Settings", acls: "ACLs" };
+
+export function topicView(app) {
+  const { name } = app.route;
+  const summary = app.overview.topics.find((topic) => topic.name === name);
+  if (!summary) {
+    return [heading(name, { parent: "Topics" }), card(null, empty("This topic does not exist", app.isConsole ? "It was deleted, or your user may not describe it." : "It may have been deleted."))];
+  }
+  const details = watch(`v1/topics/${name}`);
+  const tab = Object.hasOwn(TABS, app.route.tab) ? app.route.tab : app.isConsole ? "records" : "partitions";
+  const content = {
+    records: () => (app.isConsole ? recordsTab(summary, details.data, app.route.params) : card(null, consoleHint("Records"))),
+    partitions: () => loaded(details, (topic) => partitionsTab(topic, app.isConsole)),
+    consumers: () => loaded(watchGroups(app), ({ groups }) => consumersTab(name, groups, app.isConsole)),
+    settings: () => loaded(details, settingsTab),
+    acls: () => (app.isConsole ? loaded(watch("v1/acls", 10_000), (found) => aclsTab(name, found)) : card(null, consoleHint("ACLs"))),
+  };
+  const tabLink = ([id, title]) => h("a", { href: href(["topics", name, id]), "aria-current": id === tab && "page" }, title);
+  return [
+    heading(name, { parent: "Topics", badges: topicBadge(summary) }),
+    totals(app, summary, details.data),
+    h("nav.tabs", { "aria-label": "Parts of this topic" }, Object.entries(TABS).map(tabLink)),
+    h("div.stack", { key: tab }, content[tab]()),
+  ];
+}
+
+const recordsOf = (partition) => partition.records ?? (isKnown(partition.end) ? partition.end - partition.start : null);
+
+function totals(app, summary, topic) {
+  const isComplete = topic && !topic.partitionsLeftOut && topic.partitions.every((one) => isKnown(one.end));
+  const settings = { ...topic?.defaults, ...topic?.config };
+  const policy = settings["cleanup.policy"];
+  const replicas = topic?.partitions[0] && topic.partitions[0].replicas.length - (topic.partitions[0].adding?.length ?? 0);
+  return tiles(
+    [app.isConsole ? "Records" : "Offsets", isComplete ? compact(sum(topic.partitions, recordsOf)) : UNKNOWN, isKnown(summary.received) && `${rate(summary.received)} written`],
+    ["Partitions", number(summary.leaders.length), replicas && `${plural(replicas, "replica")} each`],
+    isKnown(summary.volumeBytes) && ["On volumes", bytes(summary.volumeBytes), "all replicas"],
+    app.overview.tiered && ["In the bucket", bytes(summary.bucketBytes), `${bytes(summary.unprotectedBytes)} pending`],
+    app.isConsole && ["Retention", policy === "compact" ? "Compacted" : sentence(settingInUnits("retention.ms", settings["retention.ms"]) ?? UNKNOWN), policy && `cleanup policy ${policy}`],
+  );
+}
+
+function partitionsTab(topic, isConsole) {
+  const column = (title, valueOf, format = number, wide = false) => ({ title, numeric: true, wide, cell: (one) => format(valueOf(one)), sort: valueOf });
+  const has = (test) => topic.partitions.some(test);
+  const isOpen = (one) => isKnown(one.stable) && one.stable < one.end;
+  const replica = (one, id) => h("span.replica", { class: one.inSync.includes(id) ? null : "warn" }, id, !one.inSync.includes(id) && " (not in sync)");
+  const partitionCell = (one) => (isConsole ? h("a", { href: href(["topics", topic.name, "records"], { partition: one.partition }) }, one.partition) : one.partition);
+  return card(
+    null,
+    table({
+      label: "Partitions",
+      rows: topic.partitions,
+      order: "Partition",
+      columns: [
+        { title: "Partition", cell: partitionCell, sort: (one) => one.partition },
+        { title: "Leader", cell: (one) => (one.leader < 0 ? badge("offline", "bad") : one.leader), sort: (one) => one.leader },
+        { title: "Replicas", cell: (one) => one.replicas.map((id) => replica(one, id)) },
+        column("Start", (one) => one.start),
+        column("End", (one) => one.end),
+        column(isConsole ? "Records" : "Offsets", recordsOf),
+        has(isOpen) && { title: "Open transaction", cell: (one) => isOpen(one) && badge(`from offset ${number(one.stable)}`, "warn") },
+        has((one) => isKnown(one.volumeBytes)) && column("On the leader", (one) => one.volumeBytes, bytes, true),
+        has((one) => isKnown(one.volumeStart)) && { title: "Bucket and volume", cell: tiers },
+      ],
+    }),
+    h("p.footnote", topic.partitionsLeftOut > 0 && `${plural(topic.partitionsLeftOut, "more partition")} not shown. `, isConsole ? "Above 2,000 offsets, a partition's count includes" : "Offsets include", " transaction markers and compacted records."),
+  );
+}
+
+/** Draw the offsets in the bucket and those on the volume as two bars on one scale. They overlap until the volume's copy expires. */
+function tiers({ start, end, volumeStart, bucketEnd }) {
+  if (!isKnown(volumeStart) || !isKnown(end) || end === start) return muted(UNKNOWN);
+  const percent = (offsets) => `${Math.max(0, Math.min(100, (100 * offsets) / (end - start)))}%`;
+  const bar = (kind, from, to) => [
+    h(`span.tier-${kind}`, h("i", { style: { "margin-left": percent(from - start), width: percent(to - from) } })),
+    h("span", to > from ? `${kind} ${number(from)}–${number(to - 1)}` : to < 0 ? `${kind} unknown` : `${kind} empty`),
+  ];
+  return h("div.tiers", bar("bucket", start, bucketEnd ?? -1), bar("volume", Math.max(start, volumeStart), end));
+}
+
+function consumersTab(name, groups, isConsole) {
+  return card(
+    null,
+    table({
+      label: "Consumers",
+      rows: groups.filter((group) => Object.hasOwn(group.lags ?? {}, name)),
+      order: "-Lag",
+      whenEmpty: empty("No consumer groups", "No group reads this topic or has committed an offset in it."),
+      columns: [
+        { title: "Group", cell: (group) => groupLink(group.name), sort: (group) => group.name },
+        isConsole && { title: "State", cell: (group) => groupState(group.state) },
+        isConsole && { title: "Members", numeric: true, wide: true, cell: (group) => number(group.members) },
+        { title: "Lag", numeric: true, cell: (group) => number(group.lags[name]), sort: (group) => group.lags[name] },
+      ],
+    }),
+  );
+}
+
+function settingsTab({ config, defaults }) {
+  if (!config) return card(null, empty("The settings are hidden", "Your user does not have the permission DescribeConfigs on this topic."));
+  const rowsOf = (settings, isOwn) => Object.entries(settings ?? {}).sort().map(([name, value]) => ({ name, value, isOwn }));
+  return card(
+    null,
+    h("div.toolbar", filterBox("Filter settings")),
+    table({
+      label: "Settings",
+      rows: filtered([...rowsOf(config, true), ...rowsOf(defaults, false)], (one) => one.name),
+      whenEmpty: empty("All settings have their default values"),
+      columns: [
+        { title: "Setting", cell: (one) => [h("code", one.name), one.isOwn && defaults && badge("not default", "accent")] },
+        { title: "Value", cell: (one) => settingInUnits(one.name, one.value) ?? (one.value || muted("none")) },
+        { title: "Exact value", wide: true, cell: (one) => settingInUnits(one.name, one.value) && muted(one.value) },
+      ],
+    }),
+  );
+}
+
+function aclsTab(name, { acls, problem }) {
+  const whenEmpty = empty("No ACL matches this topic", "If authorization is enabled, only super users have access, unless the cluster allows everyone where no ACL is found.");
+  return card(null, aclTable({ acls: acls.filter((acl) => appliesTo(acl, "Topic", name)), problem }, whenEmpty));
+}

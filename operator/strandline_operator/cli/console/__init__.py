@@ -1,0 +1,9 @@
+"""`strandline console`: a read-only web console that runs on the user's machine, with the user's credentials.
+
+    browser ──token──▶ server ─┬─▶ queries, records   Kafka's protocol, so ACLs apply; works with any cluster
+                               ├─▶ status             a broker's HTTP port: sizes, tiers and conditions, if reachable
+                               └─▶ objects            the cluster store: Users, tenants and Rebalances, if reachable
+
+The front end is `strandline_broker/monitoring/web`. The server keeps no state for a browser: each response to a record
+search includes the cursor from which the next request continues.
+"""

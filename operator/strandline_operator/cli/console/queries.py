@@ -1,0 +1,243 @@
+"""Builds the console's JSON responses from Kafka's admin API. The methods block and are thread-safe.
+
+The overview and the topic details have the same fields as the broker's `/v1/overview` and `/v1/topics/NAME`, so that the
+front end displays both with the same code.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections import Counter, deque
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from strandline_operator.cli.admin import acls, groups, topics
+from strandline_operator.cli.client import NoResponseError, Target, explain, failed
+from strandline_operator.cli.counting import lags
+from strandline_operator.cli.positions import Partition, list_offsets
+
+if TYPE_CHECKING:
+    from confluent_kafka.admin import AdminClient
+
+Json = dict[str, Any]
+MAX_GROUPS: Final = 1_000
+"""Groups whose members and lag are listed, in order of name. The others are listed with their state only."""
+MAX_COUNTED_TOPICS: Final = 100
+_METADATA_TIMEOUT_S: Final = 5.0
+_MAX_CACHED_COUNTS: Final = 20_000
+_COUNT_CACHE_S: Final = 300.0
+"""Compaction changes a count without changing the offsets, so counts expire."""
+
+
+class Queries:
+    """Queries a cluster through one shared admin client. All methods raise ClickException."""
+
+    def __init__(self, target: Target) -> None:
+        self._target = target
+        self._admin: AdminClient | None = None
+        self._lock = threading.Lock()
+        self._counts: dict[tuple[Partition, range], int] = {}
+        self._counts_expire_at = 0.0
+
+    @property
+    def username(self) -> str | None:
+        """The SASL user name, if the settings have one."""
+        return self._target.settings.get("sasl.username")
+
+    def connect(self) -> tuple[Target, AdminClient]:
+        """Return the admin client, and a target for the consumers of one request."""
+        with self._lock:
+            if self._admin is None:
+                attempt = self._copy_target()
+                self._admin = attempt.admin()
+                self._target = replace(attempt, server=attempt.addresses)
+            # Polling refreshes OAuth tokens and drains the queue of connection errors.
+            self._admin.poll(0)
+            return self._copy_target(), self._admin
+
+    def _copy_target(self) -> Target:
+        return replace(self._target, clients=[], failures=deque(maxlen=self._target.failures.maxlen))
+
+    def _metadata(self) -> Any:
+        from confluent_kafka import KafkaException
+
+        target, admin = self.connect()
+        try:
+            return admin.list_topics(timeout=_METADATA_TIMEOUT_S)
+        except KafkaException as error:
+            raise failed(
+                f"no response from {target.server}: {explain(error.args[0])}", error.args[0]
+            ) from None
+
+    def overview(self) -> Json:
+        """Return the brokers, and the leaders of all topics that the user may describe."""
+        metadata = self._metadata()
+        leads: Counter[int] = Counter()
+        replicas: Counter[int] = Counter()
+        rows = []
+        for name, topic in sorted(metadata.topics.items()):
+            partitions = [one for _, one in sorted(topic.partitions.items())]
+            leads.update(one.leader for one in partitions)
+            replicas.update(broker_id for one in partitions for broker_id in one.replicas)
+            short = [one.id for one in partitions if len(one.isrs) < len(one.replicas)]
+            rows.append({"name": name, "leaders": [one.leader for one in partitions], "short": short})
+        brokers = [
+            # Metadata omits a broker that is down, but partitions still list it as a replica.
+            _broker(broker_id, metadata.brokers.get(broker_id), leads[broker_id], replicas[broker_id])
+            for broker_id in sorted(metadata.brokers.keys() | replicas.keys())
+        ]
+        return {
+            "cluster": (self._target.server or "").partition(",")[0],
+            "timeMs": time.time_ns() // 1_000_000,
+            "brokers": brokers,
+            "topics": rows,
+            "offline": leads[-1],
+        }
+
+    def topic(self, name: str) -> Json:
+        """Return a topic's partitions and settings. `settings` is None without the permission DescribeConfigs."""
+        _, admin = self.connect()
+        partitions = topics.describe_partitions(admin, name)
+        ranges = {
+            (name, one.partition): range(one.start, one.end)
+            for one in partitions
+            if one.start is not None and one.end is not None
+        }
+        stable, counts = list_offsets(admin, ranges, "latest", committed=True), self._count(ranges)
+        settings = topics.describe_settings(admin, name)
+        return {
+            "name": name,
+            "partitions": [
+                {
+                    "partition": one.partition,
+                    "leader": -1 if one.leader is None else one.leader,
+                    "replicas": one.replicas,
+                    "inSync": one.isr,
+                    "start": one.start,
+                    "end": one.end,
+                    "stable": stable.get((name, one.partition)),
+                    "records": counts.get((name, one.partition)),
+                }
+                for one in partitions
+            ],
+            "config": settings and {one.name: one.value for one in settings if not one.is_default},
+            "defaults": settings and {one.name: one.value for one in settings if one.is_default},
+        }
+
+    def record_counts(self, names: Sequence[str]) -> dict[str, int]:
+        """Return the number of records of each topic whose partitions all have a leader."""
+        known = self._metadata().topics
+        online = [
+            (name, number)
+            for name in names[:MAX_COUNTED_TOPICS]
+            if name in known and all(one.leader >= 0 for one in known[name].partitions.values())
+            for number in known[name].partitions
+        ]
+        _, admin = self.connect()
+        starts = list_offsets(admin, online, "earliest")
+        ranges = {one: range(starts[one], end) for one, end in list_offsets(admin, starts, "latest").items()}
+        totals: Counter[str] = Counter()
+        for (name, _number), count in self._count(ranges).items():
+            totals[name] += count
+        return dict(totals)
+
+    def _count(self, ranges: Mapping[Partition, range]) -> dict[Partition, int]:
+        """Count the records of small ranges by reading them, unless a count is cached. Other ranges count offsets."""
+        if time.monotonic() > self._counts_expire_at or len(self._counts) > _MAX_CACHED_COUNTS:
+            self._counts, self._counts_expire_at = {}, time.monotonic() + _COUNT_CACHE_S
+        cache = self._counts
+        missing = {
+            one: offsets
+            for one, offsets in ranges.items()
+            if 0 < len(offsets) <= topics.MAX_COUNTED_OFFSETS and (one, offsets) not in cache
+        }
+        starts = [(one, offsets.start) for one, offsets in missing.items()]
+        counted = lags(*self.connect(), starts, {one: offsets.stop for one, offsets in missing.items()})
+        cache.update({(one, missing[one]): count for (one, _), count in counted.items()})
+        return {one: cache.get((one, offsets), len(offsets)) for one, offsets in ranges.items()}
+
+    def groups(self) -> Json:
+        """Return the groups of every type. Consumer groups have their member count and their lag by topic."""
+        target, admin = self.connect()
+        listed, errors = groups.list_groups(admin)
+        described = groups.describe_groups(admin, sorted(listed)[:MAX_GROUPS], skip_denied=True)
+        by_topic = groups.topic_lags(target, admin, groups.committed_offsets(admin, described))
+        try:
+            listed |= {one.name: one for one in groups.list_other_groups(admin, listed)}
+        except click.ClickException as error:
+            errors.append(error.message)
+        rows = []
+        for name, listing in sorted(listed.items()):
+            row: Json = {"name": name, "type": listing.type, "state": listing.state}
+            if group := described.get(name):
+                assigned = {topic: None for member in group.members for topic, _ in member.partitions}
+                row |= {"members": len(group.members), "lags": {**assigned, **by_topic[name]}}
+            rows.append(row)
+        return {"groups": rows, "errors": errors}
+
+    def group(self, name: str) -> Json:
+        """Return a group's members and its progress in each partition."""
+        target, admin = self.connect()
+        group = groups.find_group(admin, name)
+        return {
+            "name": name,
+            "type": group.type,
+            "state": group.state,
+            "coordinator": group.coordinator,
+            "assignor": group.assignor,
+            "members": [
+                {"id": one.member_id, "client": one.client_id, "host": one.host, "instance": one.instance_id}
+                for one in group.members
+            ],
+            "partitions": [
+                {
+                    "topic": one.topic,
+                    "partition": one.partition,
+                    "committed": one.committed,
+                    "end": one.end,
+                    "lag": one.lag,
+                    "member": one.member and one.member.member_id,
+                }
+                for one in groups.partition_lags(target, admin, group)
+            ],
+        }
+
+    def acls(self) -> Json:
+        """Return all ACLs, or the reason why the broker does not list them."""
+        _, admin = self.connect()
+        try:
+            found = acls.list_acls(admin)
+        except NoResponseError:
+            raise
+        except click.ClickException as error:
+            return {"acls": [], "problem": error.message}
+        return {
+            "acls": [
+                {
+                    "principal": one.principal,
+                    "type": one.resource_type,
+                    "name": one.resource_name,
+                    "prefixed": one.pattern_type == "Prefixed",
+                    "operation": one.operation,
+                    "permission": one.permission,
+                    "host": one.host,
+                }
+                for one in found
+            ]
+        }
+
+
+def _broker(broker_id: int, node: Any, leads: int, replicas: int) -> Json:
+    return {
+        "id": broker_id,
+        "state": "running" if node else "unavailable",
+        "addresses": [f"[{node.host}]:{node.port}" if ":" in node.host else f"{node.host}:{node.port}"]
+        if node
+        else [],
+        "leads": leads,
+        "replicas": replicas,
+    }

@@ -1,0 +1,245 @@
+"""Everyday questions, answered in the console."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from datetime import datetime, timedelta, timezone
+from pathlib import Path
+
+import pytest
+from confluent_kafka import Consumer, Producer, TopicPartition
+from playwright.sync_api import Page, expect
+from tests.browser.contents import HTML, HUGE_BYTES, ODD, ORDERS, START_MS
+from tests.browser.views import keys, records, rows, visit
+from tests.harness.commands import strandline
+from tests.harness.dev_cluster import DevCluster
+from tests.harness.waiting import wait_for
+
+pytestmark = pytest.mark.browser
+BROWSER_ZONE = timezone(timedelta(hours=9))
+
+
+def search_by_time(page: Page, seconds: int) -> None:
+    page.get_by_label("Start from").select_option("Time")
+    moment = datetime.fromtimestamp(START_MS / 1000 + seconds, BROWSER_ZONE)
+    page.get_by_role("textbox", name="Time").fill(f"{moment:%Y-%m-%d %H:%M:%S}")
+    page.keyboard.press("Enter")
+
+
+def test_a_record_is_found_by_key_by_text_and_by_time(console: Page, cluster: DevCluster) -> None:
+    assert "token" not in console.url
+    expect(rows(console, "Topics").filter(has_text="orders").get_by_role("cell").nth(2)).to_have_text(
+        str(ORDERS)
+    )
+    console.get_by_role("link", name="orders").click()
+    expect(keys(console)).to_have_text([f"order-{ORDERS - 1 - n}" for n in range(50)])
+    console.get_by_role("button", name="Load older records").click()
+    expect(keys(console)).to_have_text([f"order-{ORDERS - 1 - n}" for n in range(100)])
+    console.get_by_role("textbox", name="Key").fill("order-7")
+    console.keyboard.press("Enter")
+    expect(keys(console)).to_have_text(["order-7"])
+    console.reload()
+    keys(console).click()
+    expect(records(console).locator("pre")).to_contain_text('{\n  "id": 7,\n  "status": "shipped",')
+    expect(records(console)).to_contain_text("sourcecheckout")
+    console.get_by_role("textbox", name="Key").clear()
+    console.get_by_role("searchbox", name="Contains").fill(f"TRACE-ID={77 * 2654435761:012x}")
+    console.keyboard.press("Enter")
+    expect(keys(console)).to_have_text(["order-77"])
+    console.get_by_role("searchbox", name="Contains").clear()
+    search_by_time(console, 123)
+    expect(keys(console)).to_have_text([f"order-{123 + n}" for n in range(50)])
+    groups = strandline("groups", "-o", "name", "--server", cluster.bootstrap)
+    assert "strandline" not in groups, "the console joins no group and commits no offsets"
+
+
+def test_a_record_that_is_only_in_the_bucket_is_found(console: Page) -> None:
+    visit(console, "topics/history/partitions")
+    expect(rows(console, "Partitions")).to_contain_text(re.compile("bucket 0.39volume empty"))
+    console.get_by_role("link", name="Records").click()
+    search_by_time(console, 17)
+    expect(keys(console).first).to_have_text("old-17")
+    visit(console, "topics/history/records?key=old-3")
+    expect(keys(console)).to_have_text(["old-3"])
+    keys(console).click()
+    expect(records(console)).to_contain_text("Only in the bucket")
+
+
+def test_html_control_characters_and_binary_or_huge_records_are_safe(console: Page) -> None:
+    visit(console, "topics/odd")
+    expect(records(console)).to_have_count(len(ODD))
+    shown = {
+        "html": f"<script>alert(2)</script>{HTML}",
+        "control": r"bell\u0007 escape\u001b[31m \u202eesrever",
+        "binary": "0000f0 f0 f1 f2",
+        "big-number": '"id": 12345678901234567890, "tags": []',
+        "tombstone": "null",
+    }
+    for key, text in shown.items():
+        record = records(console).filter(has=console.get_by_text(key, exact=True))
+        record.get_by_role("button").click()
+        expect(record.locator("pre")).to_contain_text(text)
+        expect(record.locator(".record-facts")).to_contain_text(HTML + HTML)
+    assert console.locator("main img, main script").count() == 0
+    huge = records(console).filter(has_text="huge")
+    huge.get_by_role("button").click()
+    expect(huge).to_contain_text("First 1 MiB of 3 MiB")
+    with console.expect_download() as download:
+        huge.get_by_role("button", name="Download").click()
+    assert Path(download.value.path()).stat().st_size == HUGE_BYTES
+
+
+def test_the_live_tail_shows_committed_records_and_the_partitions_show_an_open_transaction(
+    console: Page, cluster: DevCluster
+) -> None:
+    visit(console, "topics/payments")
+    console.get_by_role("button", name="Live tail").click()
+    producer = Producer({"bootstrap.servers": cluster.bootstrap, "transactional.id": "payments"})
+    producer.init_transactions(60)
+    for key, end in (
+        ("aborted", producer.abort_transaction),
+        ("paid", producer.commit_transaction),
+        ("open", None),
+    ):
+        producer.begin_transaction()
+        producer.produce("payments", b"{}", key, partition=0)
+        assert producer.flush(60) == 0
+        if end:
+            end(60)
+    expect(keys(console)).to_have_text(["paid"])
+    console.get_by_role("link", name="Partitions").click()
+    expect(rows(console, "Partitions").first).to_contain_text("from offset 4")
+    producer.abort_transaction(60)
+
+
+def test_the_stuck_member_of_a_group_is_found(console: Page, cluster: DevCluster) -> None:
+    settings = {
+        "bootstrap.servers": cluster.bootstrap,
+        "group.id": "billing",
+        "enable.auto.commit": False,
+        "heartbeat.interval.ms": 200,
+    }
+    healthy, stuck = members = [Consumer({**settings, "client.id": name}) for name in ("healthy", "stuck")]
+    try:
+        for member in members:
+            member.subscribe(["orders"])
+        wait_for(lambda: all([member.poll(0.05) or member.assignment() for member in members]))  # noqa: C419 - polls both
+        for member, offset in ((healthy, ORDERS // 3), (stuck, 57)):
+            offsets = [TopicPartition("orders", one.partition, offset) for one in member.assignment()]
+            member.commit(offsets=offsets, asynchronous=False)
+        (partition,) = [one.partition for one in stuck.assignment()]
+        console.get_by_role("link", name="Groups").click()
+        expect(rows(console, "Groups").filter(has_text="billing")).to_contain_text("Stableclassicorders2143")
+        console.get_by_role("link", name="billing").click()
+        expect(rows(console, "Members").first).to_contain_text(re.compile("^stuck.*143$"))
+        console.clock.set_system_time(datetime.now(BROWSER_ZONE) + timedelta(seconds=20))
+        expect(console.get_by_text(f"stuck has not committed in orders-{partition}")).to_be_visible()
+        expect(rows(console, "Members").filter(has_text="stalled")).to_have_count(1)
+        console.get_by_role("link", name="See the next record").click()
+        expect(keys(console).first).to_have_text(f"order-{57 * 3 + partition}")
+    finally:
+        for member in members:
+            member.close()
+
+
+def test_settings_acls_users_and_tenants_have_views(console: Page) -> None:
+    visit(console, "topics/orders/settings")
+    expect(rows(console, "Settings").first).to_contain_text("retention.msnot default3 days")
+    console.get_by_role("navigation", name="Parts of this topic").get_by_role("link", name="ACLs").click()
+    expect(rows(console, "ACLs")).to_have_text(["User:viewerTopic ordersAllowDescribeany"])
+    console.get_by_role("link", name="Users").click()
+    expect(rows(console, "Users")).to_contain_text("viewerReadyscram-sha-512")
+    tenant = {
+        "namespace": "shop",
+        "prefix": "shop.",
+        "usage": {"topics": 2, "partitions": 12},
+        "limits": {"topics": 10},
+    }
+    console.route("**/v1/tenants", lambda route: route.fulfill(json=[tenant]))
+    console.get_by_role("link", name="Tenants").click()
+    expect(rows(console, "Tenants")).to_contain_text("shopshop.2 of 1012")
+
+
+def test_a_user_without_read_sees_no_records(page: Page, cluster: DevCluster) -> None:
+    properties = cluster.data_dir / "users" / "viewer.properties"
+    command = [
+        Path(sys.executable).with_name("strandline"),
+        "console",
+        "--port",
+        "0",
+        "--properties",
+        properties,
+    ]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            url = process.stdout.readline().strip()
+            page.goto(url.partition("#")[0])
+            expect(page.get_by_text("This page needs the console's token")).to_be_visible()
+            page.evaluate("fragment => { location.hash = fragment }", url.partition("#")[2])
+            expect(rows(page, "Topics")).to_have_text([f"orders3{ORDERS}"])
+            expect(page.get_by_role("link", name="Users")).to_have_count(0)
+            page.get_by_role("link", name="orders").click()
+            expect(page.get_by_text("does not have the permission Read on topic orders")).to_be_visible()
+            assert "order-" not in page.content()
+            authorization = {"Authorization": f"Bearer {url.partition('=')[2]}"}
+            for path in ("records/0/0", "records/0/0/value"):
+                response = page.request.get(
+                    f"{url.partition('#')[0]}v1/topics/orders/{path}", headers=authorization
+                )
+                assert response.status == 403
+            visit(page, "acls")
+            expect(page.get_by_text("The ACLs cannot be listed")).to_be_visible()
+        finally:
+            process.terminate()
+    assert process.returncode == 0
+    expect(page.get_by_text("The console is not responding")).to_be_visible()
+
+
+def test_a_record_is_reached_by_keyboard(console: Page) -> None:
+    press = console.keyboard.press
+    press("/")
+    console.keyboard.type("ORD")
+    expect(rows(console, "Topics")).to_have_count(1)
+
+    def tab_to(selector: str) -> None:
+        for _ in range(20):
+            press("Tab")
+            if console.evaluate("selector => document.activeElement.matches(selector)", selector):
+                return
+        pytest.fail(f"Tab does not reach {selector}")
+
+    tab_to("tbody a")
+    press("Enter")
+    expect(records(console)).to_have_count(50)
+    tab_to(".record-row")
+    press("ArrowDown")
+    press("Enter")
+    expect(records(console).nth(1).locator("pre")).to_contain_text(f'"id": {ORDERS - 2}')
+    visit(console, "brokers")
+    tab_to("canvas")
+    press("End")
+    expect(console.get_by_text(re.compile(r"^payments, partition 1: led by broker"))).to_be_visible()
+    press("Enter")
+    expect(console.get_by_role("heading", name="payments")).to_be_visible()
+
+
+def test_every_view_fits_a_small_dark_screen(console: Page) -> None:
+    width = 320
+    console.emulate_media(color_scheme="dark")
+    console.set_viewport_size({"width": width, "height": 800})
+    for route in (
+        "topics",
+        "topics/orders/partitions",
+        "groups",
+        "brokers",
+        "acls",
+        "users",
+        "topics/orders",
+    ):
+        visit(console, route)
+        console.locator("tbody tr, .records li").first.wait_for()
+        assert console.evaluate("document.documentElement.scrollWidth") <= width, route
+    background = console.evaluate("getComputedStyle(document.body).backgroundColor")
+    assert sum(map(int, re.findall(r"\d+", background))) < 200
