@@ -28,13 +28,15 @@ const SECTIONS = [
 
 function page() {
   const session = watch("v1/session", 60_000);
-  const overview = watch("v1/overview", session.data?.server === "console" ? 2000 : 1000);
-  const error = overview.error ?? session.error;
-  if (!session.data || !overview.data || error?.status === 401) return disconnected(error);
+  if (!session.data) return disconnected(session.error);
+  const isConsole = session.data.server === "console";
+  // The console has its own, shorter timeouts for the brokers, and explains what failed.
+  const overview = isConsole ? watch("v1/overview", 2000, 20_000) : watch("v1/overview", 1000, 8000);
+  if (!overview.data || overview.error?.status === 401) return disconnected(overview.error);
   observeOverview(overview.data);
   const app = {
     session: session.data,
-    isConsole: session.data.server === "console",
+    isConsole,
     has: (view) => session.data.views.includes(view),
     overview: overview.data,
     // Set while the overview is out of date.

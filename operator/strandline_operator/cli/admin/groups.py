@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
@@ -83,7 +84,7 @@ def list_other_groups(admin: AdminClient, known: Collection[str]) -> list[GroupL
     except KafkaException as error:
         raise failed(explain(error.args[0]), error.args[0]) from None
     return [
-        GroupListing(one.id, one.protocol_type, one.state.lower())
+        GroupListing(one.id, one.protocol_type, re.sub(r"\B([A-Z])", r" \1", one.state).lower())
         if one.protocol_type
         else GroupListing(one.id, "share or streams", "unknown")
         for one in found

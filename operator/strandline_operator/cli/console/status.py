@@ -23,7 +23,7 @@ logger = logging.getLogger(__name__)
 Json = dict[str, Any]
 _TIMEOUT_S: Final = 3.0
 """Longer than a broker's own timeout for the other brokers."""
-_RETRY_S: Final = 30.0
+_RETRY_S: Final = 15.0
 """Pause after every address has failed, so that an unreachable port does not delay each response."""
 _MAX_BYTES: Final = 64 << 20
 _CLUSTER_FIELDS: Final = (

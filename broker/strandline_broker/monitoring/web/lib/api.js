@@ -3,7 +3,6 @@
 import { refresh } from "./dom.js";
 
 const TOKEN_KEY = "strandline-token";
-const OVERVIEW_TIMEOUT_MS = 10_000;
 const TIMEOUT_MS = 40_000;
 const RETRY_MS = 2000;
 const resources = new Map();
@@ -57,13 +56,13 @@ export async function requestJson(path, options) {
 }
 
 /** Return `{data, error}` for a path, and poll it while renders keep calling this. `data` is the last good response. */
-export function watch(path, intervalMs = 3000) {
+export function watch(path, intervalMs = 3000, timeoutMs = TIMEOUT_MS) {
   watched.add(path);
   if (!resources.has(path)) {
-    resources.set(path, {});
-    poll(path, resources.get(path), intervalMs);
+    resources.set(path, { intervalMs, timeoutMs });
+    poll(path, resources.get(path));
   }
-  return Object.assign(resources.get(path), { intervalMs });
+  return resources.get(path);
 }
 
 /** Run a render, and stop polling the resources that it did not watch. */
@@ -73,10 +72,10 @@ export function startPolling(render) {
   for (const path of resources.keys()) if (!watched.has(path)) resources.delete(path);
 }
 
-async function poll(path, resource, firstIntervalMs) {
+async function poll(path, resource) {
   while (resources.get(path) === resource) {
     if (!document.hidden || !resource.data) await load(path, resource);
-    const pauseMs = resource.error ? RETRY_MS : (resource.intervalMs ?? firstIntervalMs);
+    const pauseMs = resource.error ? RETRY_MS : resource.intervalMs;
     await new Promise((resolve) => setTimeout(resolve, pauseMs));
   }
 }
@@ -84,7 +83,7 @@ async function poll(path, resource, firstIntervalMs) {
 async function load(path, resource) {
   try {
     const headers = resource.tag ? { "If-None-Match": resource.tag } : {};
-    const response = await request(path, { headers, timeoutMs: path === "v1/overview" ? OVERVIEW_TIMEOUT_MS : TIMEOUT_MS });
+    const response = await request(path, { headers, timeoutMs: resource.timeoutMs });
     if (response.status !== 304) resource.data = await response.json();
     resource.tag = response.headers.get("ETag");
     resource.error = null;

@@ -23,7 +23,7 @@ function limitList(limits) {
 
 export function aclsView() {
   const whenEmpty = empty("No ACLs", "The cluster has none, or authorization is disabled. A User's ", h("code", "spec.authorization"), " creates ACLs.");
-  return listView("ACLs", "v1/acls", "Filter by principal, resource or operation", (found) => aclTable(found, whenEmpty));
+  return listView("ACLs", "v1/acls", "Filter ACLs", (found) => aclTable(found, whenEmpty));
 }
 
 export function usersView() {

@@ -85,7 +85,7 @@ function searchForm(partitions) {
     needsPosition(draft) && field(STARTS[draft.start], input("at", draft.start === "time" ? "15m or 2026-12-24 18:00" : "42", { required: true }), "grow"),
     select("partition", "Partition", [["", "All"], ...Array.from({ length: partitions }, (_, index) => [String(index), index])]),
     field("Key", input("key", "Exact key"), "grow"),
-    field("Contains", input("text", "Text in the key, value or headers", { type: "search" }), "grow-more"),
+    field("Contains", input("text", "Any text", { type: "search" }), "grow-more"),
     h("button.primary", { type: "submit" }, "Search"),
   );
 }

@@ -32,7 +32,7 @@ export function topicView(app) {
   return [
     heading(name, { parent: "Topics", badges: topicBadge(summary) }),
     totals(app, summary, details.data),
-    h("nav.tabs", { "aria-label": "Parts of this topic" }, Object.entries(TABS).map(tabLink)),
+    h("nav.tabs", { "aria-label": "Parts of this topic" }, Object.entries(TABS).filter(([id]) => id !== "acls" || app.isConsole).map(tabLink)),
     h("div.stack", { key: tab }, content[tab]()),
   ];
 }
