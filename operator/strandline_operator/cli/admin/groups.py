@@ -80,7 +80,7 @@ def list_other_groups(admin: AdminClient, known: Collection[str]) -> list[GroupL
     from confluent_kafka import KafkaError, KafkaException
 
     try:
-        found = admin.list_groups(timeout=_LIST_TIMEOUT_S)
+        found: list[Any] = admin.list_groups(timeout=_LIST_TIMEOUT_S)
     except KafkaException as error:
         raise failed(explain(error.args[0]), error.args[0]) from None
     return [
