@@ -59,7 +59,7 @@ function totals(overview) {
   const withStatus = hasStatus(overview);
   return tiles(
     ["Topics", number(overview.topics.length - internal.length), internal.length > 0 && `and ${number(internal.length)} internal`],
-    ["Partitions", number(partitions(overview.topics)), internal.length > 0 && `${number(partitions(internal))} are internal`],
+    ["Partitions", number(partitions(overview.topics) - partitions(internal)), internal.length > 0 && `and ${number(partitions(internal))} internal`],
     !withStatus && ["Brokers", number(overview.brokers.length), plural(overview.offline, "offline partition")],
     withStatus && ["Written", rate(total("received")), sparkline(samplesOf("received"))],
     withStatus && ["Read", rate(total("sent")), sparkline(samplesOf("sent"))],
