@@ -82,7 +82,7 @@ def test_nothing_runs_beside_what_begins_again(tmp_path: Path) -> None:
                 kept = set(broker.tasks.failures) | BESIDE_TASKS
                 parts = {"Tasks._keep", "Tasks._repeat", "ClusterView._follow", "LocalRetention.run"}
                 # Of the test itself, and the two halves of `BucketWatch` and `DiskSpace`.
-                parts |= {"run_with_processes.<locals>.run_and_close", "BucketWatch._look_again_and_again"}
+                parts |= {"run_with_processes.<locals>.run_and_close", "BucketWatch._poll_forever"}
                 parts |= {"DiskSpace._measure_periodically", "Tiering.probe"}
 
                 def others() -> set[str]:

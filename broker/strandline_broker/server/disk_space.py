@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-LOOK_INTERVAL_S: Final = 1.0
+CHECK_INTERVAL_S: Final = 1.0
 ROOM_INTERVAL_S: Final = 5.0
 """Minimum interval between attempts to free space."""
 
@@ -66,7 +66,7 @@ class DiskSpace:
     async def _measure_periodically(self) -> None:
         while True:
             await self.look()
-            await asyncio.sleep(LOOK_INTERVAL_S)
+            await asyncio.sleep(CHECK_INTERVAL_S)
 
     async def look(self) -> None:
         """Measure the disk, log a change of level and free space if needed. A failed measurement changes nothing."""
