@@ -11,9 +11,10 @@ from tests.harness.doubles.faulty_store import FaultyStore
 from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.group_requests import coordinator
 from tests.harness.in_process import eventually, run, until
+from tests.harness.raw_client import PRODUCE_V, produce, row
 from tests.harness.tiered_trio import Away, write
 from tests.harness.trio import TOPIC, patch_spec, trio
-from tests.harness.txn.cluster import FIRST, Producer
+from tests.harness.txn.cluster import FIRST, Producer, leader_of, request
 
 from strandline_broker.cluster.flush import ANNOTATION_REQUEST
 from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
@@ -23,6 +24,8 @@ from strandline_broker.cluster.store import retry_on_conflict
 from strandline_broker.coordinator.runtime import CoordinatorRuntime
 from strandline_broker.server import registration
 from strandline_broker.tiering import cluster_recorder
+from strandline_broker.wire.apis import ApiKey
+from strandline_broker.wire.batch import Record, build_batch
 from strandline_operator.controller.flush import request_flush
 from strandline_operator.kopf_app.deletion import (
     DEADLINE_S,
@@ -200,6 +203,22 @@ def test_a_flush_stores_the_access_state(tmp_path, monkeypatch):
             await cluster.store.create(ACCESS_RULES, rules.to_object())
             assert (await cluster.flush()).is_complete
             assert rules.name in (await cluster.record()).contents.access_rules
+
+    run(test())
+
+
+def test_a_flush_covers_a_compacted_topic(tmp_path):
+    async def test():
+        async with flushing(tmp_path) as cluster:
+            three = cluster.three
+            await three.made.create_topic("table", config={"cleanup.policy": "compact"}, replicas=3)
+            batch = bytes(build_batch([Record(timestamp=1, key=b"k", value=b"v")]))
+            leader = await leader_of(three, "table")
+            response = await request(three, leader, ApiKey.PRODUCE, PRODUCE_V, produce("table", {0: batch}))
+            assert not row(response).error_code
+            status = await cluster.flush()
+            assert await cluster.end("table") == 1
+            assert (status.flush.opted_out, status.flush.contents) == ((), await cluster.digest())
 
     run(test())
 

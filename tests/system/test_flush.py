@@ -66,7 +66,7 @@ def test_a_copier_continues_exactly_once_in_a_cluster_restored_after_a_flush(tmp
     bucket, before, after = tmp_path / "bucket", tmp_path / "before", tmp_path / "after"
     values = [b"%d" % number for number in range(RECORDS)]
     with DevCluster(before, brokers=1, options=("--bucket", str(bucket))) as cluster:
-        strandline("topics", "create", "output", "--data-dir", before)
+        strandline("topics", "create", "output", "--config", "cleanup.policy=compact", "--data-dir", before)
         strandline(
             "topics", "create", "scratch", "--config", "remote.storage.enable=false", "--data-dir", before
         )

@@ -33,6 +33,7 @@ if TYPE_CHECKING:
 
 MAX_REPORTED_PROBLEMS = 5
 _SLICE_S = 0.002
+_NOT_STARTED = "the leader has not started to upload"
 _BUCKET_FAILS = "requests to the bucket are failing"
 
 
@@ -132,7 +133,7 @@ class FlushProgress:
     def _flush_records(self, key: TopicIdPartition, partition: Partition) -> _Waiting | _Flushed:
         archiver = self._tiering.archiver(key)
         if archiver is None or not archiver.is_of(partition):
-            return _Waiting("the leader has not started to upload")
+            return _Waiting(_NOT_STARTED)
         if partition.recovery is Recovery.LOG or not archiver.copies:
             return _Waiting(_archiver_problem(archiver))
         target, log = self._target(key, archiver, partition), partition.log
@@ -211,6 +212,8 @@ def _archiver_problem(archiver: Archiver) -> str:
         return "objects are missing from the bucket; see the Topic's conditions"
     if archiver.is_failing:
         return _BUCKET_FAILS
+    if not archiver.should_copy:
+        return _NOT_STARTED
     if archiver.state.phase is ArchiverPhase.SUPERSEDED or not archiver.copies or archiver.has_died:
         return "the leader needs a new leader epoch before it can upload"
     return ""

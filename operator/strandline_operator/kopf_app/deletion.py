@@ -25,7 +25,9 @@ from strandline_broker.cluster.model import (
     CLUSTER_STATE,
     LABEL_CLUSTER,
     LEASE,
+    MALFORMED,
     PARTITION_SET,
+    ClusterState,
     Object,
     ObjectMeta,
     cluster_state_name,
@@ -45,6 +47,7 @@ FLUSH_BLOCKED_TIMEOUT_S: Final = 10.0
 MARK_TIMEOUT_S: Final = 5.0
 """The wait for the deletion mark, which counts towards `DEADLINE_S`."""
 _LOOK_INTERVAL_S: Final = 0.5
+_READ_TIMEOUT_S: Final = 2.0
 _MAX_EVENT_LENGTH: Final = 1000
 # The StatefulSet comes first, because it would recreate the volume claims.
 _REMOVED: Final = ("StatefulSet", PARTITION_SET, CLUSTER_STATE, "PersistentVolumeClaim", ACCESS_RULES)
@@ -56,7 +59,7 @@ async def delete_cluster(
     """Apply the Cluster's deletionPolicy after its daemon has ended. Never raises because of the API server."""
     metadata = cluster["metadata"]
     namespace, name, uid = metadata["namespace"], metadata["name"], metadata["uid"]
-    has_bucket = bool(cluster["spec"].get("tiering"))
+    has_bucket = bool(cluster["spec"].get("tiering")) and not await _is_restoring(store, name)
     if cluster["spec"].get("deletionPolicy", "Retain") != "Delete":
         if has_bucket:
             events.post(namespace, await flush_before_deletion(store, name), uid)
@@ -86,6 +89,16 @@ async def delete_cluster(
     else:
         message = "volumes, partitions and their records are deleted (deletionPolicy Delete)"
         events.post(namespace, Notice(CLUSTER, name, "Erased", message), uid)
+
+
+async def _is_restoring(store: ClusterStore, name: str) -> bool:
+    """Whether the Cluster is known to wait for a restore. It then has no brokers and no data of its own."""
+    with contextlib.suppress(StoreError, TimeoutError, *MALFORMED):
+        async with asyncio.timeout(_READ_TIMEOUT_S):
+            return ClusterState.from_object(
+                await store.get(CLUSTER_STATE, cluster_state_name(name))
+            ).restoring
+    return False
 
 
 async def flush_before_deletion(store: ClusterStore, name: str) -> Notice:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any
 
+from strandline_broker.cluster.flush import is_opted_out
 from strandline_operator.cli.bootstrap.access import RestoredAccess
 from strandline_operator.cli.bootstrap.copy import Copy
 from strandline_operator.validation.quantity import format_time
@@ -76,7 +77,9 @@ def is_exactly_once(record: ClusterRecord | None, copy: Copy) -> bool:
     flush = record.flush if record is not None else None
     if flush is None or not flush.quiescent or copy.topics.skipped:
         return False
-    partitions = [one for topic in copy.found for one in topic.partitions]
+    # A topic that opted out may still have older objects, which a flush does not count.
+    topics = [one for one in copy.found if one.manifest is None or not is_opted_out(one.manifest.config)]
+    partitions = [one for topic in topics for one in topic.partitions]
     ends = [
         (one.keys.topic_id, one.keys.partition, one.manifest.upload_from)
         for one in partitions
