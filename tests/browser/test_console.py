@@ -144,6 +144,20 @@ def test_the_stuck_member_of_a_group_is_found(console: Page, cluster: DevCluster
             member.close()
 
 
+def test_a_group_of_the_new_protocol_shows_its_type_and_members(console: Page, cluster: DevCluster) -> None:
+    settings = {"group.id": "modern", "group.protocol": "consumer", "client.id": "reader"}
+    member = Consumer({"bootstrap.servers": cluster.bootstrap, **settings})
+    try:
+        member.subscribe(["payments"])
+        wait_for(lambda: member.poll(0.05) is None and member.assignment())
+        visit(console, "groups")
+        expect(rows(console, "Groups").filter(has_text="modern")).to_contain_text("Stableconsumerpayments1")
+        console.get_by_role("link", name="modern").click()
+        expect(rows(console, "Partitions")).to_contain_text(["reader", "reader"])
+    finally:
+        member.close()
+
+
 def test_settings_acls_users_and_tenants_have_views(console: Page) -> None:
     visit(console, "topics/orders/settings")
     expect(rows(console, "Settings").first).to_contain_text("retention.msnot default3 days")
@@ -155,11 +169,11 @@ def test_settings_acls_users_and_tenants_have_views(console: Page) -> None:
         "namespace": "shop",
         "prefix": "shop.",
         "usage": {"topics": 2, "partitions": 12},
-        "limits": {"topics": 10},
+        "limits": {"topics": 10, "retentionMs": 86_400_000},
     }
     console.route("**/v1/tenants", lambda route: route.fulfill(json=[tenant]))
     console.get_by_role("link", name="Tenants").click()
-    expect(rows(console, "Tenants")).to_contain_text("shopshop.2 of 1012")
+    expect(rows(console, "Tenants")).to_contain_text("shopshop.2 of 1012retentionMs 1 day")
 
 
 def test_a_user_without_read_sees_no_records(page: Page, cluster: DevCluster) -> None:

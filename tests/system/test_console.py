@@ -6,12 +6,16 @@ import http.client
 import json
 import socket
 import stat
+import struct
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from aiokafka.record.default_records import DefaultRecordBatchBuilder
+from confluent_kafka import Consumer, Producer, TopicPartition
 from tests.harness.commands import strandline
 from tests.harness.dev_cluster import DevCluster, is_descendant
 
+from strandline_operator.cli.console.records import parse_search
 from strandline_operator.cli.dev.console import PORT_OFFSET, DevConsole
 from strandline_operator.cli.layout import DataDir
 
@@ -69,3 +73,23 @@ def test_a_busy_port_moves_the_console_to_a_free_one(tmp_path: Path) -> None:
         console.listen()
         assert urlsplit((tmp_path / "console.url").read_text()).port != port
         console.close()
+
+
+def test_a_header_name_that_is_not_utf_8_does_not_crash_a_search() -> None:
+    # The client libraries do not write such a name, so the batch is patched and sent to librdkafka's mock broker.
+    builder = DefaultRecordBatchBuilder(2, 0, 0, -1, -1, -1, 1000)
+    builder.append(0, 1, b"key", b"value", [("ZZ", b"")])
+    batch = bytes(builder.build()).replace(b"\x04ZZ", b"\x04\xff\xfe")
+    produce = struct.pack(">hhihhhiihciii", 0, 3, 1, -1, -1, 1, 1000, 1, 1, b"t", 1, 0, len(batch)) + batch
+    mock = Producer({"test.mock.num.brokers": 1, "log_level": 0})
+    (broker,) = mock.list_topics("t", timeout=60).brokers.values()
+    with socket.create_connection((broker.host, broker.port)) as connection:
+        connection.sendall(struct.pack(">i", len(produce)) + produce)
+        connection.recv(1000)
+    consumer = Consumer(
+        {"bootstrap.servers": f"{broker.host}:{broker.port}", "group.id": "g", "log_level": 0}
+    )
+    consumer.assign([TopicPartition("t", 0, 0)])
+    record = parse_search("t", {"text": "VAL"}, 0).select(consumer.poll(60))
+    consumer.close()
+    assert (record["value"]["text"], record["headerCount"]) == ("value", None)

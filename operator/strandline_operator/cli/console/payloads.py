@@ -8,6 +8,8 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 if TYPE_CHECKING:
     from confluent_kafka import Message
 
+Headers = list[tuple[str, bytes | None]]
+
 
 class Limits(NamedTuple):
     """How much of a record a response includes."""
@@ -22,17 +24,19 @@ PREVIEW: Final = Limits(key_bytes=256, value_bytes=2 << 10, headers=8, header_by
 FULL: Final = Limits(key_bytes=64 << 10, value_bytes=1 << 20, headers=200, header_bytes=4 << 10)
 
 
-def headers_of(message: Message) -> list[tuple[str, bytes | None]] | None:
-    """Return a record's headers, or None if the client library cannot decode a header's name."""
+def headers_of(message: Message) -> Headers | None:
+    """Return a record's headers, or None if a header's name is not UTF-8. Call this only once for a message.
+
+    After such a failure, confluent-kafka caches a corrupt list, and reading that list crashes the interpreter.
+    """
     try:
         return message.headers() or []  # type: ignore[return-value]
     except (UnicodeDecodeError, SystemError):
         return None
 
 
-def to_json(message: Message, limits: Limits) -> dict[str, Any]:
+def to_json(message: Message, headers: Headers | None, limits: Limits) -> dict[str, Any]:
     """Return a record. `headerCount` is None if the headers cannot be decoded."""
-    headers = headers_of(message)
     return {
         "partition": message.partition(),
         "offset": message.offset(),

@@ -71,17 +71,16 @@ class Search:
     text: bytes = b""
     """Text in the key, the value or a header. The case of ASCII letters is ignored."""
 
-    def matches(self, message: Message) -> bool:
-        """Return whether a record passes the filters."""
+    def select(self, message: Message) -> Json | None:
+        """Return the preview of a record if it passes the filters."""
         if self.key is not None and message.key() != self.key:
-            return False
-        if not self.text:
-            return True
-        headers = (
-            name.encode() + b"=" + (value or b"") for name, value in payloads.headers_of(message) or ()
-        )
-        wanted = self.text.lower()
-        return any(wanted in (data or b"").lower() for data in (message.key(), message.value(), *headers))
+            return None
+        headers = payloads.headers_of(message)
+        if wanted := self.text.lower():
+            pairs = (name.encode() + b"=" + (value or b"") for name, value in headers or ())
+            if not any(wanted in (data or b"").lower() for data in (message.key(), message.value(), *pairs)):
+                return None
+        return payloads.to_json(message, headers, payloads.PREVIEW)
 
 
 def parse_search(topic: str, body: Any, now_ms: int) -> Search:
@@ -207,8 +206,8 @@ class Scan:
         def visit(message: Message) -> bool:
             number = message.partition() or 0
             self.cursor[number] = (message.offset() or 0) + 1
-            if self._wanted.matches(message):
-                self._matches[number].append(payloads.to_json(message, payloads.PREVIEW))
+            if record := self._wanted.select(message):
+                self._matches[number].append(record)
             return len(self._matches[number]) >= self._quota
 
         def should_stop(complete: set[int]) -> bool:
@@ -225,8 +224,8 @@ class Scan:
         has_advanced = any(len(offsets) > self._quota for offsets in ranges.values())
 
         def visit(message: Message) -> None:
-            if self._wanted.matches(message):
-                newest[message.partition() or 0].append(payloads.to_json(message, payloads.PREVIEW))
+            if record := self._wanted.select(message):
+                newest[message.partition() or 0].append(record)
 
         def should_stop(complete: set[int]) -> bool:
             return time.monotonic() > deadline and (has_advanced or bool(complete))

@@ -190,7 +190,8 @@ class ConsoleServer:
         )
 
     async def _record(self, request: web.Request) -> web.Response:
-        return _json(orjson.dumps(payloads.to_json(await self._read_record(request), payloads.FULL)))
+        message = await self._read_record(request)
+        return _json(orjson.dumps(payloads.to_json(message, payloads.headers_of(message), payloads.FULL)))
 
     async def _value(self, request: web.Request) -> web.Response:
         value = (await self._read_record(request)).value() or b""

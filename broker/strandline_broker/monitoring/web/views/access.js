@@ -2,7 +2,7 @@
 
 import { watch } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { UNKNOWN, isKnown, number, rate, visible } from "../lib/format.js";
+import { UNKNOWN, bytes, duration, isKnown, number, rate, visible } from "../lib/format.js";
 import { href } from "../lib/router.js";
 import { aclTable } from "../parts/acl-table.js";
 import { table } from "../parts/table.js";
@@ -14,9 +14,11 @@ function listView(title, path, filterLabel, view) {
   return [heading(title), loaded(watch(path, INTERVAL_MS), (data) => card(null, h("div.toolbar", filterBox(filterLabel)), view(data)))];
 }
 
+const formatOf = (name) => (/ByteRate$/.test(name) ? rate : /Bytes$/.test(name) ? bytes : /Ms$/.test(name) ? duration : String);
+
 /** Format quotas or limits. The store keeps quantities such as 10MiB as they were written. */
 function limitList(limits) {
-  const format = (name, value) => (typeof value !== "number" ? String(value) : /ByteRate$/.test(name) ? rate(value) : value);
+  const format = (name, value) => (typeof value !== "number" ? String(value) : formatOf(name)(value));
   const lines = Object.entries(limits).map(([name, value]) => h("div.nowrap", muted(`${name} `), format(name, value)));
   return lines.length ? lines : muted("none");
 }
