@@ -16,6 +16,8 @@ from strandline_broker.log.append_times import AppendTimes, Mark
 from strandline_broker.log.cleaner_worker import InlineWorker
 from strandline_broker.replica import fetcher
 from strandline_broker.seams.disk import Disk
+from strandline_broker.tiering import flush_progress
+from strandline_broker.tiering.offset_snapshots import OffsetSnapshots
 
 
 @dataclass(frozen=True)
@@ -60,6 +62,14 @@ def _age_restarts_at_open() -> list[Patch]:
     return [(AppendTimes, "__init__", mutated), (AppendTimes, "learn", lambda *args: None)]
 
 
+def _flush_without_waiting() -> list[Patch]:
+    return [(flush_progress, "_confirmed_end", lambda archiver, end: end)]
+
+
+def _flush_without_snapshots() -> list[Patch]:
+    return [(OffsetSnapshots, "saved_digest", lambda self, slot, changes: 0)]
+
+
 def delete_topic(at: float, then: str, *, hidden: float, stall: float, grace: str = "1h") -> Step:
     """Return a step that deletes the topic during a transaction. A recreated topic has one partition instead of two."""
     details = {"partition": 1, "partitions": 1, "restart": False}
@@ -69,6 +79,12 @@ def delete_topic(at: float, then: str, *, hidden: float, stall: float, grace: st
 # With only one topic, every transaction has records in it.
 _COMPACTED = (TopicPlan(COMPACTED, 1, compacted_config()),)
 _DELETABLE = (TopicPlan(DELETABLE, 2, LOCAL_CONFIG),)
+_SEGMENTS_FAIL = {
+    "hosts": [f"broker-{node}" for node in range(3)],
+    "rates": {"UNAVAILABLE": 1.0},
+    "requests": "put segment",
+    "lasts": 4.0,
+}
 _OUTAGES = tuple(step(3.0 + 10 * number, "kill", node=number % 3, down=9.0) for number in range(4))
 
 COMBINED_MUTANTS: dict[str, CombinedMutant] = {
@@ -100,6 +116,20 @@ COMBINED_MUTANTS: dict[str, CombinedMutant] = {
         (delete_topic(2.0, "recreate", hidden=0.5, stall=3.0, grace="1s"),),
         rule="unfinished transaction",
         topics=_DELETABLE,
+    ),
+    "flush-ignores-the-manifest": CombinedMutant(
+        "a leader reports a partition as flushed when it has rolled the segment",
+        _flush_without_waiting,
+        (step(2.0, "bucket", **_SEGMENTS_FAIL), step(3.0, "flush")),
+        rule="not flushed",
+        topics=(QUIET_TOPIC,),
+    ),
+    "flush-ignores-group-offsets": CombinedMutant(
+        "a flush completes without a new snapshot of the group offsets",
+        _flush_without_snapshots,
+        (step(3.0, "flush"),),
+        rule="not flushed",
+        topics=(QUIET_TOPIC,),
     ),
     "upload-age-reset-by-restart": CombinedMutant(
         "the age of a segment begins at zero when a broker opens it",
