@@ -140,6 +140,11 @@ crash: $(STAMP) ## 100 kill -9 under load, and 1,000 seeds of power loss
 	$(BIN)/python -m tests.crash.kill_harness --kills 100
 	STRANDLINE_DEPTH=full STRANDLINE_SEEDS=1000 $(BIN)/python -m pytest tests/deep/test_power_loss.py
 
+.PHONY: loop-syscalls
+loop-syscalls: $(STAMP) ## strace of three brokers: their event loops never wait for the disk
+	strace -V >/dev/null
+	STRANDLINE_DEPTH=full $(BIN)/python -m pytest -s tests/deep/test_event_loop_syscalls.py
+
 .PHONY: transactions
 transactions: $(STAMP) ## 5 minutes of transactions on three brokers, while brokers and clients are killed and paused
 	$(BIN)/python -m tests.crash.transactions --minutes 5

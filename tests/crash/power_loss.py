@@ -25,9 +25,10 @@ from tests.harness.doubles.sim_disk import DEFAULT_CAPACITY_BYTES, PowerLoss, Si
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log import manager
 from strandline_broker.log.config import LogConfig
-from strandline_broker.log.log import Log, SyncWork
+from strandline_broker.log.log import Log
 from strandline_broker.log.manager import LogManager
 from strandline_broker.log.spares import Spares
+from strandline_broker.log.sync_work import SyncWork, sync_together
 from strandline_broker.seams.clock import ManualClock
 from strandline_broker.wire.batch import read_header, set_base_offset, set_leader_epoch
 
@@ -334,8 +335,11 @@ class Session:
         """Sync what was captured, then acknowledge."""
         works, self.works = self.works, []
         self.world.note(f"flush {[work.end_offset for _, work in works]}")
-        for _, work in works:
-            work.run()
+        if self.rng.random() < 0.15:
+            sync_together(self.world.disk, [work for _, work in works])
+        else:
+            for _, work in works:
+                work.run()
         for topic, work in works:
             if not work.log.failed and work.log is self.manager.get(topic.name, 0):
                 demand(work.log.finish_sync(work), f"{work.log}: the sync failed: {work.error}")

@@ -15,13 +15,17 @@ from pathlib import Path
 import pytest
 from confluent_kafka import Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
+from tests.harness import search
 from tests.harness.dev_cluster import DevCluster
 from tests.harness.raw_client import Client
 from tests.harness.waiting import wait_for
 
 from strandline_broker.wire.apis import ApiKey
 
-pytestmark = pytest.mark.skipif(shutil.which("strace") is None, reason="needs strace")
+pytestmark = [
+    pytest.mark.skipif(not search.FULL, reason="not in the slice; run `make loop-syscalls`"),
+    pytest.mark.skipif(shutil.which("strace") is None, reason="needs strace"),
+]
 
 BLOCKING = (
     "creat,mkdir,mkdirat,rmdir,rename,renameat,renameat2,link,linkat,unlink,unlinkat,"
@@ -99,8 +103,8 @@ def exercise(cluster: DevCluster) -> None:
     for created in admin.create_topics(topics).values():
         created.result()
 
-    def holders(pattern: str) -> set[int]:
-        return {number for number in range(3) if any(cluster.data_dir.glob(f"broker-{number}/**/{pattern}"))}
+    def holders(path: str) -> set[int]:
+        return {number for number in range(3) if (cluster.data_dir / f"broker-{number}/data" / path).exists()}
 
     produce(cluster.bootstrap, TOPICS, 12)
     first_segment = f"{0:020d}.log"

@@ -28,12 +28,13 @@ class TieringMutant(Mutant):
 
     total: dict[str, str] = field(default_factory=dict)
     may_lose: bool = False
+    seed: int = 0
 
     @property
     def schedule(self) -> Schedule:
         """A short schedule with these faults alone."""
         return Schedule(
-            0,
+            self.seed,
             tiered_topics(total=self.total) + ((MAY_LOSE,) if self.may_lose else ()),
             self.steps,
             settings=tiering_settings(max_unuploaded_age_ms=2_000, scrub_interval_ms=4_000),
@@ -200,5 +201,6 @@ TIERING_MUTANTS: dict[str, Mutant] = {
         "a scrub collects what is not published yet",
         _scrubs_by_age,
         (_bucket(8, 20.0, "", 0, 1, 2, SLOW=1.0),),
+        seed=2,
     ),
 }

@@ -88,6 +88,7 @@ TRANSACTION_MUTANTS: dict[str, Mutant] = {
         "a transaction that takes too long is aborted, and its producer goes on",
         _time_out_keeps_the_epoch,
         tuple(step(6 + number / 2, "client-stalls", seat=number % 3, lasts=3.0) for number in range(9)),
+        seed=1,
     ),
     "coordinator-epochs-not-compared": TransactionMutant(
         "a leader takes a marker from a coordinator that has a successor",

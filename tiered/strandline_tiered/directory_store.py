@@ -30,6 +30,7 @@ from strandline_tiered.object_store import (
 )
 
 _TEMPORARY = ".incoming"
+_PIECES_PER_SYNC = 8
 _MAX_NAME_BYTES = 255
 """Maximum length of a file name in bytes. A key component may be longer."""
 _CONTINUATION = "\\"
@@ -99,7 +100,12 @@ class DirectoryStore:
         handle, temporary = tempfile.mkstemp(dir=incoming)
         try:
             with os.fdopen(handle, "wb") as file:
-                file.writelines(pieces(source))
+                for number, piece in enumerate(pieces(source), 1):
+                    file.write(piece)
+                    # The directory often shares a disk with the logs, whose syncs would wait for one large sync.
+                    if number % _PIECES_PER_SYNC == 0:
+                        file.flush()
+                        os.fsync(file.fileno())
                 file.flush()
                 os.fsync(file.fileno())
             if if_absent:

@@ -7,6 +7,9 @@ On a slow disk, a log does not wait for the rest of its group. Finished syncs ar
 in parallel, which costs the file system's journal little extra time. Two syncs of the same log never overlap, because the
 later one does not cover the files of the earlier one.
 
+After a restart or a failover, thousands of logs must record a new leader epoch. These logs are synced together, because
+each would otherwise wait for the disk three times.
+
 A failed sync is never retried, because the kernel has already dropped the dirty pages. The log goes offline and `on_failed`
 is called.
 """
@@ -20,8 +23,10 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Executor
 from typing import TYPE_CHECKING, Final
 
+from strandline_broker.log.sync_work import SYNC_TOGETHER_FROM_LOGS, SyncWork, sync_together
+
 if TYPE_CHECKING:
-    from strandline_broker.log.log import Log, SyncWork
+    from strandline_broker.log.log import Log
 
 logger = logging.getLogger(__name__)
 
@@ -53,7 +58,7 @@ class Flusher:
         self._requested: dict[Log, None] = {}
         self._syncing: set[Log] = set()
         # Syncs that no thread has started. The threads share this deque, so it is never replaced.
-        self._queue: deque[SyncWork] = deque()
+        self._queue: deque[list[SyncWork]] = deque()
         self._threads = 0
         self._threads_wanted = 1
         self._idle: asyncio.Future[None] | None = None
@@ -69,12 +74,20 @@ class Flusher:
     def _start(self) -> None:
         """Submit the requested syncs to a thread."""
         requested, self._requested = self._requested, {}
+        with_new_epochs: list[SyncWork] = []
         for log in requested:
             if log in self._syncing:
                 self._requested[log] = None
             elif (work := log.begin_sync()) is not None:
                 self._syncing.add(log)
-                self._queue.append(work)
+                if work.small_files:
+                    with_new_epochs.append(work)
+                else:
+                    self._queue.append([work])
+        if len(with_new_epochs) >= SYNC_TOGETHER_FROM_LOGS:
+            self._queue.append(with_new_epochs)
+        elif with_new_epochs:
+            self._queue.extend([work] for work in with_new_epochs)
         if self._queue:
             self._threads += 1
             self._executor.submit(self._run)
@@ -85,11 +98,14 @@ class Flusher:
         started_s = self._loop.time()
         while self._queue:
             try:
-                work = self._queue.popleft()
+                works = self._queue.popleft()
             except IndexError:
                 break  # another thread took the last one
-            work.run()
-            done.append(work)
+            if len(works) == 1:
+                works[0].run()
+            else:
+                sync_together(works[0].log.disk, works)
+            done += works
             if self._queue and self._loop.time() - started_s > _SLOW_SYNC_S:
                 self._report(done, ended=False, slow=True)
                 done, started_s = [], self._loop.time()

@@ -30,13 +30,13 @@ import logging
 import struct
 import threading
 from bisect import bisect_right
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Final, NoReturn, Protocol
 
 from strandline_broker.errors import DecodeError, ErrorCode, KafkaError
 from strandline_broker.log.append_times import AppendTimes
-from strandline_broker.log.changes import ATTEMPTS, FileChanges, attempt
+from strandline_broker.log.changes import FileChanges
 from strandline_broker.log.checkpoints import encode_epochs, encode_single_offset
 from strandline_broker.log.compaction_history import CompactionHistory
 from strandline_broker.log.config import LONG_MAX
@@ -45,8 +45,6 @@ from strandline_broker.log.lookup import BatchAt, OffsetAt, batch_from_time, lat
 from strandline_broker.log.names import (
     LEADER_EPOCH_CHECKPOINT,
     LOG_START_CHECKPOINT,
-    LOG_SUFFIX,
-    TEMPORARY_SUFFIX,
 )
 from strandline_broker.log.producers import (
     DEFAULT_EXPIRATION_MS,
@@ -60,6 +58,7 @@ from strandline_broker.log.producers import encode as encode_snapshot
 from strandline_broker.log.recovery import RecoveryReport, load_log
 from strandline_broker.log.scan import CorruptBatch, iter_verified
 from strandline_broker.log.segment import MAX_RELATIVE_OFFSET, Batch, Segment, TornAppend
+from strandline_broker.log.sync_work import SyncWork
 from strandline_broker.log.tier import LogTier
 from strandline_broker.log.transactions import ALL_SETTLED
 from strandline_broker.log.validate import validate_client_batch
@@ -1350,86 +1349,3 @@ class Log:
 def _corrupt(error: CorruptBatch) -> KafkaError:
     logger.error("corrupt batch: %s", error)
     return KafkaError(ErrorCode.CORRUPT_MESSAGE, str(error))
-
-
-class SyncWork:
-    """One sync of one log: the files and directories to sync, the small files to replace and the resulting synced end.
-
-    It is captured on the event loop and run in another thread. Running it does not modify the `Log` object.
-    """
-
-    __slots__ = (
-        "after_step",
-        "directories",
-        "end_offset",
-        "error",
-        "files",
-        "is_step",
-        "log",
-        "round",
-        "small_files",
-    )
-
-    def __init__(
-        self,
-        log: Log,
-        files: list[File | ClosedFile],
-        small_files: Sequence[tuple[str, bytes]],
-        directories: list[str],
-    ) -> None:
-        self.log = log
-        self.files = files
-        self.small_files = small_files
-        self.directories = directories
-        self.end_offset = log.end_offset
-        self.round = log.sync_round
-        self.after_step = log.changes.needed_for_sync
-        """The step that must run first, such as the rename of a spare."""
-        self.is_step = False
-        """Whether the sync is itself a step of the log, instead of a job of the flusher."""
-        self.error: OSError | None = None
-
-    def run(self, attempts: int = ATTEMPTS) -> None:
-        """Perform the sync. Blocks. A failure is stored in `error` for `finish_sync`, never raised."""
-        changes = self.log.changes
-        changes.run(self.after_step)
-        self.error = changes.error or attempt(self.perform, attempts)
-
-    def perform(self) -> None:
-        """Make the disk calls. Blocks. Raises DiskError."""
-        for file in self.files:
-            file.datasync()
-        disk = self.log.disk
-        if self.small_files:
-            with self.log.small_files_lock:
-                # Read `small_files` again under the lock, because a later sync clears it and writes newer contents.
-                for path, data in self.small_files:
-                    if self.log.failed and not self.is_step:
-                        return  # deleted or moved meanwhile: the path may belong to a new log of that name
-                    disk.write_atomic(path, data)
-        for directory in self.directories:
-            disk.sync_dir(directory)
-
-
-def sync_together(disk: Disk, works: Sequence[SyncWork]) -> None:
-    """Run the syncs of many idle logs with two syncs of the file system. Blocks. Failures are stored as in `run`."""
-    small_files = [entry for work in works for entry in work.small_files]
-
-    def sync() -> None:
-        for path, data in small_files:
-            write_file(disk, path + TEMPORARY_SUFFIX, data)
-        disk.sync_all()
-        for work in works:
-            # Before Linux 5.8, `sync_all` reports no write errors, so unsynced records still get their own sync.
-            if work.end_offset > work.log.synced_end:
-                for file in work.files:
-                    if file.path.endswith(LOG_SUFFIX):
-                        file.datasync()
-        for path, _ in small_files:
-            disk.rename(path + TEMPORARY_SUFFIX, path)
-        if small_files:
-            disk.sync_all()
-
-    error = attempt(sync) if works else None
-    for work in works:
-        work.error = error

@@ -40,7 +40,7 @@ from strandline_broker.log.checkpoints import (
 )
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.files import DEFAULT_MAX_OPEN_FILES, ClosedFile, FileCache
-from strandline_broker.log.log import Log, sync_together
+from strandline_broker.log.log import Log
 from strandline_broker.log.names import (
     DELETE_DIR_SUFFIX,
     LOG_SUFFIX,
@@ -57,6 +57,7 @@ from strandline_broker.log.names import (
 from strandline_broker.log.producers import DEFAULT_EXPIRATION_MS, MAX_ALL_PRODUCERS, evict_excess_producers
 from strandline_broker.log.retention import apply_retention
 from strandline_broker.log.spares import Spares
+from strandline_broker.log.sync_work import SYNC_TOGETHER_FROM_LOGS, sync_together
 
 if TYPE_CHECKING:
     from strandline_broker.seams.clock import Clock
@@ -64,8 +65,6 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 CLEAN_SHUTDOWN = ".kafka_cleanshutdown"
-SYNC_TOGETHER_FROM_LOGS = 16
-"""From this many logs on, one sync of the file system replaces theirs. It also waits for other programs' writes."""
 _CLOCK_STEP_MS = 1000
 """A smaller change between the wall clock and the monotonic clock is drift or scheduling delay."""
 
@@ -691,7 +690,8 @@ class LogManager:
                     works.append(work)
             except (OSError, KafkaError) as error:
                 log.fail(f"close failed: {error}")
-        sync_together(self._disk, works)
+        if works:
+            sync_together(self._disk, works)
         for work in works:
             work.log.finish_sync(work)
         clean = not any(log.failed for log in logs)

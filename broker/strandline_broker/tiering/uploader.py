@@ -53,6 +53,10 @@ def stable_sealed_end(partition: Partition) -> int:
     return log.segments[log.segment_of(partition.last_stable_offset)].base_offset
 
 
+SPACING_BYTES_PER_S = 128 << 20
+"""While upload slots are free, an upload starts when the previous one would have ended at this rate, or after 1 s."""
+
+
 class SegmentUploader:
     """Uploads the segments of all archivers of a broker, with limited concurrency and bandwidth."""
 
@@ -70,7 +74,9 @@ class SegmentUploader:
         self.executor = executor
         self._new_id = new_id
         self._slots = asyncio.Semaphore(max_uploads)
+        self._max_uploads = max_uploads
         self._pace = Pace(bytes_per_second, clock)
+        self._spacing = Pace(SPACING_BYTES_PER_S, clock)
         # For metrics.
         self.uploads = 0
         self.uploaded_bytes = 0
@@ -109,6 +115,8 @@ class SegmentUploader:
     @asynccontextmanager
     async def _slot(self, log: Log) -> AsyncIterator[None]:
         """Wait for a free upload slot, and translate the errors of the upload."""
+        # Without the producer snapshot that the roll has queued, a thread would rebuild it and compete for the GIL.
+        await log.changes.wait()
         async with self._slots:
             self.under_way += 1
             try:
@@ -148,6 +156,9 @@ class SegmentUploader:
         built = await asyncio.get_running_loop().run_in_executor(self.executor, prepare)
         name = SegmentName(base, leader_epoch, self._new_id())
         await self._pace.take(built.size)
+        # Simultaneous uploads delay producers, so space them out unless there is a backlog.
+        if self.under_way < self._max_uploads:
+            await self._spacing.take(min(built.size, SPACING_BYTES_PER_S))
         await self._store.put(keys.key(name), built)
         self.uploads += 1
         self.uploaded_bytes += built.size

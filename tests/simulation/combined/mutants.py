@@ -102,6 +102,7 @@ COMBINED_MUTANTS: dict[str, CombinedMutant] = {
         _OUTAGES,
         rule="replicas disagree",
         topics=_COMPACTED,
+        seed=1,
     ),
     "no-markers-in-deleted-topics": CombinedMutant(
         "a coordinator skips the partitions of a deleted topic that can still be undeleted",

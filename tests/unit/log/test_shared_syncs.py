@@ -1,0 +1,110 @@
+"""A restart of many partitions waits for the disk a few times in all, and at most once for each partition's records."""
+
+import asyncio
+import errno
+import random
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from uuid import UUID
+
+from tests.harness.doubles.sim_disk import SimDisk
+from tests.harness.log.support import append, make_batch
+from tests.harness.virtual_run import run
+
+from strandline_broker.log.config import LogConfig
+from strandline_broker.log.flusher import Flusher
+from strandline_broker.log.manager import LogManager
+from strandline_broker.seams.clock import ManualClock
+
+PARTITIONS = 40
+
+
+def opened(disk):
+    logs = LogManager(disk, ManualClock())
+    logs.open()
+    for index in range(PARTITIONS):
+        logs.open_or_create("t", index, UUID(int=1), LogConfig())
+    return logs
+
+
+def count_syncs(disk):
+    syncs = Counter()
+    disk.on_operation = lambda _, name, path: syncs.update([name] if "sync" in name else [])
+    return syncs
+
+
+def write_to_all(logs, epoch):
+    """Append to every log, sync as a broker does, and return the logs whose sync failed."""
+    failed = []
+
+    async def flush():
+        loop = asyncio.get_running_loop()
+        flusher = Flusher(loop, ThreadPoolExecutor(), on_synced=lambda _: None, on_failed=failed.append)
+        for log in logs:
+            append(log, make_batch(), epoch=epoch)
+            flusher.request(log)
+        await flusher.drain()
+
+    run(flush())
+    return failed
+
+
+def test_a_clean_restart_and_the_first_writes():
+    disk = SimDisk()
+    logs = opened(disk)
+    write_to_all(logs, epoch=0)
+    syncs = count_syncs(disk)
+    assert logs.close()
+    assert syncs.total() < 10
+    disk = disk.crash(random.Random(0))
+    syncs = count_syncs(disk)
+    logs = opened(disk)
+    assert logs.clean_start
+    assert write_to_all(logs, epoch=1) == []
+    assert syncs.total() < PARTITIONS + 10
+    logs.checkpoint().write()
+    for log in opened(disk.crash(random.Random(0))):
+        assert (log.end_offset, log.epochs.entries) == (2, [(0, 0), (1, 1)])
+
+
+def test_a_start_after_a_kill():
+    disk = SimDisk()
+    logs = opened(disk)
+    write_to_all(logs, epoch=0)
+    logs.checkpoint().write()
+    disk = disk.kill()
+    syncs = count_syncs(disk)
+    assert not any(log.wants_sync for log in opened(disk))
+    assert syncs.total() < 10
+
+
+def test_a_write_error_fails_only_its_own_log():
+    disk = SimDisk()
+    logs = opened(disk)
+    disk.fail_next("datasync", errno.EIO, path_part="t-7/")
+    assert write_to_all(logs, epoch=0) == [logs.get("t", 7)]
+    assert sum(log.synced_end for log in logs) == PARTITIONS - 1
+
+
+def test_logs_are_synced_separately_if_the_file_system_cannot_be_synced():
+    disk = SimDisk()
+    logs = opened(disk)
+    disk.fail_next("sync_all", errno.EIO)
+    assert write_to_all(logs, epoch=0) == []
+    assert disk.unsynced()[1] == 0
+    assert all(log.end_offset == 1 for log in opened(disk.crash(random.Random(0))))
+
+
+def test_partitions_that_fill_at_the_same_rate_roll_at_different_times():
+    config = LogConfig(segment_bytes=1 << 20)
+    logs = LogManager(SimDisk(), ManualClock())
+    logs.open()
+    first_rolls = set()
+    for index in range(8):
+        log = logs.open_or_create("t", index, UUID(int=1), config)
+        append(log, *(make_batch(size=16 << 10) for _ in range(130)))
+        first, second = log.segments[:2]
+        assert config.segment_bytes // 2 - (17 << 10) < first.size <= config.segment_bytes
+        assert second.size > config.segment_bytes - (17 << 10)
+        first_rolls.add(second.base_offset)
+    assert len(first_rolls) >= 6
