@@ -13,6 +13,7 @@ from tests.simulation.schedule import Schedule, Step, TopicPlan
 
 from strandline_broker.coordinator.markers import MarkerSender
 from strandline_broker.log.append_times import AppendTimes, Mark
+from strandline_broker.log.changes import FileChanges
 from strandline_broker.log.cleaner_worker import InlineWorker
 from strandline_broker.replica import fetcher
 from strandline_broker.seams.disk import Disk
@@ -55,8 +56,10 @@ def _never_skip() -> list[Patch]:
 def _age_restarts_at_open() -> list[Patch]:
     init = AppendTimes.__init__
 
-    def mutated(self: AppendTimes, disk: Disk, directory: str, now_ms: int, *, has_records: bool) -> None:
-        init(self, disk, directory, now_ms, has_records=has_records)
+    def mutated(
+        self: AppendTimes, disk: Disk, changes: FileChanges, directory: str, now_ms: int, *, has_records: bool
+    ) -> None:
+        init(self, disk, changes, directory, now_ms, has_records=has_records)
         self._set([Mark(0, now_ms, is_known=True)] if has_records else [])
 
     return [(AppendTimes, "__init__", mutated), (AppendTimes, "learn", lambda *args: None)]
