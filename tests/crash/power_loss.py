@@ -25,10 +25,10 @@ from tests.harness.doubles.sim_disk import DEFAULT_CAPACITY_BYTES, PowerLoss, Si
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.log import manager
 from strandline_broker.log.config import LogConfig
-from strandline_broker.log.log import Log
+from strandline_broker.log.log import Log, SyncWork
 from strandline_broker.log.manager import LogManager
+from strandline_broker.log.shared_sync import sync_together
 from strandline_broker.log.spares import Spares
-from strandline_broker.log.sync_work import SyncWork, sync_together
 from strandline_broker.seams.clock import ManualClock
 from strandline_broker.wire.batch import read_header, set_base_offset, set_leader_epoch
 

@@ -25,12 +25,11 @@ from strandline_broker.log import manager as manager_module
 from strandline_broker.log import producers, recovery
 from strandline_broker.log.changes import FileChanges
 from strandline_broker.log.checkpoints import read_offsets
-from strandline_broker.log.log import Log
+from strandline_broker.log.log import Log, SyncWork
 from strandline_broker.log.manager import LogManager
 from strandline_broker.log.producers import ProducerState
 from strandline_broker.log.scan import iter_headers
 from strandline_broker.log.segment import Segment
-from strandline_broker.log.sync_work import SyncWork
 
 SEEDS = seeds(int(os.environ.get("STRANDLINE_SEEDS", "300")), in_slice=150)
 SEEDS_PER_TEST = 50

@@ -17,8 +17,8 @@ from tests.simulation.transaction_mutants import TRANSACTION_MUTANTS
 from strandline_broker.cluster import transitions
 from strandline_broker.cluster.transitions import RULES
 from strandline_broker.coordinator.runtime import CoordinatorRuntime
+from strandline_broker.log.log import SyncWork
 from strandline_broker.log.producers import ProducerState
-from strandline_broker.log.sync_work import SyncWork
 from strandline_broker.replica import leadership
 from strandline_broker.replica.fetcher import LeaderFetcher
 from strandline_broker.replica.leadership import Leadership

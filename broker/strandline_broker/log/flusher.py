@@ -23,10 +23,10 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Executor
 from typing import TYPE_CHECKING, Final
 
-from strandline_broker.log.sync_work import SYNC_TOGETHER_FROM_LOGS, SyncWork, sync_together
+from strandline_broker.log.shared_sync import SYNC_TOGETHER_FROM_LOGS, sync_together
 
 if TYPE_CHECKING:
-    from strandline_broker.log.log import Log
+    from strandline_broker.log.log import Log, SyncWork
 
 logger = logging.getLogger(__name__)
 

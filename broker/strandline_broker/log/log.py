@@ -30,13 +30,13 @@ import logging
 import struct
 import threading
 from bisect import bisect_right
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final, NoReturn, Protocol
 
 from strandline_broker.errors import DecodeError, ErrorCode, KafkaError
 from strandline_broker.log.append_times import AppendTimes
-from strandline_broker.log.changes import FileChanges
+from strandline_broker.log.changes import ATTEMPTS, FileChanges, attempt
 from strandline_broker.log.checkpoints import encode_epochs, encode_single_offset
 from strandline_broker.log.compaction_history import CompactionHistory
 from strandline_broker.log.config import LONG_MAX
@@ -45,6 +45,7 @@ from strandline_broker.log.lookup import BatchAt, OffsetAt, batch_from_time, lat
 from strandline_broker.log.names import (
     LEADER_EPOCH_CHECKPOINT,
     LOG_START_CHECKPOINT,
+    LOG_SUFFIX,
 )
 from strandline_broker.log.producers import (
     DEFAULT_EXPIRATION_MS,
@@ -58,7 +59,6 @@ from strandline_broker.log.producers import encode as encode_snapshot
 from strandline_broker.log.recovery import RecoveryReport, load_log
 from strandline_broker.log.scan import CorruptBatch, iter_verified
 from strandline_broker.log.segment import MAX_RELATIVE_OFFSET, Batch, Segment, TornAppend
-from strandline_broker.log.sync_work import SyncWork
 from strandline_broker.log.tier import LogTier
 from strandline_broker.log.transactions import ALL_SETTLED
 from strandline_broker.log.validate import validate_client_batch
@@ -1349,3 +1349,73 @@ class Log:
 def _corrupt(error: CorruptBatch) -> KafkaError:
     logger.error("corrupt batch: %s", error)
     return KafkaError(ErrorCode.CORRUPT_MESSAGE, str(error))
+
+
+class SyncWork:
+    """One sync of one log: the files and directories to sync, the small files to replace and the resulting synced end.
+
+    It is captured on the event loop and run in another thread. Running it does not modify the `Log` object.
+    """
+
+    __slots__ = (
+        "after_step",
+        "directories",
+        "end_offset",
+        "error",
+        "files",
+        "is_step",
+        "log",
+        "round",
+        "small_files",
+    )
+
+    def __init__(
+        self,
+        log: Log,
+        files: list[File | ClosedFile],
+        small_files: Sequence[tuple[str, bytes]],
+        directories: list[str],
+    ) -> None:
+        self.log = log
+        self.files = files
+        self.small_files = small_files
+        self.directories = directories
+        self.end_offset = log.end_offset
+        self.round = log.sync_round
+        self.after_step = log.changes.needed_for_sync
+        """The step that must run first, such as the rename of a spare."""
+        self.is_step = False
+        """Whether the sync is itself a step of the log, instead of a job of the flusher."""
+        self.error: OSError | None = None
+
+    def run(self, attempts: int = ATTEMPTS) -> None:
+        """Perform the sync. Blocks. A failure is stored in `error` for `finish_sync`, never raised."""
+        changes = self.log.changes
+        changes.run(self.after_step)
+        self.error = changes.error or attempt(self.perform, attempts)
+
+    def perform(self) -> None:
+        """Make the disk calls. Blocks. Raises DiskError."""
+        for file in self.files:
+            file.datasync()
+        disk = self.log.disk
+        if self.small_files:
+            self.for_small_files(disk.write_atomic)
+        for directory in self.directories:
+            disk.sync_dir(directory)
+
+    def for_small_files(self, action: Callable[[str, bytes], None]) -> None:
+        """Call `action` with the path and the contents of each small file that this sync must still write."""
+        # Read `small_files` under the lock, because a later sync clears it and writes newer contents.
+        with self.log.small_files_lock:
+            # A failed log may have been deleted or moved, and its paths may belong to a new log of that name.
+            if self.is_step or not self.log.failed:
+                for path, data in self.small_files:
+                    action(path, data)
+
+    def sync_records(self) -> None:
+        """Sync only the segment files, if they have new records. Blocks. Raises DiskError."""
+        if self.end_offset > self.log.synced_end:
+            for file in self.files:
+                if file.path.endswith(LOG_SUFFIX):
+                    file.datasync()

@@ -56,8 +56,8 @@ from strandline_broker.log.names import (
 )
 from strandline_broker.log.producers import DEFAULT_EXPIRATION_MS, MAX_ALL_PRODUCERS, evict_excess_producers
 from strandline_broker.log.retention import apply_retention
+from strandline_broker.log.shared_sync import SYNC_TOGETHER_FROM_LOGS, sync_together
 from strandline_broker.log.spares import Spares
-from strandline_broker.log.sync_work import SYNC_TOGETHER_FROM_LOGS, sync_together
 
 if TYPE_CHECKING:
     from strandline_broker.seams.clock import Clock
