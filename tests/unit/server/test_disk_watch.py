@@ -17,7 +17,7 @@ from strandline_broker.monitoring.reports import storage_report
 from strandline_broker.replica.disk_pressure import Pressure
 from strandline_broker.seams.disk import DiskError
 from strandline_broker.server.disk_health import DiskHealth
-from strandline_broker.server.disk_space import LOOK_INTERVAL_S, ROOM_INTERVAL_S, DiskSpace
+from strandline_broker.server.disk_space import CHECK_INTERVAL_S, ROOM_INTERVAL_S, DiskSpace
 
 SIZE = 1000
 
@@ -64,7 +64,7 @@ def test_the_level_follows_the_disk_and_is_logged_once(caplog: pytest.LogCapture
             (100, "free"),
         ):
             disk.used = used
-            await asyncio.sleep(LOOK_INTERVAL_S)
+            await asyncio.sleep(CHECK_INTERVAL_S)
             assert watch.pressure.level.value == level
             await asyncio.sleep(60)
         task.cancel()
@@ -151,11 +151,11 @@ def test_room_is_made_before_producers_are_slowed_down() -> None:
         for used, asked in ((829, []), (831, [21]), (900, [90]), (810, [])):
             wanted.clear()
             disk.used = used
-            await asyncio.sleep(LOOK_INTERVAL_S)
+            await asyncio.sleep(CHECK_INTERVAL_S)
             assert wanted == asked
-            await asyncio.sleep(ROOM_INTERVAL_S - 2 * LOOK_INTERVAL_S)
+            await asyncio.sleep(ROOM_INTERVAL_S - 2 * CHECK_INTERVAL_S)
             assert wanted == asked, "what was deleted is not measured at once"
-            await asyncio.sleep(LOOK_INTERVAL_S)
+            await asyncio.sleep(CHECK_INTERVAL_S)
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
 
