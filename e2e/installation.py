@@ -10,7 +10,7 @@ import kubernetes
 from e2e import documented, operators
 from e2e.environment import CHART, ROOT
 from e2e.kube import Kube, wait_for
-from e2e.names import SYSTEM, TEST_NAMESPACES
+from e2e.names import DEPLOYMENT, SYSTEM, TEST_NAMESPACES
 
 RELEASE = "strandline"
 CLIENT_POD = "client"
@@ -47,6 +47,8 @@ def reset(kube: Kube) -> None:
         )
     clean_up(kube, SYSTEM, *TEST_NAMESPACES)
     remove_namespace(kube, SYSTEM)
+    # An installation from manifests/install.yaml leaves these behind, and Helm does not adopt them.
+    kube.kubectl("delete", "--ignore-not-found", "clusterrole,clusterrolebinding", DEPLOYMENT)
     kube.kubectl("delete", "--ignore-not-found", "--filename", str(ROOT / "crds"))
 
 

@@ -30,6 +30,7 @@ MEASURES = {
     "tiering-settled": "48 MB written to a Cluster with a bucket, until volumes keep the tail only",
     "tiering-read-back": "All of it read back from the beginning, most of it from the bucket",
     "restored": "A Cluster lost but for its bucket (24 MB): `strandline tier restore`",
+    "bootstrap": "`kubectl apply` with `fromBucket` for 1 GB in 100 partitions, until every partition serves its records",
     "restored-ready": "The restored Cluster applied, until all brokers are ready",
 }
 DATA = {

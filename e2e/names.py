@@ -5,4 +5,11 @@ from __future__ import annotations
 SYSTEM = "strandline-system"
 DEPLOYMENT = "strandline-operator"
 # The tests delete these namespaces. The upgrade test uses `shop`, as the docs do.
-TEST_NAMESPACES = ("strandline-e2e", "strandline-mistakes", "strandline-pods", "shop")
+TEST_NAMESPACES = (
+    "strandline-e2e",
+    "strandline-mistakes",
+    "strandline-pods",
+    "strandline-recovery",
+    "strandline-staging",
+    "shop",
+)

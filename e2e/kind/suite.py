@@ -13,7 +13,7 @@ from e2e.kind.ports import KAFKA_NODE_PORT, LOOPBACK, HostPorts
 from e2e.kind.programs import ROOT, SetupError, announce, clean_environment
 
 # The tests run two Clusters at a time.
-_DEFAULT_PORTS = HostPorts(29092, 2 * PORTS_PER_CLUSTER)
+_DEFAULT_PORTS = HostPorts(29092, 3 * PORTS_PER_CLUSTER)
 
 
 def run_tests(port: int | None, pytest_arguments: list[str]) -> int:

@@ -28,7 +28,7 @@ from strandline_tiered.keys import ManifestName, PageName, PartitionKeys, TopicK
 from strandline_tiered.listing import Listing, PartitionListing, TopicListing
 from strandline_tiered.manifest import Entry, Manifest, PageRef
 from strandline_tiered.manifest_format import encode_manifest
-from strandline_tiered.newest_objects import delete_all, load_newest_offsets, load_newest_topic_manifest
+from strandline_tiered.newest_objects import load_newest_offsets, load_newest_topic_manifest
 from strandline_tiered.object_store import NoSuchObject, ObjectInfo, ObjectStore, Rejected
 from strandline_tiered.offsets_snapshot import encode_offsets
 from strandline_tiered.restore_plan import (
@@ -226,13 +226,10 @@ class BucketRestore:
 
         await for_each(_each(topic for topic in topics if topic.partitions), write, at_once=self._at_once)
 
-    async def discard_others(
+    async def leftovers(
         self, cluster_id: UUID, topics: Iterable[TopicPlan], offsets: OffsetsPlan
-    ) -> None:
-        """Delete what earlier attempts wrote and this plan does not contain. Raises Rejected, Unavailable.
-
-        Call it only for a cluster whose brokers have never run.
-        """
+    ) -> list[str]:
+        """Return the keys that earlier attempts wrote and this plan does not contain. Raises Rejected, Unavailable."""
         wanted: set[str] = set()
         for topic in topics:
             wanted.add(topic.keys.key(topic.manifest.name))
@@ -245,7 +242,7 @@ class BucketRestore:
         keys = [
             info.key async for info in self._store.list(cluster_prefix(cluster_id)) if info.key not in wanted
         ]
-        await delete_all(self._store, [key for key in keys if parse_key(key) is not None])
+        return [key for key in keys if parse_key(key) is not None]
 
     async def offsets(self, plan: OffsetsPlan) -> None:
         """Write the snapshots of group offsets. Raises Rejected, Unavailable."""

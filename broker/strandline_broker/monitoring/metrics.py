@@ -904,6 +904,12 @@ _KEEPER: Final[tuple[_Row[BucketKeeper], ...]] = (
         lambda keeper: keeper.topics.pending,
     ),
     _Row(
+        "strandline_tier_cluster_record_failures",
+        _COUNTER,
+        "Failed attempts to store the cluster's ACLs, quotas and users in the bucket.",
+        lambda keeper: keeper.record.failures,
+    ),
+    _Row(
         "strandline_tier_sweeps",
         _COUNTER,
         "Completed sweeps of the bucket for objects of purged topics.",

@@ -22,6 +22,7 @@ from strandline_broker.cluster.backoff import Backoff
 from strandline_broker.cluster.flush import FlushPhase, FlushState, flush_of, is_being_purged
 from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_broker.cluster.model import (
+    ACCESS_RULES,
     ALL_BROKERS,
     CLIENT_QUOTAS_MANAGER,
     CREATED_BY_KAFKA_ADMIN,
@@ -63,6 +64,8 @@ ABSENCE_S = 120.0
 """How long a vanished object stays in the record. Brokers of a deleted namespace have exited by then."""
 SETTLE_S = 0.5
 """Delay before writing, so that a burst of changes causes one write."""
+TOPICS_INTERVAL_S = 10.0
+"""Minimum interval between two lists of Topics, which are large while a client creates thousands."""
 
 
 class ClusterRecorder:
@@ -94,6 +97,9 @@ class ClusterRecorder:
         self._epoch: int | None = None
         self._refresh_at = 0.0
         self._absent_since: float | None = None
+        self._client_topics: set[str] = set()
+        # When to list the Topics again, or None if no topic was created since the last list.
+        self._topics_due_at: float | None = None
         self.stored: ClusterRecord | None = None
         self.failures = 0
 
@@ -124,14 +130,16 @@ class ClusterRecorder:
         due_at = self._refresh_at
         if self._absent_since is not None:
             due_at = min(due_at, self._absent_since + ABSENCE_S)
+        if self._topics_due_at is not None:
+            due_at = min(due_at, self._topics_due_at)
         return max(due_at - self._clock.monotonic(), SETTLE_S)
 
     def _on_change(self, change: Change) -> None:
         if change.kind == PARTITION_SET:
             new = change.new
-            matters = change.old is None or (
-                isinstance(new, PartitionSet) and new.topic_name == CONSUMER_OFFSETS
-            )
+            matters = isinstance(new, PartitionSet) and new.topic_name == CONSUMER_OFFSETS
+            if change.old is None and self._topics_due_at is None:
+                self._topics_due_at, matters = self._clock.monotonic() + TOPICS_INTERVAL_S, True
         else:
             matters = change.kind != LEASE and change.substantial
         if matters:
@@ -162,6 +170,7 @@ class ClusterRecorder:
             if epoch != self._epoch:
                 self.stored = await self._load()
                 self._epoch, self._refresh_at, self._absent_since = epoch, 0.0, None
+                self._topics_due_at = 0.0
             wanted = await self._wanted(cluster)
             if self._clock.monotonic() < self._refresh_at and _is_unchanged(wanted, self.stored):
                 return True
@@ -206,9 +215,9 @@ class ClusterRecorder:
         view = self._view
         former = (self.stored.contents if self.stored else None) or Contents()
         secret = await self._read_secret()
-        topics, _ = await self._store.list(TOPIC, (LABEL_CREATED_BY, CREATED_BY_KAFKA_ADMIN))
+        await self._list_client_topics(cluster)
         sources, state = view.access_rules(), view.state
-        if sources is None or view.fresh_since is None:
+        if sources is None or view.fresh_since is None or not view.follows(ACCESS_RULES):
             raise Unavailable("the cluster's access rules are not known to be current")
         rules = {
             one.name: one.spec_object()
@@ -218,11 +227,10 @@ class ClusterRecorder:
         entries = {key: one for key, one in entries_of(secret).items() if key.startswith(CLIENT_KEY_PREFIX)}
         users = tuple(sorted(one.name for one in entries.values()))
         credentials = {key: secret[key] for key in entries}
-        names = {
-            topic.topic_name for topic in map(Topic.from_object, topics) if topic.cluster == cluster.name
-        }
         # A topic stays listed while it exists, even without its Topic object.
-        names.update(name for name in former.client_topics if state is None or name in view.topics)
+        names = self._client_topics | {
+            name for name in former.client_topics if state is None or name in view.topics
+        }
         users_vanished = bool(former.users) and not secret
         if self._keeps_absent(is_absent=users_vanished or not former.access_rules.keys() <= rules.keys()):
             rules = {**former.access_rules, **rules}
@@ -238,6 +246,20 @@ class ClusterRecorder:
             broker_defaults=state.broker_configs.get(ALL_BROKERS, {}) if state else former.broker_defaults,
             group_configs=state.group_configs if state else former.group_configs,
         )
+
+    async def _list_client_topics(self, cluster: Cluster) -> None:
+        """List the Topics if a topic was created, and if the interval has passed or a flush is waiting."""
+        due_at, is_flushing = self._topics_due_at, flush_of(self._view.state).phase is FlushPhase.RECORDING
+        if due_at is None or (self._clock.monotonic() < due_at and not is_flushing):
+            return
+        self._topics_due_at = None
+        try:
+            objects, _ = await self._store.list(TOPIC, (LABEL_CREATED_BY, CREATED_BY_KAFKA_ADMIN))
+        except StoreError:
+            self._topics_due_at = due_at
+            raise
+        topics = map(Topic.from_object, objects)
+        self._client_topics = {topic.topic_name for topic in topics if topic.cluster == cluster.name}
 
     async def _read_secret(self) -> dict[str, str]:
         """Return the credentials Secret's data. Brokers may read it only if a listener uses passwords."""

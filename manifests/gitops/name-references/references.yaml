@@ -13,6 +13,8 @@ nameReference:
       - {group: strandline.io, kind: Cluster, path: spec/listeners/authentication/caBundle/secretName}
       - {group: strandline.io, kind: Cluster, path: spec/tiering/credentialsSecret/name}
       - {group: strandline.io, kind: Cluster, path: spec/tiering/caBundle/secretName}
+      - {group: strandline.io, kind: Cluster, path: spec/bootstrap/source/credentialsSecret/name}
+      - {group: strandline.io, kind: Cluster, path: spec/bootstrap/source/caBundle/secretName}
       - {group: strandline.io, kind: Cluster, path: spec/pod/imagePullSecrets/name}
       - {group: strandline.io, kind: Cluster, path: spec/pod/volumes/secret/secretName}
       - {group: strandline.io, kind: Cluster, path: spec/pod/env/valueFrom/secretKeyRef/name}
@@ -25,6 +27,7 @@ nameReference:
     fieldSpecs:
       - {group: strandline.io, kind: Cluster, path: spec/listeners/authentication/caBundle/configMapName}
       - {group: strandline.io, kind: Cluster, path: spec/tiering/caBundle/configMapName}
+      - {group: strandline.io, kind: Cluster, path: spec/bootstrap/source/caBundle/configMapName}
       - {group: strandline.io, kind: Cluster, path: spec/pod/volumes/configMap/name}
       - {group: strandline.io, kind: Cluster, path: spec/pod/env/valueFrom/configMapKeyRef/name}
       - {group: strandline.io, kind: Cluster, path: spec/pod/sidecars/env/valueFrom/configMapKeyRef/name}

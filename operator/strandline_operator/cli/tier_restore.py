@@ -390,7 +390,7 @@ async def dev_target(data_dir: Path, *, dry_run: bool) -> AsyncIterator[Target]:
     """Lock a data directory and yield it as the target, creating it if necessary. Raises TargetError."""
     layout = DataDir(data_dir)
     where = f"the cluster in {layout.path}"
-    if not layout.store_file.exists() and (dry_run or _any_broker_volume(layout) is not None):
+    if not layout.store_file.exists() and (dry_run or any_broker_volume(layout) is not None):
         yield Target(None, CLUSTER_NAME, where, layout)
         return
     try:
@@ -406,7 +406,7 @@ async def dev_target(data_dir: Path, *, dry_run: bool) -> AsyncIterator[Target]:
         layout.release()
 
 
-def _any_broker_volume(layout: DataDir) -> Path | None:
+def any_broker_volume(layout: DataDir) -> Path | None:
     """Return the directory of any broker that has run, or None."""
     directories = map(layout.broker_dir, layout.broker_ids())
     return next((one for one in directories if (one / "data" / "meta.json").exists()), None)
@@ -414,7 +414,7 @@ def _any_broker_volume(layout: DataDir) -> Path | None:
 
 def _check_volumes(target: Target) -> None:
     """Reject a directory with broker volumes. They belong to another cluster, or make the restore unnecessary."""
-    if target.layout is not None and (volume := _any_broker_volume(target.layout)) is not None:
+    if target.layout is not None and (volume := any_broker_volume(target.layout)) is not None:
         raise NotEmptyError(
             f"{volume} has the volume of a broker, which may hold records that the bucket lacks"
         )

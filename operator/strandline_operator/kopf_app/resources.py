@@ -280,10 +280,10 @@ class ResourceLoop:
     ) -> float:
         """Run the restore pod instead of the brokers. Return the seconds until the next pass."""
         template = merged_template(blueprint)
-        problems = [
-            *template_problems(template, serving=False),
-            *await volume_problems(self._client, blueprint),
-        ]
+        problems = [*template_problems(template, serving=False)]
+        # A running cluster whose ClusterState was deleted must not be advised to delete its volumes.
+        if state is not None and ("StatefulSet", blueprint.set_name) not in observed:
+            problems += await volume_problems(self._client, blueprint)
         with_pod = (
             state is not None
             and bool(blueprint.cluster.spec.get("tiering"))

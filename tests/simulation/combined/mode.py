@@ -11,6 +11,7 @@ import random
 from collections.abc import Awaitable, Callable, Iterator
 from typing import TYPE_CHECKING
 
+from tests.simulation.combined.access import Access
 from tests.simulation.combined.compaction import CLEANER_SETTINGS, COMPACTED, Compaction, compacted_config
 from tests.simulation.combined.deletion import DELETABLE, LOCAL_CONFIG, Deletion
 from tests.simulation.combined.feature import DURATION_S, Action, Draft, Feature, World
@@ -30,7 +31,7 @@ if TYPE_CHECKING:
 
 COMBINED_SEEDS = 4_000_000
 # `Records` is last, because its inspection lets time pass.
-FEATURES: tuple[type[Feature], ...] = (Compaction, Tiering, Deletion, Moves, Restore, Flush, Records)
+FEATURES: tuple[type[Feature], ...] = (Compaction, Tiering, Deletion, Moves, Restore, Access, Flush, Records)
 COMBINED_COUNTS = tuple(name for feature in FEATURES for name in feature.counts)
 FIXED_TOPICS = (
     TopicPlan(COMPACTED, 1, compacted_config()),

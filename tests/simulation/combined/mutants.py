@@ -17,7 +17,7 @@ from strandline_broker.log.changes import FileChanges
 from strandline_broker.log.cleaner_worker import InlineWorker
 from strandline_broker.replica import fetcher
 from strandline_broker.seams.disk import Disk
-from strandline_broker.tiering import flush_progress
+from strandline_broker.tiering import cluster_recorder, flush_progress
 from strandline_broker.tiering.offset_snapshots import OffsetSnapshots
 
 
@@ -71,6 +71,10 @@ def _flush_without_waiting() -> list[Patch]:
 
 def _flush_without_snapshots() -> list[Patch]:
     return [(OffsetSnapshots, "saved_digest", lambda self, slot, changes: 0)]
+
+
+def _record_only_at_refresh() -> list[Patch]:
+    return [(cluster_recorder, "_is_unchanged", lambda wanted, stored: True)]
 
 
 def delete_topic(at: float, then: str, *, hidden: float, stall: float, grace: str = "1h") -> Step:
@@ -133,6 +137,13 @@ COMBINED_MUTANTS: dict[str, CombinedMutant] = {
         _flush_without_snapshots,
         (step(3.0, "flush"),),
         rule="not flushed",
+        topics=(QUIET_TOPIC,),
+    ),
+    "cluster-record-misses-changes": CombinedMutant(
+        "a change of the ACLs reaches the bucket only with the next periodic cluster record",
+        _record_only_at_refresh,
+        (step(3.0, "set-acls", users=[0, 1]), step(5.0, "set-acls", users=[1])),
+        rule="restored ACLs differ",
         topics=(QUIET_TOPIC,),
     ),
     "upload-age-reset-by-restart": CombinedMutant(

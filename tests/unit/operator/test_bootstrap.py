@@ -13,6 +13,7 @@ from tests.harness.tiered.bucket_support import OFFSETS, OLD, ORDERS, put_offset
 from strandline_broker.cluster import store as cluster_store
 from strandline_broker.cluster.model import ACCESS_RULES, CLUSTER_STATE, PARTITION_SET, TOPIC, new_object
 from strandline_broker.cluster.user_credentials import UserEntry, client_key, entries_of, read_credentials
+from strandline_operator.cli.bootstrap.runner import run_restore
 from strandline_tiered.cluster_catalog import read_clusters
 from strandline_tiered.cluster_record import ClusterRecord, Contents, encode_record
 from strandline_tiered.keys import RecordName, TopicKeys
@@ -215,6 +216,27 @@ async def test_an_interrupted_restore_resumes_with_a_new_plan_and_is_no_candidat
         assert (
             sum(key.startswith(str(new.cluster_id)) and key.endswith(".seg") for key in bucket.objects) == 4
         )
+
+
+@scenario
+async def test_an_attempt_that_was_replaced_deletes_and_completes_nothing(tmp_path):
+    bucket, resume = await lost_cluster(), asyncio.Event()
+
+    async def pause_once(operation, key):
+        if key.endswith(".topic"):
+            bucket.before = None
+            await resume.wait()
+
+    bucket.before = pause_once
+    async with site(tmp_path, bucket) as new:
+        zombie = asyncio.create_task(run_restore(new.platform, "test"))
+        await until(lambda: bucket.before is None)
+        status = await new.reaches("Completed")
+        before = set(bucket.objects)
+        resume.set()
+        await zombie
+        assert before <= bucket.objects.keys()
+        assert new.view.state.restore.fields == status
 
 
 @scenario

@@ -61,6 +61,8 @@ class Copy:
         self.topics = TopicsPlan()
         self.offsets = OffsetsPlan()
         self.source_is_writing = False
+        self.leftovers: list[str] = []
+        """The keys of earlier attempts that the caller must delete after `run`."""
 
     async def prepare(self, skip_topics: Collection[str]) -> None:
         """Read the source and plan. Writes nothing. Raises StalledError, ObjectStoreError."""
@@ -116,7 +118,7 @@ class Copy:
             raise SourceChangedError("the source deletes objects faster than they are copied")
         await self._writer.topic_manifests(self.topics.topics)
         await self._writer.offsets(self.offsets)
-        await self._writer.discard_others(self._target_id, self.topics.topics, self.offsets)
+        self.leftovers = await self._writer.leftovers(self._target_id, self.topics.topics, self.offsets)
         self.source_is_writing |= await has_changed(self._source, self._source_id, self._listed)
 
     async def _reread(self, topic: FoundTopic, missing: Mapping[PartitionKeys, NoSuchObject]) -> FoundTopic:

@@ -8,6 +8,7 @@ from typing import Any
 from strandline_broker.cluster.flush import is_opted_out
 from strandline_operator.cli.bootstrap.access import RestoredAccess
 from strandline_operator.cli.bootstrap.copy import Copy
+from strandline_operator.controller.conditions import plural
 from strandline_operator.validation.quantity import format_time
 from strandline_tiered.cluster_record import ClusterRecord
 from strandline_tiered.flush_digest import contents_digest
@@ -36,7 +37,11 @@ def report(
     gaps = sorted((one for topic in topics for one in topic.partitions if one.gap), key=lambda one: -one.gap)
     manifests = [one.manifest for topic in copy.found for one in topic.partitions if one.manifest is not None]
     uploaded_at_ms = max((one.written_at_ms for one in manifests if one.end_offset), default=None)
-    empty = [topic.keys.topic for topic in topics if not topic.partitions]
+    # A leader that uploads a partition writes a claim even if it has no records. Older releases skipped compacted topics.
+    uploaded = {topic.keys.topic_id for topic in copy.found if topic.partitions}
+    empty = [
+        topic.keys.topic for topic in topics if not topic.partitions or topic.keys.topic_id not in uploaded
+    ]
     skipped = [name for name, _ in copy.topics.skipped] + [
         one.label for one in copy.deleted if not one.is_purged
     ]
@@ -91,10 +96,8 @@ def is_exactly_once(record: ClusterRecord | None, copy: Copy) -> bool:
 
 
 def _summary(source: StoredCluster, fields: dict[str, Any]) -> str:
-    restored = (
-        f"restored {fields['topics']} topics, {fields['groups']} groups and {fields['acls']} ACLs from cluster "
-        f"{source.cluster_id}"
-    )
+    topics, groups, acls = (plural(fields[f"{noun.lower()}s"], noun) for noun in ("topic", "group", "ACL"))
+    restored = f"restored {topics}, {groups} and {acls} from cluster {source.cluster_id}"
     more = "; see status.restore.warnings" if fields["warnings"] else ""
     if fields["exactlyOnce"]:
         return f"{restored}, as of the flush at {fields['flushTime']}; exactly-once holds{more}"
@@ -104,8 +107,9 @@ def _summary(source: StoredCluster, fields: dict[str, Any]) -> str:
         else "Nothing was uploaded"
     )
     return (
-        f"{restored}. {upload}. The known gap is {fields['knownGap']} offsets, and records that were not uploaded yet are "
-        f"missing too. Exactly-once does not hold, because records and committed offsets are from different moments{more}"
+        f"{restored}. {upload}. The known gap is {plural(fields['knownGap'], 'offset')}, and records that were "
+        "not uploaded yet are missing too. Exactly-once does not hold, because records and committed offsets are from "
+        f"different moments{more}"
     )
 
 
@@ -122,8 +126,8 @@ def _warnings(
     if copy.source_is_writing:
         yield f"cluster {source.cluster_id} is still writing to its bucket; its newer records are not in this cluster"
     if empty:
-        yield f"{empty} topics were not uploaded and are empty; see status.restore.emptyTopics"
+        yield f"{plural(empty, 'topic')} had no uploads and came back empty; see status.restore.emptyTopics"
     if skipped:
-        yield f"{skipped} deleted or skipped topics were not restored; see status.restore.skippedTopics"
+        yield f"{plural(skipped, 'deleted or skipped topic')} did not come back; see status.restore.skippedTopics"
     if count := len(access.users_without_password):
-        yield f"{count} users that Kafka clients created need a new password; see status.restore.usersWithoutPassword"
+        yield f"set a new password for {plural(count, 'user')}; see status.restore.usersWithoutPassword"

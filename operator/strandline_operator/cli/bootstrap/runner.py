@@ -60,6 +60,7 @@ from strandline_tiered.cluster_catalog import read_clusters, register_restore
 from strandline_tiered.cluster_record import ClusterRecord, Contents, Lineage
 from strandline_tiered.envelope import FormatError
 from strandline_tiered.lineage import StoredCluster, superseded_by_restore
+from strandline_tiered.newest_objects import delete_all
 from strandline_tiered.object_store import ObjectStore, ObjectStoreError, Rejected, SourceFailed
 
 logger = logging.getLogger(__name__)
@@ -265,6 +266,8 @@ class Attempt:
         await self._write(
             RestorePhase.RESTORING, message="creating topics", progress=progress_fields(copy.progress)
         )
+        # That write shows that no later attempt had begun when these keys were listed.
+        await delete_all(self._platform.bucket, copy.leftovers)
         cluster, _ = await _read(store, self._cluster.name)
         is_own_bucket = self._spec.source is None
         with_credentials = is_own_bucket and self._platform.has_users(cluster)

@@ -12,14 +12,20 @@ from strandline_operator.cli.bootstrap.command import open_source
 from strandline_operator.cli.bootstrap.runner import Platform, run_restore
 from strandline_operator.cli.bootstrap.source import StalledError
 from strandline_operator.cli.dev.processes import DevOptions, bucket_access, normalize_key
+from strandline_operator.cli.layout import LayoutError
+from strandline_operator.cli.tier_restore import any_broker_volume
 from strandline_tiered.bucket_location import DIRECTORY_SCHEME
 from strandline_tiered.object_store import ObjectStore
 from strandline_tiered.open_store import open_bucket
 
 
 async def restore(options: DevOptions, store: ClusterStore) -> None:
-    """Return when the cluster no longer waits for a restore. The brokers wait for the same."""
+    """Return when the cluster no longer waits for a restore. The brokers wait for the same. Raises LayoutError."""
     access = bucket_access(options.assignments)
+    if (volume := any_broker_volume(options.data_dir)) is not None:
+        raise LayoutError(
+            f"{volume} has the data of an earlier cluster, which may be newer than the bucket. Use a new --data-dir"
+        )
 
     def open_s3_source(source: Mapping[str, Any]) -> AbstractAsyncContextManager[ObjectStore]:
         if options.bucket.startswith(DIRECTORY_SCHEME) and source["bucket"] == options.tiering["bucket"]:

@@ -239,7 +239,11 @@ class DevSession:
         if view.state is not None and view.state.restoring:
             from strandline_operator.cli.dev.restore import restore
 
-            await restore(self._options, self.store)
+            try:
+                await restore(self._options, self.store)
+            except LayoutError as error:
+                self._fail(str(error))
+                return
         await view.wait_until(self._all_brokers_run)
         await self.controller.quiet.wait()
         self._ready = True
