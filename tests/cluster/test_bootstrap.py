@@ -7,8 +7,9 @@ from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.group_requests import ask, commit_body, committed, coordinates
 from tests.harness.in_process import eventually, leads, run, until
 from tests.harness.raw_client import FETCH_V, PRODUCE_V, batch, fetch, produce, row, values
+from tests.harness.trio import patch_spec
 
-from strandline_broker.cluster.model import ACCESS_RULES, CLUSTER, CREATED_BY_KAFKA_ADMIN, AccessRules
+from strandline_broker.cluster.model import ACCESS_RULES, CLUSTER, CREATED_BY_KAFKA_ADMIN, TOPIC, AccessRules
 from strandline_broker.cluster.user_credentials import UserEntry, change_credentials, client_key
 from strandline_broker.security.acl import AclRule
 from strandline_broker.tiering.cluster_recorder import ABSENCE_S
@@ -108,6 +109,27 @@ def test_the_record_follows_revocations_but_survives_the_deletion_of_the_namespa
             await store.delete_if(CLUSTER, "test", uid=place.view.cluster.uid)
             await asyncio.sleep(ABSENCE_S)
             assert await recorded(place) == contents
+
+    run(test())
+
+
+def test_a_topic_that_opted_out_later_keeps_its_uploaded_records(tmp_path):
+    async def test():
+        bucket, opted_out = MemoryStore(), {"remote.storage.enable": "false"}
+        async with site(tmp_path, bucket, bootstrap={}) as place:
+            await place.made.create_topic("t")
+            broker = await place.start_broker()
+            await write(await place.made.connect(broker), b"uploaded")
+            await flush(place, broker)
+            await patch_spec(place.store, TOPIC, "t", "config", opted_out)
+            await asyncio.sleep(2)
+        async with site(tmp_path, bucket) as place:
+            await place.made.create_topic("t", config=opted_out)
+            await place.reaches("Completed")
+            await asyncio.sleep(2)
+            broker = await place.start_broker()
+            await until(lambda: not broker.view.topics["t"].slices[0].tierable)
+            assert await read(await place.made.connect(broker), 0) == b"uploaded"
 
     run(test())
 

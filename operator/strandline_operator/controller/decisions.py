@@ -285,7 +285,7 @@ def _decide_guarded(world: World, topic: Topic, placer: Placer) -> Outcome:
             f"changes to this Topic are not applied; remove the annotation {ANNOTATION_PAUSED} to resume"
         )
         return Outcome(problems=[Problem(Reason.PAUSED, message, ready=exists, note=exists)])
-    if restore.is_restoring(world) and not topic.deleting:
+    if restore.holds(world, topic):
         return Outcome(problems=[restore.TOPIC_WAITS])
     try:
         return decide_topic(world, topic, placer)

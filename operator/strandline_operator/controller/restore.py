@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from strandline_broker.cluster.json_patch import pointer
-from strandline_broker.cluster.model import CLUSTER, CLUSTER_STATE, Cluster, ClusterState
+from strandline_broker.cluster.model import CLUSTER, CLUSTER_STATE, Cluster, ClusterState, Topic
 from strandline_broker.cluster.restore_status import (
     ANNOTATION_RESTORE,
     NEVER,
@@ -20,7 +20,7 @@ from strandline_broker.cluster.restore_status import (
 )
 from strandline_operator.controller.actions import Action, Notice, Patch
 from strandline_operator.controller.conditions import Finding, Problem, Reason
-from strandline_operator.controller.world import World
+from strandline_operator.controller.world import FINALIZER, World
 
 RESTORED: Final = "Restored"
 TOPIC_WAITS: Final = Problem(
@@ -58,6 +58,21 @@ def is_restoring(world: World) -> bool:
 def is_restored(state: ClusterState | None) -> bool:
     """Whether the cluster began with a restore that has completed."""
     return state is not None and state.restore is not None and state.restore.phase is RestorePhase.COMPLETED
+
+
+def holds(world: World, topic: Topic) -> bool:
+    """Whether a Topic must wait before it adopts or changes its topic."""
+    if topic.deleting:
+        return False
+    if is_restoring(world):
+        return True
+    # A topic that opted out after its first uploads is restored with tiering. Its leaders must find these records first.
+    if topic.config.get("remote.storage.enable", "").lower() != "false" or not is_restored(world.state):
+        return False
+    sets = world.live_sets(topic.topic_name)
+    if sets is None or not sets.head.tierable or FINALIZER in topic.meta.finalizers:
+        return False
+    return any(state.recovering for part in sets.slices for state, _ in part.groups)
 
 
 def cancellation(world: World) -> list[Action]:
