@@ -115,7 +115,7 @@ def _show_remote_status(target: Target, output: str) -> None:
     found: dict[str, Any] = {
         "brokers": [one.object for one in brokers],
         "topics": sum(topic.topic not in INTERNAL_TOPICS for topic in topics),
-        "partitions": len(parts),
+        "partitions": sum(len(topic.partitions) for topic in topics if topic.topic not in INTERNAL_TOPICS),
         "underReplicated": sum(len(part.isrs) < len(part.replicas) for part in parts),
         "offline": sum(part.leader < 0 for part in parts),
     }
@@ -123,7 +123,7 @@ def _show_remote_status(target: Target, output: str) -> None:
         return
     click.echo(
         f"{target.server}: {plural(len(brokers), 'broker')}, {plural(found['topics'], 'topic')}, "
-        f"{plural(len(parts), 'partition')}, "
+        f"{plural(found['partitions'], 'partition')}, "
         f"{found['underReplicated']} under-replicated, {found['offline']} offline"
     )
     click.echo(summary.format_table(brokers[0].columns, [one.row for one in brokers]))
