@@ -313,7 +313,7 @@ def test_staging_starts_from_a_running_cluster(production, bucket, tmp_path):
 
 def test_time_to_serve_a_gigabyte(production, measured):
     partitions, records, value = 100, 100, os.urandom(100_000)
-    production.cluster["spec"] |= {"storage": {"size": "4Gi"}, "flush": "Replicated", "brokerConfig": {}}
+    production.cluster["spec"] |= {"storage": {"size": "4Gi"}, "brokerConfig": {}}
     production.add_topic("bulk", partitions)
     production.apply()
     production.write(

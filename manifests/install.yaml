@@ -1932,6 +1932,7 @@ spec:
                     gaps:
                       description: The partitions with the largest known gaps.
                       type: array
+                      x-kubernetes-list-type: atomic
                       items:
                         type: object
                         properties:
@@ -1957,16 +1958,19 @@ spec:
                     emptyTopics:
                       description: Topics that were restored without records, because they were not uploaded.
                       type: array
+                      x-kubernetes-list-type: atomic
                       items:
                         type: string
                     skippedTopics:
                       description: Topics that were deleted or are in skipTopics, as NAME-ID.
                       type: array
+                      x-kubernetes-list-type: atomic
                       items:
                         type: string
                     usersWithoutPassword:
                       description: Users that Kafka clients created and that need a new password.
                       type: array
+                      x-kubernetes-list-type: atomic
                       items:
                         type: string
                     sourceStillWriting:
@@ -1975,6 +1979,7 @@ spec:
                     warnings:
                       description: What an administrator should check.
                       type: array
+                      x-kubernetes-list-type: atomic
                       items:
                         type: string
                 clusterId:

@@ -14,18 +14,19 @@ PACKAGE = Path(cli.__file__).parent
 
 def test_every_command_stands_in_the_table_and_does_what_it_says() -> None:
     context = click.Context(cli.main)
-    found: set[str] = set()
+    found: set[click.Command] = set()
+    inner: set[click.Command] = set()
     for path in PACKAGE.rglob("*.py"):
         if path.stem.startswith("__"):
             continue
         dotted = ".".join(path.relative_to(PACKAGE).with_suffix("").parts)
         module = importlib.import_module(f"strandline_operator.cli.{dotted}")
         commands = {one for one in vars(module).values() if isinstance(one, click.Command)}
-        inner = {
+        inner |= {
             one for group in commands if isinstance(group, click.Group) for one in group.commands.values()
         }
-        found |= {str(one.name) for one in commands - inner if one.callback.__module__ == module.__name__}
-    assert found == set(cli.COMMANDS), "give each command a row in `COMMANDS`"
+        found |= {one for one in commands if one.callback.__module__ == module.__name__}
+    assert {one.name for one in found - inner} == set(cli.COMMANDS), "give each command a row in `COMMANDS`"
     for name in cli.COMMANDS:
         command = cli.main.get_command(context, name)
         assert command is not None
