@@ -2015,6 +2015,7 @@ spec:
                     problems:
                       description: What keeps the flush from completing. Brokers keep trying.
                       type: array
+                      x-kubernetes-list-type: atomic
                       items:
                         type: string
                     quiescent:
@@ -2026,6 +2027,7 @@ spec:
                     optedOut:
                       description: The first 50 topics whose configuration keeps their records out of the bucket.
                       type: array
+                      x-kubernetes-list-type: atomic
                       items:
                         type: string
                     optedOutCount:

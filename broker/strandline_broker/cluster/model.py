@@ -39,7 +39,12 @@ from uuid import UUID, uuid5
 
 import orjson
 
-from strandline_broker.cluster.restore_status import ANNOTATION_RESTORE, ANNOTATION_RESTORED_AT, RestoreStatus
+from strandline_broker.cluster.restore_status import (
+    ANNOTATION_NEEDS_AUTHORIZATION,
+    ANNOTATION_RESTORE,
+    ANNOTATION_RESTORED_AT,
+    RestoreStatus,
+)
 from strandline_broker.cluster.topic_config import config_strings
 from strandline_broker.security.acl import AclRule, read_fail_closed
 from strandline_broker.security.quotas import Quota
@@ -1233,7 +1238,7 @@ class ClusterState:
     partitions were last spread, so any other broker is new. It is None if an older version ran the cluster.
 
     `restore` is the progress of `spec.bootstrap`, and `restored_at_ms` is 0 unless the cluster was restored from a bucket.
-    Both are annotations too.
+    With `needs_authorization`, no StatefulSet is created for a Cluster without authorization. These are annotations too.
     """
 
     cluster: str
@@ -1250,6 +1255,7 @@ class ClusterState:
     flush: str = ""
     restore: RestoreStatus | None = None
     restored_at_ms: int = 0
+    needs_authorization: bool = False
     generation: int = 0
     uid: str = ""
     resource_version: str = ""
@@ -1288,6 +1294,7 @@ class ClusterState:
             restore=RestoreStatus(annotations[ANNOTATION_RESTORE])
             if ANNOTATION_RESTORE in annotations
             else None,
+            needs_authorization=annotations.get(ANNOTATION_NEEDS_AUTHORIZATION) == "true",
             restored_at_ms=_time_ms(annotations.get(ANNOTATION_RESTORED_AT, "")),
             generation=metadata.get("generation", 0),
             uid=metadata.get("uid", ""),

@@ -12,6 +12,8 @@ from typing import Any, Final, NamedTuple
 
 ANNOTATION_RESTORE: Final = "strandline.io/restore"
 ANNOTATION_RESTORED_AT: Final = "strandline.io/restored-at"
+ANNOTATION_NEEDS_AUTHORIZATION: Final = "strandline.io/needs-authorization"
+"""Set on the ClusterState by `tier restore`, which runs before the Cluster exists, if the source had authorization."""
 NEVER: Final = "Never"
 REQUIRED: Final = "Required"
 _CONNECTION_FIELDS: Final = ("endpointUrl", "region", "pathStyle", "caBundle", "credentialsSecret")

@@ -1856,6 +1856,7 @@ spec:
                     problems:
                       description: What keeps the flush from completing. Brokers keep trying.
                       type: array
+                      x-kubernetes-list-type: atomic
                       items:
                         type: string
                     quiescent:
@@ -1867,6 +1868,7 @@ spec:
                     optedOut:
                       description: The first 50 topics whose configuration keeps their records out of the bucket.
                       type: array
+                      x-kubernetes-list-type: atomic
                       items:
                         type: string
                     optedOutCount:

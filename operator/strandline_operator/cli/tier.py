@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
     from strandline_operator.cli.tier_restore import Restore, Target
     from strandline_tiered.inspection import PartitionOverview, TopicOverview
+    from strandline_tiered.lineage import StoredCluster
     from strandline_tiered.verify import Finding, Totals
 
 PARTITION_COLUMNS = (
@@ -64,18 +65,24 @@ def list_bucket(
     choice: BucketChoice, cluster_id: UUID | None, topic: str | None, output: str, as_json: bool
 ) -> None:
     """List clusters, topics and partitions: offsets, segments, bytes, times, manifests, claims."""
+    from strandline_operator.cli.bootstrap.source import describe
+    from strandline_tiered.cluster_catalog import read_stored_cluster
     from strandline_tiered.inspection import read_overview
 
-    async def read() -> list[TopicOverview]:
+    async def read() -> tuple[list[TopicOverview], list[StoredCluster]]:
         async with opened(choice) as store:
-            return await read_overview(store, cluster_id=cluster_id, topic=topic)
+            topics = await read_overview(store, cluster_id=cluster_id, topic=topic)
+            ids = sorted({one.keys.cluster_id for one in topics})
+            return topics, [await read_stored_cluster(store, one) for one in ids]
 
-    topics = asyncio.run(read())
+    topics, clusters = asyncio.run(read())
     names = dict.fromkeys(f"topic/{one.keys.topic}" for one in topics)
     if print_object(JSON if as_json else output, overview_object(topics), names):
         return
     for line in overview_lines(topics):
         click.echo(line)
+    if len(clusters) > 1:
+        click.echo("\nclusters in this bucket:\n" + "\n".join(f"  {describe(one)}" for one in clusters))
     if not topics:
         click.echo("the bucket contains no Strandline data", err=True)
 

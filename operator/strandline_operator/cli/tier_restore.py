@@ -51,7 +51,7 @@ from strandline_broker.cluster.model import (
     new_partition_set,
     topic_object_name,
 )
-from strandline_broker.cluster.restore_status import ANNOTATION_RESTORED_AT
+from strandline_broker.cluster.restore_status import ANNOTATION_NEEDS_AUTHORIZATION, ANNOTATION_RESTORED_AT
 from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_broker.cluster.store import AlreadyExists, ClusterStore, NotFound, StoreError
 from strandline_broker.cluster.topic_config import InvalidTopicConfig
@@ -280,7 +280,7 @@ def _check_authorization(target: Target, cluster: Cluster | None, contents: Cont
     if cluster is None and target.layout is not None:
         yield "authorization is enabled, as in the old cluster; apply a Cluster with spec.authorization.superUsers"
     elif cluster is None:
-        yield "the old cluster had authorization enabled, so the Cluster needs spec.authorization"
+        yield "the old cluster had authorization enabled, so no broker starts until the Cluster has spec.authorization"
 
 
 async def _register(store: ObjectStore, target: Target, source: UUID, identity: Identity) -> None:
@@ -555,6 +555,13 @@ async def settle(target: Target, source: UUID, identity: Identity, record: Clust
         ANNOTATION_RESTORED_FROM: str(source),
         ANNOTATION_RESTORED_AT: format_time(identity.restored_at_ms),
     }
+    if (
+        target.layout is None
+        and record is not None
+        and record.contents is not None
+        and record.contents.authorization
+    ):
+        note[ANNOTATION_NEEDS_AUTHORIZATION] = "true"
     block = first_producer_id_block(record, identity.restored_at_ms)
     obj = await _cluster_state(target)
     if obj is None:

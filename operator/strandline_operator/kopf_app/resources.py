@@ -38,6 +38,7 @@ from strandline_operator.controller.loop import Controller
 from strandline_operator.controller.scaling import may_remove
 from strandline_operator.controller.world import ANNOTATION_PAUSED, is_paused
 from strandline_operator.kopf_app.restore import (
+    authorization_problems,
     is_restore_possible,
     removal_of_restore,
     restore_pod_problems,
@@ -230,7 +231,7 @@ class ResourceLoop:
         if blueprint.has_users and not self._credentials_tried:
             what = "the Secret for the credentials of users"
             await self._attempt(what, self._ensure_credentials(blueprint), default=None)
-        if is_restore_possible(cluster, state):
+        if is_restore_possible(cluster, state) or authorization_problems(blueprint, observed, state):
             return await self._restore_pass(blueprint, observed, state)
         desired = children(blueprint)
         await self._find_unlabelled(desired, observed)
@@ -280,9 +281,12 @@ class ResourceLoop:
     ) -> float:
         """Run the restore pod instead of the brokers. Return the seconds until the next pass."""
         template = merged_template(blueprint)
-        problems = [*template_problems(template, serving=False)]
+        problems = [
+            *template_problems(template, serving=False),
+            *authorization_problems(blueprint, observed, state),
+        ]
         # A running cluster whose ClusterState was deleted must not be advised to delete its volumes.
-        if state is not None and ("StatefulSet", blueprint.set_name) not in observed:
+        if state is not None and state.restoring and ("StatefulSet", blueprint.set_name) not in observed:
             problems += await volume_problems(self._client, blueprint)
         with_pod = (
             state is not None

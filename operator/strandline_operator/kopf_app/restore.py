@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 
 from strandline_broker.cluster.model import LABEL_CLUSTER, Cluster, ClusterState, Object
-from strandline_broker.cluster.restore_status import NEVER, BootstrapSpec
+from strandline_broker.cluster.restore_status import ANNOTATION_NEEDS_AUTHORIZATION, NEVER, BootstrapSpec
 from strandline_operator.controller.conditions import Problem, Reason
 from strandline_operator.kubernetes.blueprint import Blueprint
 from strandline_operator.kubernetes.client import KubernetesClient
@@ -19,6 +19,21 @@ _MAX_REASON = 500
 def is_restore_possible(cluster: Cluster, state: ClusterState | None) -> bool:
     """Whether brokers must not start, because a restore is unfinished or the controller has not decided yet."""
     return state.restoring if state is not None else BootstrapSpec.of(cluster.spec).from_bucket != NEVER
+
+
+def authorization_problems(
+    blueprint: Blueprint, observed: Mapping[Key, Object], state: ClusterState | None
+) -> list[Problem]:
+    """Return a problem if new brokers would serve the records that `tier restore` took from a cluster with ACLs."""
+    if state is None or not state.needs_authorization or blueprint.cluster.authorization is not None:
+        return []
+    if ("StatefulSet", blueprint.set_name) in observed:
+        return []
+    message = (
+        "the restored cluster had authorization enabled. Add spec.authorization, or allow every client everything by "
+        f"removing the annotation {ANNOTATION_NEEDS_AUTHORIZATION} from the ClusterState"
+    )
+    return [Problem(Reason.RESTORE_STALLED, message, stalled=True)]
 
 
 def removal_of_restore(blueprint: Blueprint, observed: Mapping[Key, Object]) -> list[Remove]:

@@ -11,12 +11,14 @@ from tests.harness.commands import invoke
 from tests.harness.operator.stored_cluster import StoredCluster
 from tests.harness.tiered.bucket_support import OLD, ORDERS, put_partition, put_topic
 
-from strandline_broker.cluster.model import TOPIC
+from strandline_broker.cluster.model import ACCESS_RULES, CLUSTER, TOPIC
 from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_operator.cli.dev.processes import read_stored
 from strandline_operator.cli.layout import DataDir
+from strandline_tiered.cluster_catalog import read_clusters
+from strandline_tiered.cluster_record import ClusterRecord, Contents, encode_record
 from strandline_tiered.directory_store import DirectoryStore
-from strandline_tiered.keys import TopicKeys
+from strandline_tiered.keys import RecordName, TopicKeys
 from strandline_tiered.topic_manifest import FINAL
 
 DELETED = TopicKeys(OLD, "deleted", UUID(int=6))
@@ -105,3 +107,24 @@ def test_the_advice_for_kubernetes_deletes_the_cluster_before_its_topics(restore
     assert topics.endswith("topics.strandline.io orders")
     assert rest.endswith("--selector strandline.io/cluster=demo")
     assert (result.exit_code, "It erases the volumes" in result.stderr) == (1, True)
+
+
+def test_a_closed_cluster_comes_back_closed_with_its_acls(restore, tmp_path):
+    rule = {"principal": "User:bob", "permission": "Allow", "operation": "Read", "resourceType": "Topic"}
+    rules = {"old": {"managedBy": "kafka-admin", "rules": [rule | {"resourceName": "orders"}]}}
+    record = ClusterRecord(
+        OLD, "", "old", 0, Contents(authorization=True, access_rules=rules, users=("bob",))
+    )
+    bucket = DirectoryStore(tmp_path / "bucket")
+    asyncio.run(bucket.put(RecordName(1, 1).key(OLD), (encode_record(record),)))
+    assert "these users need a new password: bob" in restore().stdout
+
+    async def check():
+        store = SqliteStore(DataDir(tmp_path / "new").store_file)
+        ((cluster,), _), ((acls,), _) = await store.list(CLUSTER), await store.list(ACCESS_RULES)
+        await store.close()
+        assert cluster["spec"]["authorization"] == {"type": "simple"}
+        assert [one["principal"] for one in acls["spec"]["rules"]] == ["User:bob"]
+        assert [one.cluster_id for one in await read_clusters(bucket) if one.is_complete] == [OLD]
+
+    asyncio.run(check())

@@ -111,10 +111,11 @@ def passed_over(
 
 def _listed(clusters: Sequence[StoredCluster]) -> str:
     more = f" and {len(clusters) - _MAX_LISTED} more" if len(clusters) > _MAX_LISTED else ""
-    return ", ".join(map(_described, clusters[:_MAX_LISTED])) + more
+    return ", ".join(map(describe, clusters[:_MAX_LISTED])) + more
 
 
-def _described(cluster: StoredCluster) -> str:
+def describe(cluster: StoredCluster) -> str:
+    """Return a cluster's id, followed by its name, origin and state in parentheses."""
     record = cluster.record
     if record is None:
         return f"{cluster.cluster_id} ({'damaged record' if cluster.damage else 'unnamed, from an older release'})"

@@ -4,8 +4,10 @@ import asyncio
 
 from tests.harness.operator.kopf_app.bench import ROOT, bench
 
+from strandline_broker.cluster.model import CLUSTER_STATE, ClusterState
 from strandline_broker.cluster.patches import annotate_state
 from strandline_broker.cluster.restore_status import (
+    ANNOTATION_NEEDS_AUTHORIZATION,
     ANNOTATION_RESTORE,
     BootstrapSpec,
     RestorePhase,
@@ -61,6 +63,20 @@ def test_volumes_without_state_stall_the_restore():
             b.api.objects["/api/v1/namespaces/shop/persistentvolumeclaims/data-demo-broker-0"] = claim
             await b.until_said("Stalled", "may hold records that the bucket lacks")
             assert not {RESTORE, ROOT} & b.api.objects.keys()
+
+    asyncio.run(test())
+
+
+def test_no_broker_starts_open_after_the_command_restored_a_closed_cluster():
+    async def test():
+        async with bench(tiering=TIERING) as b:
+            state = ClusterState("demo", cluster_id="restored").to_object()
+            state["metadata"]["annotations"] = {ANNOTATION_NEEDS_AUTHORIZATION: "true"}
+            await b.store.create(CLUSTER_STATE, state)
+            await b.until_said("Stalled", "Add spec.authorization")
+            assert not {RESTORE, ROOT} & b.api.objects.keys()
+            await b.respec(authorization={"type": "simple"})
+            await b.until(lambda: ROOT in b.api.objects)
 
     asyncio.run(test())
 
