@@ -39,6 +39,7 @@ from strandline_broker.net.peers import PeerConnection, PeerError, Peers
 from strandline_broker.replica.compaction import has_unverifiable_gaps, learn_compaction, missed_removal
 from strandline_broker.replica.remote import RemoteError, RemoteUnavailable, TailState
 from strandline_broker.wire.apis import ApiKey
+from strandline_broker.wire.batch import HEADER_SIZE, read_header
 from strandline_broker.wire.fetch import decode_fetch_response, encode_fetch_request
 
 if TYPE_CHECKING:
@@ -433,7 +434,8 @@ class LeaderFetcher:
             log_start, most = one.partition.log_start_offset, max_bytes
             if self._limit is not None:
                 most = self._limit.most_bytes(one.partition, self._own.broker_id, max_bytes)
-            entries[key] = (key[1], one.epoch, log.end_offset, log.last_epoch, log_start, most)
+            offset = max(log.end_offset, one.min_fetch_offset)
+            entries[key] = (key[1], one.epoch, offset, log.last_epoch, log_start, most)
         return entries
 
     # -- durability ----------------------------------------------------------------------------------------------------
@@ -559,6 +561,8 @@ class LeaderFetcher:
                     elapsed_ms = round((self._clock.monotonic() - sent_at) * 1000)
                     partition.start_tiering().learn(row.tier, self._clock.now_ms() - elapsed_ms)
                 if len(row.records):
+                    if not partition.log.active.size and self._restart_at_first_batch(one, row):
+                        return
                     partition.append_from_leader(row.records, self._clock.now_ms())
                     if self._limit is not None:
                         now = self._clock.monotonic()
@@ -582,6 +586,21 @@ class LeaderFetcher:
             return
         one.backoff.reset()
         self._hold_back(one)
+
+    def _restart_at_first_batch(self, one: _Followed, row: FetchedPartition) -> bool:
+        """Restart an empty log at the start of the first batch, if DeleteRecords has put the log start inside that batch.
+
+        Returns whether the records must be fetched again. Raises KafkaError.
+        """
+        log = one.partition.log
+        if log.size_bytes or len(row.records) < HEADER_SIZE:
+            return False
+        base_offset = read_header(row.records, 0).base_offset
+        if base_offset >= log.end_offset:
+            return False
+        one.min_fetch_offset = log.end_offset
+        one.partition.start_over(base_offset)
+        return True
 
     def _copy_again(self, one: _Followed, reason: str) -> bool:
         """Discard a log that compaction has made unusable; return False if the disk failed."""
@@ -684,6 +703,7 @@ class _Followed:
         "epoch",
         "key",
         "leader_log_start",
+        "min_fetch_offset",
         "partition",
         "requested",
     )
@@ -697,6 +717,8 @@ class _Followed:
         self.requested = False
         """Whether the partition was requested in this epoch. Responses for it are ignored until then."""
         self.leader_log_start = 0
+        self.min_fetch_offset = 0
+        """The leader's log start if it lies inside a batch, because the leader rejects lower offsets."""
 
 
 def truncation_offset(log: Log, leader_epoch: int, leader_end: int) -> int:

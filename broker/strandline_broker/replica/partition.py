@@ -675,7 +675,8 @@ class Partition:
             for reader in tuple(self.fetch_waiters):
                 reader.data_arrived(max(arrived, 1))
             self._wake_stable()
-        if log_start > self.log_start_offset:
+        # A log that was restarted at the beginning of a batch may begin below the log start of its tier.
+        if log_start > self.log_start_offset or log_start > self.log.start_offset:
             self.raise_log_start(min(log_start, self.log.end_offset))
 
     def cut(self, offset: int) -> None:
