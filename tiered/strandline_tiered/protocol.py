@@ -327,6 +327,8 @@ def _handle(state: ArchiverState, event: Event, context: Context) -> Step:
             return _retired_page_read(state, page, entries, context.rules)
         case NotFound(ReadPage(page)) | Damaged(ReadPage(page)) if page in state.retired_pages:
             return _retired_page_read(state, page, (), context.rules)
+        case PageRead(page) | NotFound(ReadPage(page)) | Damaged(ReadPage(page)) if _is_replaced(state, page):
+            return state, ()
         case PageRead(page, entries):
             return _page_read(state, page, entries, context), ()
         case NotFound(ReadPage(page)):
@@ -603,19 +605,22 @@ def _replace_suffix(state: ArchiverState, replacement: Replacement, context: Con
     assert draft is not None
     old = parts_above(draft, replacement.entries[0].start_offset)
     pages = tuple(part for part in old if isinstance(part, PageRef))
-    # A page that retention has requested is being read already.
-    is_reading = state.is_unspilling and draft.parts[0] in pages
-    read = (ReadPage(pages[0]),) if pages and not state.retired_pages and not is_reading else ()
+    read = (ReadPage(pages[0]),) if pages and not state.retired_pages else ()
     whole_at_ms = context.now_ms if replacement.is_whole else None
     state = replace(
         state,
         draft=apply(draft, Replaced(replacement.entries, context.local.epochs, whole_at_ms)),
         is_dirty=True,
-        is_unspilling=state.is_unspilling and not is_reading,
+        is_unspilling=state.is_unspilling and draft.parts[0] not in pages,
         retired_pages=(*state.retired_pages, *pages),
     )
     names = [part.name for part in old if isinstance(part, Entry) and not part.origin]
     return _forget_entries(_with_garbage(state, names, context.rules), context), read
+
+
+def _is_replaced(state: ArchiverState, page: PageRef) -> bool:
+    """Whether a rewrite has removed a page that retention had requested."""
+    return state.draft is not None and page not in state.draft.parts[:1]
 
 
 def _retired_page_read(state: ArchiverState, page: PageRef, entries: Sequence[Entry], rules: Rules) -> Step:

@@ -48,8 +48,9 @@ def missed_removal(
         return False
     if leader_tier is not None and log.config.compact and _offloaded_end(log) > leader_tier.local_log_start:
         return True  # the records in the bucket need the tombstones, and the leader can replace those records
-    # Retention can empty a log while a transaction is open. A tiered log gets its open transactions from the leader.
-    return log.size_bytes > 0 or (log.tier is None and log.first_unstable_offset != ALL_SETTLED)
+    # Retention can empty a log while a transaction is open. An offloaded log gets its open transactions from the leader.
+    is_local = log.tier is None or (log.config.compact and not _offloaded_end(log))
+    return log.size_bytes > 0 or (is_local and log.first_unstable_offset != ALL_SETTLED)
 
 
 def _offloaded_end(log: Log) -> int:

@@ -52,6 +52,7 @@ from strandline_tiered.protocol_messages import (
     UploadRange,
 )
 from strandline_tiered.protocol_rules import RULES
+from strandline_tiered.replacement import rewrite_starts
 
 if TYPE_CHECKING:
     import random
@@ -134,6 +135,8 @@ class Archiver:
         self._wants_epoch = wants_epoch
         self._protects_compacted = protects_compacted
         self._failing_since = 0.0
+        # Whether a rewrite has begun since the listing that found `losses`.
+        self._has_rewritten_losses = False
         self._rewrite_inputs: tuple[int, ...] = ()
         # A dict preserves the creation order, so tasks are cancelled deterministically.
         self._tasks: dict[asyncio.Task[None], None] = {}
@@ -233,10 +236,14 @@ class Archiver:
             return
         if self.partition.recovery is Recovery.LOG or state.is_dirty or state.writing is not None:
             return
-        lost = [loss.start_offset for loss in self.losses if loss.start_offset >= log.segments[0].base_offset]
+        first = rewrite_starts(draft, log.start_offset, 0)[0]
+        lost = [loss.start_offset for loss in self.losses if loss.end_offset > first]
         # Measuring reads the log, so it is repeated only after a cleaning or an upload.
         inputs = (log.size_bytes - log.active.size, draft.size, is_refresh_due(log, draft, now_ms))
-        if lost:
+        if lost and self._has_rewritten_losses:
+            self._check_losses()
+        elif lost:
+            self._has_rewritten_losses = True
             self.handle(RewriteDue(lost[0]))
         elif inputs != self._rewrite_inputs:
             start = rewrite_start(log, draft, now_ms)
@@ -392,13 +399,7 @@ class Archiver:
         else:
             self._remote.manifest = manifest
         if self.losses:
-            remaining = above(self.losses, manifest.log_start)
-            self._set_losses(tuple(loss for loss in remaining if not self._is_replaced(loss, manifest)))
-
-    def _is_replaced(self, loss: Loss, manifest: Manifest) -> bool:
-        """Whether a rewrite has uploaded the lost records again."""
-        part = manifest.find(loss.start_offset)
-        return manifest.compacted and isinstance(part, Entry) and part.key(self.keys) != loss.key
+            self._set_losses(above(self.losses, manifest.log_start))
 
     def _context(self) -> Context:
         partition, log = self.partition, self.partition.log
@@ -616,6 +617,7 @@ class Archiver:
             return
         # Ignore the parts that were removed, replaced or unspilled in the meantime, because their deletion is legitimate.
         parts = [one for part in published.parts for one in expanded.get(part.name, ())]
+        self._has_rewritten_losses = self._has_rewritten_losses and self.state.rewrite is not None
         self._set_losses(above(losses_of(parts, present, self.keys), published.log_start))
 
     def _set_losses(self, losses: tuple[Loss, ...]) -> None:

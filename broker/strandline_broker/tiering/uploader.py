@@ -12,6 +12,7 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
 from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.log.compaction_history import NO_SOURCE
 from strandline_broker.log.producers import CorruptSnapshot, ProducerState, note_batch, snapshot_path
 from strandline_broker.log.producers import decode as decode_snapshot
 from strandline_broker.log.producers import encode as encode_snapshot
@@ -44,7 +45,11 @@ if TYPE_CHECKING:
 def compaction_of(log: Log) -> Compaction:
     """Return what the cleaner has removed from a log so far."""
     history = log.compaction
-    return Compaction(history.superseded_below, history.offsets.removed_below, history.offsets.removals)
+    superseded_below = history.superseded_below
+    if history.source == NO_SOURCE:
+        # A replica's own cleaner reads only synced records, so a power failure cannot have lost the superseding ones.
+        superseded_below = min(superseded_below, log.end_offset)
+    return Compaction(superseded_below, history.offsets.removed_below, history.offsets.removals)
 
 
 def stable_sealed_end(partition: Partition) -> int:
