@@ -33,9 +33,17 @@ class TieredBroker(Strandline):
     """`strandline dev` with a bucket of its own."""
 
     def __init__(
-        self, directory: Path, bucket: Bucket, *, flush: str = "Replicated", brokers: int = 1
+        self,
+        directory: Path,
+        bucket: Bucket,
+        *,
+        flush: str = "Replicated",
+        brokers: int = 1,
+        config: Mapping[str, str] | None = None,
     ) -> None:
-        super().__init__(directory, flush, _CONFIG, brokers=brokers, options=bucket.options())
+        super().__init__(
+            directory, flush, {**_CONFIG, **(config or {})}, brokers=brokers, options=bucket.options()
+        )
 
     @property
     def all_bootstrap(self) -> str:

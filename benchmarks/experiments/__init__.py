@@ -2,6 +2,7 @@
 
 from benchmarks.experiments import (
     cold_reads,
+    compacted_uploads,
     failover,
     kubernetes,
     one_broker,
@@ -22,6 +23,7 @@ EXPERIMENTS = tuple(
         failover,
         scale_down,
         cold_reads,
+        compacted_uploads,
         partitions,
         kubernetes,
     )

@@ -12,16 +12,19 @@ from tests.harness.doubles.memory_store import MemoryStore
 from tests.harness.in_process import run, until
 from tests.harness.raw_client import FETCH_V, fetch, row, values
 from tests.harness.tiered_trio import Away
-from tests.harness.trio import TOPIC, ask, states
+from tests.harness.trio import TOPIC, ask, patch_spec, states
 
+from strandline_broker.cluster import model
 from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
 from strandline_broker.errors import ErrorCode
 from strandline_broker.log.retention import plan_room
 from strandline_broker.monitoring.reports import TierReport
 from strandline_broker.server import registration
 from strandline_broker.tiering import archiver, compacted, download
+from strandline_broker.tiering import bucket as tiering_bucket
 from strandline_broker.wire.apis import ApiKey
 from strandline_operator.cli.batch_check import BatchCheck
+from strandline_operator.controller.world import ANNOTATION_UNDELETE
 from strandline_tiered import protocol
 from strandline_tiered.envelope import UnsupportedVersion, unseal
 from strandline_tiered.manifest_format import MANIFEST_MAGIC
@@ -342,7 +345,8 @@ def test_retention_and_delete_records_apply_to_the_volumes_and_the_bucket(tmp_pa
     assert_restores_to(tmp_path, bucket, {b"e": BIG})
 
 
-def test_a_lost_object_is_uploaded_again(tmp_path):
+def test_a_lost_object_is_uploaded_again(tmp_path, monkeypatch):
+    monkeypatch.setattr(archiver, "LOSSES_INTERVAL_S", 0.0)
     bucket = MemoryStore()
 
     async def lost():
@@ -433,3 +437,67 @@ def test_uploads_begin_when_every_broker_has_the_format_version(tmp_path, monkey
             assert topic.leader.tier.news.tiered_through == 0
 
     run(scenario())
+
+
+def test_a_deleted_topic_keeps_uploading_and_is_restored_after_an_undelete(tmp_path):
+    bucket = MemoryStore()
+
+    async def lost():
+        async with table(tmp_path, bucket, tiering_max_unuploaded_age_ms="1000") as topic:
+            store = topic.three.made.store
+            await topic.put(b"key", b"1")
+            await patch_spec(store, model.TOPIC, TOPIC, "deletionPolicy", "Delete")
+            await asyncio.sleep(0.1)
+            deleted = await store.get(model.TOPIC, TOPIC)
+            await store.delete_if(model.TOPIC, TOPIC, uid=deleted["metadata"]["uid"])
+            await until(lambda: topic.three.leader() is None)
+            await until(lambda: topic.manifest is not None and topic.manifest.end_offset == 1)
+            annotations = {ANNOTATION_UNDELETE: "true"}
+            await store.create(
+                model.TOPIC, model.new_object(model.TOPIC, TOPIC, deleted["spec"], annotations=annotations)
+            )
+            await topic.serving()
+            await topic.put(b"other", b"1")
+            await topic.upload()
+
+    run(lost())
+    assert_restores_to(tmp_path, bucket, {b"key": b"1", b"other": b"1"})
+
+
+def test_constantly_rewritten_keys_are_uploaded_less_than_three_times(tmp_path, monkeypatch):
+    monkeypatch.setattr(tiering_bucket, "RETENTION_EVERY", 1)
+
+    async def scenario():
+        async with table(tmp_path, MemoryStore(), replicas=1) as topic:
+            written = 0
+            for number in range(24):
+                await topic.put(b"%d" % (number % 4), value := 20 * BIG)
+                written += len(value)
+                await topic.upload()
+                await topic.three.leader().cleaning.cleaner.clean_once()
+            assert 1.5 * written < topic.three.leader().tiering.counts.bytes_put < 2.1 * written
+            assert topic.manifest.size < 2.5 * topic.leader.log.size_bytes
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("is_uploaded", [True, False])
+def test_a_log_that_starts_inside_a_batch_is_copied_and_restored(tmp_path, is_uploaded):
+    bucket = MemoryStore()
+    config = CONFIG | {"cleanup.policy": "compact,delete"}
+
+    async def lost():
+        opt_out = {} if is_uploaded else {"remote.storage.enable": "false"}
+        async with table(tmp_path, bucket, config | opt_out, replicas=2) as topic:
+            await topic.put_batch(b"a", b"b")
+            await topic.leader.delete_records(1)
+            target = {"partition_index": 0, "replicas": [0, 1, 2]}
+            body = {"topics": ({"name": TOPIC, "partitions": (target,)},), "timeout": 5000}
+            await ask(topic.three, ApiKey.ALTER_PARTITION_REASSIGNMENTS, 1, body)
+            await topic.assert_views({b"b": b"1"})
+            if is_uploaded:
+                await topic.upload()
+
+    run(lost())
+    if is_uploaded:
+        assert_restores_to(tmp_path, bucket, {b"b": b"1"})

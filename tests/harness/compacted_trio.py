@@ -66,6 +66,13 @@ class Table:
     def segment_keys(self) -> list[str]:
         return sorted(key for key in self.bucket.objects if isinstance(_name(key), SegmentName))
 
+    async def put_batch(self, *keys: bytes) -> None:
+        """Append one batch with a record for each key."""
+        now_ms = self.three.leader().clock.now_ms()
+        batch = build_batch([Record(timestamp=now_ms, key=key, value=b"1") for key in keys])
+        self.leader.log.stage(memoryview(bytearray(batch)), self.leader.leader_epoch, now_ms)
+        await self._commit()
+
     async def put(self, key: bytes, value: bytes | None, *, producer_id: int | None = None) -> None:
         """Append one record, in a transaction if there is a producer, and wait until it is committed."""
         partition, now_ms = self.leader, self.three.leader().clock.now_ms()
@@ -151,7 +158,9 @@ class Table:
         await self.three.in_sync(in_sync)
         await until(
             lambda: all(
-                self.three.partition(n).high_watermark == self.leader.log.end_offset for n in self.three.isr()
+                (one := self.three.partition(n)) is not None
+                and one.high_watermark == self.leader.log.end_offset
+                for n in self.three.isr()
             )
         )
 

@@ -171,7 +171,11 @@ class World:
             self._steps[key] = self._machines.intern(machine), requests
         machine_number, requests = self._steps[key]
         pending = tuple(sorted((*replica.pending, *requests), key=_describe))
-        return _with(state, number, machine=machine_number, pending=pending)
+        state = _with(state, number, machine=machine_number, pending=pending)
+        # The earliest deletion is the most dangerous one. The tiering model covers late checks and deletions.
+        eager = (one for one in pending if isinstance(one, messages.CheckSuccessor | messages.Delete))
+        effect = next(eager, None)
+        return state if effect is None else self._execute(state, number, effect)
 
     def _execute(self, state: State, number: int, effect: Effect) -> State:
         replica, bucket = state.replicas[number], dict(state.bucket)
@@ -297,10 +301,9 @@ def _describe(effect: Effect) -> str:
 WORLDS = (
     Bounds(DELETED_KEY[:3], rewrites=1),
     Bounds(ABORTED_VALUE, rewrites=1),
-    Bounds(DELETED_KEY, rewrites=1, cleanings=3),
-    Bounds(("a=", "a-"), elections=1, rewrites=1, cleanings=4),
-    Bounds(("a?", "a!"), elections=2, cleanings=3),
-    Bounds(DELETED_KEY[:3], elections=1),
+    Bounds(DELETED_KEY),
+    Bounds(("a=", "a-"), elections=1, cleanings=3),
+    Bounds(("a?", "a!"), elections=1, rewrites=1),
 )
 
 

@@ -10,7 +10,7 @@ from tests.harness.tiered.manifest_support import NOW_MS, TOPIC_ID
 
 from strandline_tiered.epochs import EpochStart
 from strandline_tiered.keys import ClaimName, ManifestName, Name, SegmentName
-from strandline_tiered.manifest import Entry, Manifest
+from strandline_tiered.manifest import PAGE_ENTRIES, TAIL_ENTRIES, Entry, Manifest
 from strandline_tiered.manifest_format import load_page, make_page
 from strandline_tiered.protocol import ArchiverState, Context, LocalLog, begin, step
 from strandline_tiered.protocol_messages import (
@@ -30,12 +30,14 @@ from strandline_tiered.protocol_messages import (
     PutClaim,
     PutManifest,
     PutPage,
+    RangeUploaded,
     ReadManifest,
     ReadPage,
     SealedSegment,
     SegmentUploaded,
     Stored,
     Upload,
+    UploadRange,
 )
 
 E = TypeVar("E", bound=Effect)
@@ -68,6 +70,8 @@ class Leader:
     done: list[Effect] = field(default_factory=list)
     max_uploads: int = 2
     uploads: int = 0
+    tail_entries: int = TAIL_ENTRIES
+    page_entries: int = PAGE_ENTRIES
 
     def __post_init__(self) -> None:
         self.state: ArchiverState
@@ -78,7 +82,8 @@ class Leader:
 
     def hear(self, event: Event) -> None:
         """Take one step; what is asked for waits in `asked`."""
-        self.state, effects = step(self.state, event, Context(self.local, NOW_MS, self.max_uploads))
+        context = Context(self.local, NOW_MS, self.max_uploads, self.tail_entries, self.page_entries)
+        self.state, effects = step(self.state, event, context)
         self.asked += effects
 
     def grow(self, end: int) -> None:
@@ -133,8 +138,11 @@ class Leader:
                 return ManifestRead(manifest_name, found) if isinstance(found, Manifest) else NotFound(effect)
             case Upload():
                 return self.uploaded(effect)
+            case UploadRange(start):
+                whole = self.uploaded(Upload(start, SealedSegment(start, start // 10 * 10 + 10)))
+                return RangeUploaded(effect, whole.entry, self.local.compaction)
             case PutPage(entries):
-                page, data = make_page(entries, self.epoch, UUID(int=len(self.bucket)))
+                page, data = make_page(entries, self.epoch, UUID(int=len(self.done)))
                 self.bucket[page.name] = data
                 return PageStored(page)
             case ReadPage(page):

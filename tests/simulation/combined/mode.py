@@ -17,6 +17,7 @@ from tests.simulation.combined.deletion import DELETABLE, LOCAL_CONFIG, Deletion
 from tests.simulation.combined.feature import DURATION_S, Action, Draft, Feature, World
 from tests.simulation.combined.flush import Flush
 from tests.simulation.combined.moves import Moves
+from tests.simulation.combined.policies import Policies
 from tests.simulation.combined.records import Records
 from tests.simulation.combined.restore import Restore
 from tests.simulation.combined.tiering import QUIET_TOPIC, TIERED, Tiering, tiered_config
@@ -31,7 +32,17 @@ if TYPE_CHECKING:
 
 COMBINED_SEEDS = 4_000_000
 # `Records` is last, because its inspection lets time pass.
-FEATURES: tuple[type[Feature], ...] = (Compaction, Tiering, Deletion, Moves, Restore, Access, Flush, Records)
+FEATURES: tuple[type[Feature], ...] = (
+    Compaction,
+    Tiering,
+    Deletion,
+    Moves,
+    Policies,
+    Restore,
+    Access,
+    Flush,
+    Records,
+)
 COMBINED_COUNTS = tuple(name for feature in FEATURES for name in feature.counts)
 FIXED_TOPICS = (
     TopicPlan(COMPACTED, 1, compacted_config()),

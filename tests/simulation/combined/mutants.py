@@ -15,10 +15,12 @@ from strandline_broker.coordinator.markers import MarkerSender
 from strandline_broker.log.append_times import AppendTimes, Mark
 from strandline_broker.log.changes import FileChanges
 from strandline_broker.log.cleaner_worker import InlineWorker
+from strandline_broker.log.config import LONG_MAX
 from strandline_broker.replica import fetcher
 from strandline_broker.seams.disk import Disk
-from strandline_broker.tiering import cluster_recorder, flush_progress
+from strandline_broker.tiering import archiver, cluster_recorder, flush_progress
 from strandline_broker.tiering.offset_snapshots import OffsetSnapshots
+from strandline_tiered.protocol_rules import RULES
 
 
 @dataclass(frozen=True)
@@ -43,6 +45,13 @@ def _remove_by_clock() -> list[Patch]:
 
 def _keep_log_after_missed_removal() -> list[Patch]:
     return [(fetcher, "missed_removal", lambda *args: False)]
+
+
+def _append_after_missed_removal() -> list[Patch]:
+    return [
+        (RULES, "has_needed_tombstones", lambda *args: True),
+        (archiver.Archiver, "_removal_limit", lambda self: LONG_MAX),
+    ]
 
 
 def _skip_deleted_topics() -> list[Patch]:
@@ -93,6 +102,12 @@ _SEGMENTS_FAIL = {
     "lasts": 4.0,
 }
 _OUTAGES = tuple(step(3.0 + 10 * number, "kill", node=number % 3, down=9.0) for number in range(4))
+_BUCKET_OUTAGE = {
+    "hosts": [f"broker-{node}" for node in range(3)],
+    "rates": {"UNAVAILABLE": 1.0},
+    "requests": "",
+    "lasts": 3.0,
+}
 
 COMBINED_MUTANTS: dict[str, CombinedMutant] = {
     "tombstones-removed-by-clock": CombinedMutant(
@@ -110,6 +125,13 @@ COMBINED_MUTANTS: dict[str, CombinedMutant] = {
         rule="replicas disagree",
         topics=_COMPACTED,
         seed=1,
+    ),
+    "range-without-its-tombstones": CombinedMutant(
+        "a leader appends to the bucket although the cleaner has removed tombstones that are not uploaded",
+        _append_after_missed_removal,
+        tuple(step(at, "bucket", **_BUCKET_OUTAGE) for at in (2.0, 9.0, 16.0, 23.0)),
+        rule="wrong value in the bucket",
+        topics=_COMPACTED,
     ),
     "no-markers-in-deleted-topics": CombinedMutant(
         "a coordinator skips the partitions of a deleted topic that can still be undeleted",

@@ -1,0 +1,265 @@
+"""A rolling upgrade with compacted topics under load: `python -m tests.crash.upgrade_run --commit 633f285`.
+
+`strandline dev` of the earlier commit runs three brokers while librdkafka rewrites and deletes keys, partly in
+transactions. The brokers are replaced one at a time. One of them is then rolled back, leads partitions that have the new
+manifests, and is upgraded again. Finally the cluster is lost and restored from its bucket. The run exits with 1 if a key
+has a wrong value.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import random
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from unittest.mock import patch
+
+from benchmarks.earlier import checkout
+from confluent_kafka import (
+    OFFSET_BEGINNING,
+    Consumer,
+    ElectionType,
+    KafkaError,
+    KafkaException,
+    Producer,
+    TopicPartition,
+)
+from confluent_kafka.admin import AdminClient, NewTopic
+from tests.crash.nemesis_cluster import NemesisCluster
+from tests.harness.dev_cluster import DevCluster
+
+from strandline_tiered.keys import parse_key
+from strandline_tiered.manifest import Manifest
+from strandline_tiered.manifest_format import decode_manifest
+
+PLAIN, TRANSACTIONAL = "table", "ledger"
+PARTITIONS = 3
+KEYS = 600
+TIMEOUT_S = 90.0
+CONFIG = {
+    "cleanup.policy": "compact",
+    "min.insync.replicas": "2",
+    "segment.ms": "2000",
+    "delete.retention.ms": "1000",
+    "min.cleanable.dirty.ratio": "0.1",
+}
+SETTINGS = (
+    "log_cleaner_backoff_ms=3000",
+    "tiering_max_unuploaded_age_ms=2000",
+    "offsets.topic.num.partitions=1",
+    "transaction.state.log.num.partitions=1",
+)
+# Each Python process reads the file once, so a running broker keeps its version.
+SITE_CUSTOMIZE = """
+import pathlib, sys
+tree = (pathlib.Path(__file__).parent / "tree").read_text()
+sys.path[:0] = [f"{tree}/{name}" for name in ("broker", "operator", "tiered") if tree]
+"""
+Values = dict[tuple[str, bytes], bytes]
+
+
+class Load(threading.Thread):
+    """Writes until `stop` is set. `values` is what a `read_committed` consumer must then find."""
+
+    def __init__(self, bootstrap: str) -> None:
+        super().__init__(daemon=True)
+        settings = {"bootstrap.servers": bootstrap, "log_level": 0}
+        self._plain = Producer(settings | {"enable.idempotence": True})
+        self._transactional = Producer(settings | {"transactional.id": "upgrade"})
+        self._rng = random.Random(0)
+        self.stop = threading.Event()
+        self.values: Values = {}
+        self.records = 0
+        self.errors: list[str] = []
+
+    def run(self) -> None:
+        try:
+            self._transactional.init_transactions(TIMEOUT_S)
+            while not self.stop.wait(0.25):
+                self._apply(self._write(self._plain, PLAIN))
+                self._transact()
+            if self._plain.flush(TIMEOUT_S):
+                self.errors.append("records were not acknowledged")
+        except KafkaException as error:
+            self.errors.append(str(error))
+
+    def _transact(self) -> None:
+        self._transactional.begin_transaction()
+        written = self._write(self._transactional, TRANSACTIONAL)
+        self._transactional.flush(TIMEOUT_S)
+        if self._rng.random() < 0.25:
+            self._transactional.abort_transaction(TIMEOUT_S)
+        else:
+            self._transactional.commit_transaction(TIMEOUT_S)
+            self._apply(written)
+
+    def _write(self, producer: Producer, topic: str) -> list[tuple[str, bytes, bytes | None]]:
+        written = []
+        for _ in range(20):
+            self.records += 1
+            key = b"%d" % self._rng.randrange(KEYS)
+            value = None if self._rng.random() < 0.3 else b"%0200d" % self.records
+            producer.produce(topic, value, key, on_delivery=self._delivered)
+            written.append((topic, key, value))
+        producer.poll(0)
+        return written
+
+    def _delivered(self, error: KafkaError | None, _: object) -> None:
+        if error is not None:
+            self.errors.append(str(error))
+
+    def _apply(self, written: list[tuple[str, bytes, bytes | None]]) -> None:
+        for topic, key, value in written:
+            if value is None:
+                self.values.pop((topic, key), None)
+            else:
+                self.values[topic, key] = value
+
+
+def consume(bootstrap: str) -> tuple[Values, dict[tuple[str, int], int]]:
+    """Return the value of every key and the end offset of every partition."""
+    consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": "check", "enable.partition.eof": True})
+    topics = (PLAIN, TRANSACTIONAL)
+    consumer.assign([TopicPartition(t, n, OFFSET_BEGINNING) for t in topics for n in range(PARTITIONS)])
+    last, ends = {}, {}
+    while len(ends) < len(topics) * PARTITIONS:
+        message = consumer.poll(TIMEOUT_S)
+        if message is None:
+            raise TimeoutError(f"only these partitions were read to their end: {sorted(ends)}")
+        if message.error() is None:
+            last[message.topic(), message.key()] = message.value()
+        elif message.error().code() == KafkaError._PARTITION_EOF:
+            ends[message.topic(), message.partition()] = message.offset()
+    consumer.close()
+    return {key: value for key, value in last.items() if value is not None}, ends
+
+
+def manifests(bucket: Path) -> dict[tuple[str, int], Manifest]:
+    """Return the highest manifest of each partition."""
+    found = {}
+    for path in sorted(bucket.rglob("*.manifest")):
+        parsed = parse_key(str(path.relative_to(bucket)))
+        try:
+            found[parsed.topic.topic, parsed.partition] = decode_manifest(path.read_bytes())
+        except FileNotFoundError:
+            continue  # a newer manifest has replaced it
+    return found
+
+
+def wait_for(what: str, condition: Callable[[], bool]) -> None:
+    deadline = time.monotonic() + TIMEOUT_S
+    while not condition():
+        if time.monotonic() > deadline:
+            raise TimeoutError(what)
+        time.sleep(0.5)
+
+
+def replace_broker(cluster: NemesisCluster, broker: int, selector: Path, tree: str) -> None:
+    """Restart a broker gracefully from another source tree; "" is this checkout."""
+    selector.write_text(tree)
+    old_pid = cluster.send(broker, signal.SIGTERM)
+    wait_for(f"broker {broker} restarts", lambda: cluster.any_pid(broker) not in (None, old_pid))
+    cluster.wait_for_broker(broker, other_than=old_pid)
+    problems = cluster.wait_until_well(TIMEOUT_S)
+    assert not problems, problems
+    time.sleep(2)
+
+
+def upgrade(cluster: NemesisCluster, bucket: Path, selector: Path, old: str) -> Iterator[str]:
+    """Replace the brokers, and yield a line for each stage."""
+    time.sleep(8)
+    for broker in range(3):
+        assert not manifests(bucket), "uploads began while an earlier version was running"
+        replace_broker(cluster, broker, selector, "")
+        yield f"upgraded broker {broker}"
+    wait_for("all partitions are uploaded", lambda: len(manifests(bucket)) == 2 * PARTITIONS)
+    yield "all partitions have a manifest"
+    replace_broker(cluster, 0, selector, old)
+    admin = AdminClient({"bootstrap.servers": cluster.bootstrap, "log_level": 0})
+    admin.elect_leaders(ElectionType.PREFERRED).result(TIMEOUT_S)
+    log = cluster.data_dir / "broker-0" / "broker.log"
+    wait_for("the earlier version leads a partition", lambda: "SLMF of version 2" in log.read_text())
+    time.sleep(4)
+    yield "rolled back broker 0; as a leader it stopped at the new manifests and kept serving"
+    replace_broker(cluster, 0, selector, "")
+    yield "upgraded broker 0 again"
+
+
+def strandline(*arguments: object) -> str:
+    command = [str(Path(sys.executable).with_name("strandline")), *map(str, arguments)]
+    return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
+
+
+def run(work: Path, old: str) -> Iterator[str]:
+    """Yield the report. A line that starts with FINDING is a failure."""
+    bucket, selector = work / "bucket", work / "tree"
+    (work / "sitecustomize.py").write_text(SITE_CUSTOMIZE)
+    selector.write_text(old)
+    options = ("--bucket", str(bucket), *(word for one in SETTINGS for word in ("--config", one)))
+    with (
+        patch.dict(os.environ, PYTHONPATH=str(work)),
+        NemesisCluster(work / "old", options=options) as cluster,
+    ):
+        admin = AdminClient({"bootstrap.servers": cluster.bootstrap, "log_level": 0})
+        topics = [NewTopic(name, PARTITIONS, 3, config=CONFIG) for name in (PLAIN, TRANSACTIONAL)]
+        for created in admin.create_topics(topics).values():
+            created.result(TIMEOUT_S)
+        load = Load(cluster.bootstrap)
+        load.start()
+        for stage in upgrade(cluster, bucket, selector, old):
+            yield f"{stage} ({load.records} records so far)"
+        load.stop.set()
+        load.join()
+        yield from (f"FINDING a producer failed: {error}" for error in load.errors[:5])
+        time.sleep(1)  # for the markers of the last transaction
+        values, ends = consume(cluster.bootstrap)
+        yield verdict("after the upgrade", values, load.values)
+        wait_for(
+            "the bucket has all records",
+            lambda: {k: m.end_offset for k, m in manifests(bucket).items()} == ends,
+        )
+    shutil.rmtree(work / "old")
+    yield strandline("tier", "verify", "--bucket", bucket, "--deep").strip()
+    (source,) = {
+        key.topic.cluster_id
+        for path in bucket.rglob("*.seg")
+        if (key := parse_key(str(path.relative_to(bucket))))
+    }
+    strandline("tier", "restore", "--bucket", bucket, "--data-dir", work / "new", "--from", source)
+    with DevCluster(work / "new", brokers=3, options=options) as restored:
+        values, restored_ends = consume(restored.bootstrap)
+    yield verdict("after the restore", values, load.values)
+    if restored_ends != ends:
+        yield f"FINDING the partitions end at {restored_ends} instead of {ends}"
+
+
+def verdict(when: str, found: Values, expected: Values) -> str:
+    wrong = sorted(key for key in found.keys() | expected.keys() if found.get(key) != expected.get(key))
+    if wrong:
+        return f"FINDING {when}, {len(wrong)} keys have wrong values, for example {wrong[:3]}"
+    return f"{when}, all {len(found)} live keys have their values and {2 * KEYS - len(found)} are deleted"
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("--commit", default="633f285", help="the version to upgrade from")
+    failed = False
+    with checkout(parser.parse_args().commit) as old, tempfile.TemporaryDirectory() as work:
+        for line in run(Path(work), str(old)):
+            print(line, flush=True)  # noqa: T201 - the report
+            failed = failed or line.startswith("FINDING")
+    return int(failed)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
