@@ -1,4 +1,4 @@
-"""Who may use the console's HTTP server, and how `strandline dev` starts it."""
+"""The access checks of the console's HTTP server, and how `strandline dev` starts it."""
 
 from __future__ import annotations
 

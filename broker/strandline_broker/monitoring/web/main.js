@@ -31,7 +31,7 @@ function page() {
   if (!session.data) return disconnected(session.error);
   const isConsole = session.data.server === "console";
   // The console has its own, shorter timeouts for the brokers, and explains what failed.
-  const overview = isConsole ? watch("v1/overview", 2000, 20_000) : watch("v1/overview", 1000, 8000);
+  const overview = isConsole ? watch("v1/overview", 2000, { timeoutMs: 20_000 }) : watch("v1/overview", 1000, { timeoutMs: 8000 });
   if (!overview.data || overview.error?.status === 401) return disconnected(overview.error);
   observeOverview(overview.data);
   const app = {

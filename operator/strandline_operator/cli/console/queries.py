@@ -42,6 +42,7 @@ class Queries:
         self._lock = threading.Lock()
         self._counts: dict[tuple[Partition, range], int] = {}
         self._counts_expire_at = 0.0
+        self._topics: Mapping[str, Any] = {}
 
     @property
     def username(self) -> str | None:
@@ -76,6 +77,7 @@ class Queries:
     def overview(self) -> Json:
         """Return the brokers, and the leaders of all topics that the user may describe."""
         metadata = self._metadata()
+        self._topics = metadata.topics
         leads: Counter[int] = Counter()
         replicas: Counter[int] = Counter()
         rows = []
@@ -130,7 +132,8 @@ class Queries:
 
     def record_counts(self, names: Sequence[str]) -> dict[str, int]:
         """Return the number of records of each topic whose partitions all have a leader."""
-        known = self._metadata().topics
+        # The browser polls the overview, so this is recent. Listing thousands of topics again would be slow.
+        known = self._topics or self._metadata().topics
         online = [
             (name, number)
             for name in names[:MAX_COUNTED_TOPICS]

@@ -56,11 +56,11 @@ export async function requestJson(path, options) {
 }
 
 /** Return `{data, error}` for a path, and poll it while renders keep calling this. `data` is the last good response. */
-export function watch(path, intervalMs = 3000, timeoutMs = TIMEOUT_MS) {
+export function watch(path, intervalMs = 3000, { timeoutMs = TIMEOUT_MS, delayMs = 0 } = {}) {
   watched.add(path);
   if (!resources.has(path)) {
     resources.set(path, { intervalMs, timeoutMs });
-    poll(path, resources.get(path));
+    setTimeout(poll, delayMs, path, resources.get(path));
   }
   return resources.get(path);
 }

@@ -3,7 +3,7 @@
 import { watch } from "../lib/api.js";
 import { hasStatus, isInternal, offlineCount } from "../lib/cluster.js";
 import { h } from "../lib/dom.js";
-import { bytes, number, plural, rate, sum } from "../lib/format.js";
+import { bytes, number, rate, sum } from "../lib/format.js";
 import { setParams } from "../lib/router.js";
 import { samplesOf } from "../lib/trends.js";
 import { table } from "../parts/table.js";
@@ -14,10 +14,11 @@ export function topicsView(app) {
   const withInternal = Boolean(route.params.internal);
   const withStatus = hasStatus(overview);
   let counts = {};
-  // Counting needs requests per partition, so only the visible topics are counted.
+  // Counting needs requests per partition, so only the visible topics are counted, after the user has stopped typing.
   const watchCounts = (rows) => {
-    if (app.isConsole) counts = watch(`v1/counts?${rows.map((topic) => `topic=${topic.name}`).sort().join("&")}`, 5000).data ?? {};
+    if (app.isConsole) counts = watch(`v1/counts?${rows.map((topic) => `topic=${topic.name}`).sort().join("&")}`, 5000, { delayMs: 300 });
   };
+  const countOf = ({ name }) => (!counts.error && Object.hasOwn(counts.data ?? {}, name) ? counts.data[name] : null);
   const measure = (title, field, format, wide) => ({ title, numeric: true, wide, cell: (topic) => format(topic[field]), sort: (topic) => topic[field] });
   return [
     heading("Topics"),
@@ -34,7 +35,7 @@ export function topicsView(app) {
         columns: [
           { title: "Topic", cell: (topic) => [topicLink(topic.name), topicBadge(topic)], sort: (topic) => topic.name },
           { title: "Partitions", numeric: true, cell: (topic) => number(topic.leaders.length), sort: (topic) => topic.leaders.length },
-          app.isConsole && { title: "Records", numeric: true, cell: (topic) => number(Object.hasOwn(counts, topic.name) ? counts[topic.name] : null) },
+          app.isConsole && { title: "Records", numeric: true, cell: (topic) => number(countOf(topic)) },
           withStatus && measure("Written", "received", rate, true),
           withStatus && measure("Read", "sent", rate, true),
           withStatus && measure("On volumes", "volumeBytes", bytes, app.isConsole),
@@ -42,6 +43,7 @@ export function topicsView(app) {
           overview.tiered && measure("Pending upload", "unprotectedBytes", bytes, true),
         ],
       }),
+      counts.error && h("p.footnote", `The records cannot be counted: ${counts.error.message}.`),
     ),
   ];
 }
@@ -60,7 +62,7 @@ function totals(overview) {
   return tiles(
     ["Topics", number(overview.topics.length - internal.length), internal.length > 0 && `and ${number(internal.length)} internal`],
     ["Partitions", number(partitions(overview.topics) - partitions(internal)), internal.length > 0 && `and ${number(partitions(internal))} internal`],
-    !withStatus && ["Brokers", number(overview.brokers.length), plural(overview.offline, "offline partition")],
+    !withStatus && ["Brokers", number(overview.brokers.length)],
     withStatus && ["Written", rate(total("received")), sparkline(samplesOf("received"))],
     withStatus && ["Read", rate(total("sent")), sparkline(samplesOf("sent"))],
     withStatus && ["On volumes", bytes(total("volumeBytes")), "all replicas"],
