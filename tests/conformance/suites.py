@@ -6,7 +6,7 @@ A suite is run as its authors published it. `ours` names what stands in, from ou
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 # What the suites were last run with by their authors.
@@ -86,8 +86,16 @@ CONFLUENT: Final = Suite(
     reference=(19, 24),
 )
 
+# The same tests with `group.protocol=consumer` (KIP-848) in every consumer.
+CONFLUENT_CONSUMER_PROTOCOL: Final = replace(
+    CONFLUENT,
+    name="confluent-kafka-848",
+    environment=(("TEST_CONSUMER_GROUP_PROTOCOL", "consumer"),),
+    reference=None,
+)
+
 KCAT: Final = Suite(name="kcat", package="kcat", version="any", kind="kcat")
 
 KAFKAJS: Final = Suite(name="kafkajs", package="kafkajs", version="2.2.4", kind="kafkajs")
 
-SUITES: Final = {suite.name: suite for suite in (KAFKA_PYTHON, CONFLUENT, AIOKAFKA, KCAT, KAFKAJS)}
+SUITES: Final = {suite.name: suite for suite in (KAFKA_PYTHON, CONFLUENT, CONFLUENT_CONSUMER_PROTOCOL, AIOKAFKA, KCAT, KAFKAJS)}

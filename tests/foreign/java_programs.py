@@ -10,7 +10,7 @@ from functools import cache
 from pathlib import Path
 
 import pytest
-from benchmarks.kafka_jars import KafkaUnavailableError, ensure_jars, java_command
+from benchmarks.kafka_jars import TOOLS, KafkaUnavailableError, ensure_jars, java_command
 from tests.foreign.cluster import run
 
 LIBRARIES = Path(__file__).parent / "programs" / "pom.xml"
@@ -26,6 +26,15 @@ def _compile(source: Path, pom: Path) -> None:
         pytest.skip("there is no javac on the PATH")
     jars = ensure_jars(pom)
     run([javac, "-d", str(jars), "-cp", f"{jars}/*", str(source)])
+
+
+def program_command(main_class: str, *arguments: str) -> list[str]:
+    """Return the command line of a program in `programs/` that needs only Kafka's broker and tool jars."""
+    try:
+        _compile(LIBRARIES.with_name(f"{main_class}.java"), TOOLS)
+        return java_command(main_class, arguments, jvm=("-Xmx256M", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"))
+    except KafkaUnavailableError as missing:
+        pytest.skip(str(missing))
 
 
 class JavaProgram:

@@ -13,6 +13,7 @@ from typing import Any
 
 from strandline_broker.errors import ErrorCode
 from strandline_broker.group.config import GroupConfig
+from strandline_broker.group.modern.metadata import ClusterMetadata
 from strandline_broker.group.records import (
     GroupKey,
     OffsetKey,
@@ -37,11 +38,12 @@ def subscription(*topics: str) -> bytes:
 class Driver:
     """Carries effects out: the log, the clock and the waiting clients of one shard."""
 
-    def __init__(self, config: GroupConfig, *, auto_commit: bool = True, seed: int = 0) -> None:
+    def __init__(self, config: GroupConfig, *, auto_commit: bool = True, seed: int = 0, cluster: ClusterMetadata | None = None) -> None:
         self.config = config
         self.auto_commit = auto_commit
         self.seed = seed
-        self.shard = GroupShard(config, random.Random(seed))
+        self.cluster = cluster
+        self.shard = GroupShard(config, random.Random(seed), cluster)
         self.now_ms = 0
         self.timers: dict[TimerKey, int] = {}
         self.log: list[tuple[int, bytes, bytes | None]] = []
@@ -123,7 +125,7 @@ class Driver:
 
     def replayed(self) -> GroupShard:
         """Return a fresh shard that has read the log."""
-        shard = GroupShard(self.config, random.Random(self.seed + len(self.log) + 1))
+        shard = GroupShard(self.config, random.Random(self.seed + len(self.log) + 1), self.cluster)
         for offset, (timestamp_ms, key, value) in enumerate(self.log):
             shard.replay(key, value, offset=offset, timestamp_ms=timestamp_ms)
         return shard

@@ -17,7 +17,7 @@ from strandline_broker.errors import DecodeError, ErrorCode, KafkaError
 from strandline_broker.group import requests
 from strandline_broker.group.classic_group import CONSUMER_PROTOCOL_TYPE
 from strandline_broker.group.classic_protocol import KNOWN_MEMBER_ID_REQUIRED
-from strandline_broker.group.consumer import embedded, membership, migration, reconciliation
+from strandline_broker.group.consumer import embedded, membership, migration, patterns, reconciliation
 from strandline_broker.group.consumer.group import ConsumerGroup
 from strandline_broker.group.consumer.heartbeat import new_member_id
 from strandline_broker.group.consumer.membership import JOIN, SYNC
@@ -62,6 +62,7 @@ def join(
         classic=ClassicMetadata(request.session_timeout_ms, request.protocols),
     )
     membership.update_member(group, member_id, new, out)
+    patterns.drop_if_unused(group, old.pattern, out)
     resubscribed = (new.topic_names, new.pattern) != (old.topic_names, old.pattern)
     if holder is not None and old.classic is None and migration.may_downgrade(group, (), out):
         # The last member with the consumer protocol has restarted as a classic member.

@@ -197,6 +197,8 @@ def _update_subscription(
     )
     membership.update_member(group, member_id, new, out)
     patterns.refresh_if_outdated(group, request.may_describe, out)
+    # Dropped only now, so that the age of the old result also limits how often a member can try new patterns.
+    patterns.drop_if_unused(group, old.pattern, out)
     names_changed = new.topic_names is not old.topic_names and new.topic_names != old.topic_names
     pattern_changed = new.pattern != old.pattern
     # A pattern that is not resolved yet increases the epoch when its result arrives.

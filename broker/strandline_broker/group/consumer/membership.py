@@ -106,8 +106,6 @@ def update_member(group: ConsumerGroup, member_id: str, member: Member, out: Out
         out.note(
             f"group {quoted(group.group_id)}: member {quoted(member_id)} joins from {member.client_host}"
         )
-    else:
-        patterns.drop_if_unused(group, previous.pattern, out)
 
 
 def reconcile(

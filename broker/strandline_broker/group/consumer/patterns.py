@@ -64,7 +64,7 @@ def refresh_if_outdated(group: ConsumerGroup, may_describe: Callable[[str], bool
         # The clock of the previous coordinator may have been ahead.
         age_ms = abs(out.now_ms - last.timestamp_ms)
         is_current = (
-            len(group.resolved) == len(group.patterns)
+            group.resolved.keys() == group.patterns.keys()
             and last.version == group.cluster.pattern_version
             and age_ms <= out.config.consumer_regex_refresh_interval_ms
         )

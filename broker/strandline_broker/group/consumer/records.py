@@ -40,7 +40,7 @@ _KEY_TYPES = {
 }
 _PARTS = {key_type: part for part, key_type in _KEY_TYPES.items()}
 _UNNAMED = (Part.EPOCH, Part.TARGET_EPOCH)
-_PRESENT = b"\x01"
+_NULL, _PRESENT = b"\x00", b"\x01"
 
 
 class ClassicMetadata(NamedTuple):
@@ -164,7 +164,8 @@ def decode_value(part: Part, data: bytes) -> Any:
 
 
 def _encode_member(member: Member) -> bytes:
-    classic = None
+    # Kafka reads a missing tag as empty classic metadata, not as null.
+    classic = _NULL
     if member.classic is not None:
         timeout_ms, protocols = member.classic
         entries = b"".join(

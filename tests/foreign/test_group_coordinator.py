@@ -1,0 +1,61 @@
+"""The group shard against the coordinator in Kafka's `kafka-group-coordinator` jar, on random request sequences.
+
+Responses, epochs and states must be equal after every step. Kafka's coordinator is given our target assignments, because
+all later epochs depend on them. What its own assignors compute is compared by balance and by the partitions moved. At a
+failover each coordinator loads the other's log, which checks the record formats in both directions.
+
+GROUP_SEEDS=FIRST:END selects the sequences, and `-rP` shows what they covered.
+"""
+
+import os
+import random
+import subprocess
+from collections import Counter
+
+import pytest
+from tests.foreign.coordinator_oracle import ComparedCoordinator, KnownDifference
+from tests.foreign.java_programs import program_command
+from tests.harness.group.consumers import RandomClients
+
+from strandline_broker.group.config import GroupConfig
+
+pytestmark = pytest.mark.foreign
+STEPS = 150
+
+
+def run_sequence(oracle, seed, counts):
+    rng = random.Random(seed)
+    config = GroupConfig(
+        initial_rebalance_delay_ms=0,
+        consumer_max_size=rng.choice((4, 100, 100)),
+        consumer_migration_policy=rng.choice(("bidirectional",) * 5 + ("upgrade", "downgrade", "disabled")),
+    )
+    coordinator = ComparedCoordinator(oracle, config, counts, a=rng.randint(1, 12), b=5, c=3)
+    clients = RandomClients(coordinator, rng)
+    try:
+        for _ in range(STEPS):
+            if rng.random() < 0.02:
+                coordinator.reload(rng)
+            else:
+                clients.step()
+            coordinator.compare()
+            counts["steps"] += 1
+    except KnownDifference as difference:
+        counts[f"sequences ended early: {difference}"] += 1
+    except AssertionError as error:
+        return "\n".join(map(str, (f"seed {seed}", *coordinator.history[-5:], error)))
+    return None
+
+
+def test_the_shard_and_kafkas_coordinator_agree():
+    seeds = range(*map(int, os.environ.get("GROUP_SEEDS", "0:200").split(":")))
+    counts = Counter()
+    command = program_command("CoordinatorOracle")
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as oracle:
+        failures = [failure for seed in seeds if (failure := run_sequence(oracle, seed, counts))]
+    print("\n".join(f"{count:8} {name}" for name, count in sorted(counts.items())))
+    assert not failures, f"{len(failures)} sequences differ:\n\n" + "\n\n".join(failures[:3])
+    assert counts["conversions to classic"] and counts["conversions to consumer"] and counts["failovers"]
+    for measure, tolerance in (("squared loads", 1.01), ("moves", 1.05)):
+        name = f"uniform, different subscriptions: {measure}"
+        assert counts[f"{name}, Strandline"] <= tolerance * counts[f"{name}, Kafka"]
