@@ -5,6 +5,7 @@ from benchmarks.experiments import (
     compacted_uploads,
     failover,
     kubernetes,
+    large_group,
     one_broker,
     partitions,
     scale_down,
@@ -25,6 +26,7 @@ EXPERIMENTS = tuple(
         cold_reads,
         compacted_uploads,
         partitions,
+        large_group,
         kubernetes,
     )
 )

@@ -105,7 +105,7 @@ def test_members_follow_a_topic_that_grows_is_deleted_and_is_created_again(tmp_p
 
 def test_group_configs_set_the_heartbeat_interval_and_the_session_timeout(tmp_path):
     async def scenario():
-        async with one_broker(tmp_path) as (_, broker, client):
+        async with one_broker(tmp_path, group_consumer_heartbeat_interval_ms="2000") as (_, broker, client):
             values = {"consumer.heartbeat.interval.ms": "7000", "consumer.session.timeout.ms": "60000"}
             configs = [
                 {"name": name, "config_operation": 0, "value": value} for name, value in values.items()
@@ -116,7 +116,11 @@ def test_group_configs_set_the_heartbeat_interval_and_the_session_timeout(tmp_pa
             )
             await until(lambda: "g" in broker.view.state.group_configs)
             assert (await ConsumerMember("a").beat(client)).heartbeat_interval.total_seconds() == 7
-            assert (await ConsumerMember("a", group="h").beat(client)).heartbeat_interval.total_seconds() == 5
+            assert (await ConsumerMember("a", group="h").beat(client)).heartbeat_interval.total_seconds() == 2
+            resource = {"resource_type": 32, "resource_name": "h", "configuration_keys": list(values)}
+            body = {"resources": [resource], "include_synonyms": False, "include_documentation": False}
+            (described,) = (await client.ask(ApiKey.DESCRIBE_CONFIGS, 4, body)).results
+            assert [config.value for config in described.configs] == ["2000", "45000"]
             await asyncio.sleep(50)
             assert (await describe_consumer_group(client, "h")).group_state == "Empty"
             assert (await describe_consumer_group(client, "g")).group_state == "Stable"

@@ -86,6 +86,11 @@ def three_brokers() -> Iterator[ThreeBrokers]:
     directory = Path(tempfile.mkdtemp(prefix="foreign-three-", dir=cache))
     config = {**SMALL_INTERNAL_TOPICS, "default.replication.factor": "3", "min.insync.replicas": "2"}
     kafka = os.environ.get("STRANDLINE_FOREIGN_SYSTEM") == "kafka"
+    for name, value in {"session.timeout.ms": "8000", "heartbeat.interval.ms": "1000"}.items():
+        if kafka:
+            config |= {f"group.consumer.{name}": value, f"group.consumer.min.{name}": value}
+        else:
+            config[f"group_consumer_{name.replace('.', '_')}"] = value
     brokers: ThreeBrokers = (
         KafkaCluster(directory, "Kafka", config)
         if kafka

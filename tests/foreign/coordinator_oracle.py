@@ -17,16 +17,26 @@ from strandline_broker.group.consumer import embedded
 from strandline_broker.wire import cold
 from strandline_broker.wire.apis import ApiKey
 
+_PATTERN_KEY = "0010"
 _STALE = (ErrorCode.STALE_MEMBER_EPOCH, ErrorCode.ILLEGAL_GENERATION)
 # Either coordinator may choose any classic member as the leader. Topic ids in commit responses are only echoed.
 _IGNORED_FIELDS = {"error_message", "leader", "skip_assignment", "authorized_operations", "throttle_time"}
 _NOT_ON_THE_WIRE = {
-    *("api_version", "client_id", "client_host", "may_describe", "topic_names", "pattern", "assignor", "owned"),
+    *(
+        "api_version",
+        "client_id",
+        "client_host",
+        "may_describe",
+        "topic_names",
+        "pattern",
+        "assignor",
+        "owned",
+    ),
     *("rebalance_timeout_ms", "session_timeout_ms", "retention_time_ms"),
 }
 
 
-class KnownDifference(Exception):
+class KnownDifferenceError(Exception):
     """The coordinators differ on purpose, so the rest of the sequence cannot be compared."""
 
 
@@ -60,7 +70,9 @@ class ComparedCoordinator(Coordinator):
     def _call(self, **command):
         if self._sent_version != self.cluster.version:
             self._sent_version = self.cluster.version
-            topics = [(one.name, one.topic_id.hex(), one.partition_count) for one in self.cluster.by_name.values()]
+            topics = [
+                (one.name, one.topic_id.hex(), one.partition_count) for one in self.cluster.by_name.values()
+            ]
             self.history.append(topics)
             self._call(do="topics", topics=topics, version=self.cluster.pattern_version)
         self._oracle.stdin.write(json.dumps({"uuid": self._uuids.uuid.hex, **command}) + "\n")
@@ -69,7 +81,8 @@ class ComparedCoordinator(Coordinator):
         assert not result["failure"], result["failure"]
         self._kafka_responses |= result["responses"]
         self._kafka_log += [
-            (self.now_ms, bytes.fromhex(key), value and bytes.fromhex(value)) for key, value in result["records"]
+            (self.now_ms, bytes.fromhex(key), value and bytes.fromhex(value))
+            for key, value in result["records"]
         ]
         return result
 
@@ -105,9 +118,17 @@ class ComparedCoordinator(Coordinator):
         ticket = super().start(request)
         self.history.append(f"{ticket} at {self.now_ms}: {request} -> {self.answers.get(ticket)}")
         targets = getattr(self.group, "targets", {})
-        given = {member: {key.hex(): list(found) for key, found in one.items()} for member, one in targets.items()}
+        given = {
+            member: {key.hex(): list(found) for key, found in one.items()} for member, one in targets.items()
+        }
         self._sent[ticket] = request
-        for computed in self._request(ticket, *_encode(request), targets=given)["assignments"]:
+        result = self._request(ticket, *_encode(request), targets=given)
+        resolves = any(key.startswith(_PATTERN_KEY) and value for key, value in result["records"])
+        if resolves and isinstance(request, requests.JoinRequest):
+            raise KnownDifferenceError(
+                "a classic member's permissions never resolve the patterns of other members"
+            )
+        for computed in result["assignments"]:
             self._compare_assignment(computed, given)
         if not before[1] and before[0] != self.group.group_type:
             self.counts[f"conversions to {self.group.group_type}"] += 1
@@ -119,12 +140,14 @@ class ComparedCoordinator(Coordinator):
             return
         holder = group.static_members.get(getattr(request, "instance_id", None))
         if holder is not None and (holder, 0) == (request.member_id, request.member_epoch):
-            raise KnownDifference("a static member rejoins under its own id")
+            raise KnownDifferenceError("a static member rejoins under its own id")
         if isinstance(request, requests.JoinRequest) and not request.member_id:
             holder = group.static_members.get(request.group_instance_id)
-            is_last = holder and not group.members[holder].classic and group.classic_count == len(group.members) - 1
+            is_last = (
+                holder and not group.members[holder].classic and group.classic_count == len(group.members) - 1
+            )
             if is_last and group.epoch > group.assignment_epoch:
-                raise KnownDifference("a downgrade with an outdated target rebalances")
+                raise KnownDifferenceError("a downgrade with an outdated target rebalances")
 
     def _request(self, ticket, api, version, body, **more):
         body = {name: value for name, value in body.items() if name not in _NOT_ON_THE_WIRE}
@@ -134,7 +157,15 @@ class ComparedCoordinator(Coordinator):
     def compare(self):
         """Compare the responses since the last call, and what the APIs that describe groups return."""
         for ticket, request in list(self._sent.items()):
-            assert (ticket in self.answers) == (ticket in self._kafka_responses), f"only one responded to {ticket}"
+            superseded = self.answers.get(ticket, {}).get("error_code") is ErrorCode.REBALANCE_IN_PROGRESS
+            if superseded and ticket not in self._kafka_responses and self.group.group_type == "classic":
+                del self._sent[
+                    ticket
+                ]  # Kafka never responds to a parked request that the member has repeated
+                continue
+            assert (ticket in self.answers) == (ticket in self._kafka_responses), (
+                f"only one responded to {ticket}"
+            )
             if ticket in self.answers:
                 del self._sent[ticket]
                 self._compare_response(request, self.answers[ticket], self._kafka_responses.pop(ticket))
@@ -153,7 +184,9 @@ class ComparedCoordinator(Coordinator):
         ):
             self._request("read", api, version, body)
             kafka = self._decode(api, version, self._kafka_responses.pop("read"))
-            ours = self._round_trip(api, version, {"groups": groups} | ({"error_code": 0} if api is ApiKey.LIST_GROUPS else {}))
+            ours = self._round_trip(
+                api, version, {"groups": groups} | ({"error_code": 0} if api is ApiKey.LIST_GROUPS else {})
+            )
             assert ours == kafka, f"{api.name}: {_difference(ours, kafka)}"
 
     def _compare_response(self, request, body, kafka):
@@ -172,8 +205,12 @@ class ComparedCoordinator(Coordinator):
             assert error == kafka, f"{request}: {error!r}, Kafka {ErrorCode(kafka)!r}"
             return
         if api is ApiKey.TXN_OFFSET_COMMIT:
-            body = {"topics": [{"name": one["name"], "partitions": one["partitions"]} for one in body["topics"]]}
-        whole = {ApiKey.OFFSET_FETCH: {"groups": [body]}, ApiKey.DELETE_GROUPS: {"results": [body]}}.get(api, body)
+            body = {
+                "topics": [{"name": one["name"], "partitions": one["partitions"]} for one in body["topics"]]
+            }
+        whole = {ApiKey.OFFSET_FETCH: {"groups": [body]}, ApiKey.DELETE_GROUPS: {"results": [body]}}.get(
+            api, body
+        )
         ours, theirs = self._round_trip(api, version, whole), self._decode(api, version, kafka)
         if api is ApiKey.JOIN_GROUP:
             for response in (ours, theirs):
@@ -182,7 +219,9 @@ class ComparedCoordinator(Coordinator):
         assert ours == theirs, f"{request}: {_difference(ours, theirs)}"
 
     def _round_trip(self, api, version, body):
-        return self._plain(cold.decode_response(api, version, cold.encode_response(api, version, 0, body)[4:])[1])
+        return self._plain(
+            cold.decode_response(api, version, cold.encode_response(api, version, 0, body)[4:])[1]
+        )
 
     def _decode(self, api, version, text):
         return self._plain(cold.decode_response_body(api, version, bytes.fromhex(text)))
@@ -208,14 +247,19 @@ class ComparedCoordinator(Coordinator):
             for member in computed["before"]
         }
         kafka = {member: set(computed["after"].get(member, ())) for member in ours}
-        assert Counter(p for found in ours.values() for p in found) == Counter(p for found in kafka.values() for p in found)
+        assert Counter(p for found in ours.values() for p in found) == Counter(
+            p for found in kafka.values() for p in found
+        )
         kind = computed["assignor"]
         if kind == "range":
             assert ours == kafka
         else:
             kind += ", equal subscriptions" if computed["homogeneous"] else ", different subscriptions"
             imbalance = [sum(len(found) ** 2 for found in one.values()) for one in (ours, kafka)]
-            moves = [sum(len(set(computed["before"][m]) - found) for m, found in one.items()) for one in (ours, kafka)]
+            moves = [
+                sum(len(set(computed["before"][m]) - found) for m, found in one.items())
+                for one in (ours, kafka)
+            ]
             if computed["homogeneous"]:
                 assert imbalance[0] == imbalance[1]
                 assert moves[0] <= moves[1]
@@ -242,19 +286,31 @@ def _encode(request):
     body = {field.name: getattr(request, field.name) for field in dataclasses.fields(request)}
     match request:
         case requests.ConsumerHeartbeatRequest(owned=owned, topic_names=names):
-            return ApiKey.CONSUMER_GROUP_HEARTBEAT, 1, body | {
-                "rebalance_timeout": request.rebalance_timeout_ms,
-                "subscribed_topic_names": None if names is None else sorted(names),
-                "subscribed_topic_regex": request.pattern,
-                "server_assignor": request.assignor,
-                "topic_partitions": None if owned is None else [{"topic_id": key, "partitions": list(found)} for key, found in owned.items()],
-            }
+            return (
+                ApiKey.CONSUMER_GROUP_HEARTBEAT,
+                1,
+                body
+                | {
+                    "rebalance_timeout": request.rebalance_timeout_ms,
+                    "subscribed_topic_names": None if names is None else sorted(names),
+                    "subscribed_topic_regex": request.pattern,
+                    "server_assignor": request.assignor,
+                    "topic_partitions": None
+                    if owned is None
+                    else [{"topic_id": key, "partitions": list(found)} for key, found in owned.items()],
+                },
+            )
         case requests.JoinRequest():
-            return ApiKey.JOIN_GROUP, 9, body | {
-                "session_timeout": request.session_timeout_ms,
-                "rebalance_timeout": request.rebalance_timeout_ms,
-                "protocols": [{"name": name, "metadata": data} for name, data in request.protocols],
-            }
+            return (
+                ApiKey.JOIN_GROUP,
+                9,
+                body
+                | {
+                    "session_timeout": request.session_timeout_ms,
+                    "rebalance_timeout": request.rebalance_timeout_ms,
+                    "protocols": [{"name": name, "metadata": data} for name, data in request.protocols],
+                },
+            )
         case requests.SyncRequest():
             shares = [{"member_id": member, "assignment": data} for member, data in request.assignments]
             return ApiKey.SYNC_GROUP, 5, body | {"assignments": shares}
@@ -264,11 +320,26 @@ def _encode(request):
             return ApiKey.LEAVE_GROUP, 5, body | {"members": list(map(dataclasses.asdict, request.members))}
         case requests.CommitRequest(topics=(topic,)):
             generation = body.pop("generation_id")
-            partitions = [{"partition_index": topic.partitions[0].partition, "committed_offset": 1, "committed_metadata": ""}]
-            return ApiKey.OFFSET_COMMIT, request.api_version, body | {
-                "generation_id_or_member_epoch": generation,
-                "topics": [{"name": topic.name, "partitions": partitions}],
-            }
+            partitions = [
+                {
+                    "partition_index": topic.partitions[0].partition,
+                    "committed_offset": 1,
+                    "committed_metadata": "",
+                }
+            ]
+            return (
+                ApiKey.OFFSET_COMMIT,
+                request.api_version,
+                body
+                | {
+                    "generation_id_or_member_epoch": generation,
+                    "topics": [{"name": topic.name, "partitions": partitions}],
+                },
+            )
         case requests.DeleteOffsetsRequest(topics=(topic,)):
-            return ApiKey.OFFSET_DELETE, 0, body | {"topics": [{"name": topic.name, "partitions": [{"partition_index": 0}]}]}
+            return (
+                ApiKey.OFFSET_DELETE,
+                0,
+                body | {"topics": [{"name": topic.name, "partitions": [{"partition_index": 0}]}]},
+            )
     return ApiKey.OFFSET_FETCH, 9, {"require_stable": body.pop("require_stable"), "groups": [body]}

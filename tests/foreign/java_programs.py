@@ -32,7 +32,9 @@ def program_command(main_class: str, *arguments: str) -> list[str]:
     """Return the command line of a program in `programs/` that needs only Kafka's broker and tool jars."""
     try:
         _compile(LIBRARIES.with_name(f"{main_class}.java"), TOOLS)
-        return java_command(main_class, arguments, jvm=("-Xmx256M", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"))
+        return java_command(
+            main_class, arguments, jvm=("-Xmx256M", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
+        )
     except KafkaUnavailableError as missing:
         pytest.skip(str(missing))
 

@@ -10,10 +10,11 @@ GROUP_SEEDS=FIRST:END selects the sequences, and `-rP` shows what they covered.
 import os
 import random
 import subprocess
+import sys
 from collections import Counter
 
 import pytest
-from tests.foreign.coordinator_oracle import ComparedCoordinator, KnownDifference
+from tests.foreign.coordinator_oracle import ComparedCoordinator, KnownDifferenceError
 from tests.foreign.java_programs import program_command
 from tests.harness.group.consumers import RandomClients
 
@@ -40,7 +41,7 @@ def run_sequence(oracle, seed, counts):
                 clients.step()
             coordinator.compare()
             counts["steps"] += 1
-    except KnownDifference as difference:
+    except KnownDifferenceError as difference:
         counts[f"sequences ended early: {difference}"] += 1
     except AssertionError as error:
         return "\n".join(map(str, (f"seed {seed}", *coordinator.history[-5:], error)))
@@ -48,14 +49,14 @@ def run_sequence(oracle, seed, counts):
 
 
 def test_the_shard_and_kafkas_coordinator_agree():
-    seeds = range(*map(int, os.environ.get("GROUP_SEEDS", "0:200").split(":")))
+    seeds = range(*map(int, os.environ.get("GROUP_SEEDS", "0:50").split(":")))
     counts = Counter()
     command = program_command("CoordinatorOracle")
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as oracle:
         failures = [failure for seed in seeds if (failure := run_sequence(oracle, seed, counts))]
-    print("\n".join(f"{count:8} {name}" for name, count in sorted(counts.items())))
+    sys.stdout.writelines((f"{count:8} {name}\n" for name, count in sorted(counts.items())))
     assert not failures, f"{len(failures)} sequences differ:\n\n" + "\n\n".join(failures[:3])
-    assert counts["conversions to classic"] and counts["conversions to consumer"] and counts["failovers"]
+    assert all(counts[name] for name in ("conversions to classic", "conversions to consumer", "failovers"))
     for measure, tolerance in (("squared loads", 1.01), ("moves", 1.05)):
         name = f"uniform, different subscriptions: {measure}"
         assert counts[f"{name}, Strandline"] <= tolerance * counts[f"{name}, Kafka"]

@@ -503,10 +503,13 @@ def _topic_default_synonyms(known: TopicConfig, defaults: ConfigDefaults) -> Ite
         yield Synonym(name, known.default, ConfigSource.DEFAULT_CONFIG)
 
 
-def group_entries(configs: Mapping[str, str]) -> Iterator[ConfigEntry]:
-    """Yield all settings of a group. `configs` holds the group's overrides."""
+def group_entries(configs: Mapping[str, str], settings: Settings) -> Iterator[ConfigEntry]:
+    """Yield all settings of a group. `configs` holds the group's overrides, and `settings` this broker's defaults."""
     for known in GROUP_CONFIGS.values():
         synonyms = [Synonym(known.name, known.default, ConfigSource.DEFAULT_CONFIG)]
+        for name in known.broker_synonyms:
+            if name in settings and settings[name][0] != known.default:
+                synonyms.insert(0, Synonym(name, settings[name][0], ConfigSource.STATIC_BROKER_CONFIG))
         if known.name in configs:
             synonyms.insert(0, Synonym(known.name, configs[known.name], ConfigSource.GROUP_CONFIG))
         yield _entry(known, known.name, synonyms[0], synonyms, read_only=False)

@@ -97,7 +97,9 @@ class Coordinator(Driver):
             self._answer(ticket, self.shard.fetch_offsets(request))
         elif isinstance(request, TransactionalCommit):
             producer = ProducerEpoch(1, 0)
-            self.carry_out(self.shard.commit_transactional_offsets(ticket, request.commit, producer, self.now_ms))
+            self.carry_out(
+                self.shard.commit_transactional_offsets(ticket, request.commit, producer, self.now_ms)
+            )
         else:
             self.carry_out(getattr(self.shard, _METHODS[type(request)])(ticket, request, self.now_ms))
         return ticket
@@ -126,7 +128,11 @@ class Coordinator(Driver):
     def beat(self, consumer, *, revoke=True, **changes):
         """Send a heartbeat and act on its response. Without `revoke`, the consumer keeps what it should give up."""
         response = self.send(self.heartbeat_of(consumer, **changes))
-        if response["error_code"] in (ErrorCode.FENCED_MEMBER_EPOCH, ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.GROUP_ID_NOT_FOUND) or response["member_epoch"] < 0:
+        if (
+            response["error_code"]
+            in (ErrorCode.FENCED_MEMBER_EPOCH, ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.GROUP_ID_NOT_FOUND)
+            or response["member_epoch"] < 0
+        ):
             consumer.reset()
         elif not response["error_code"]:
             consumer.epoch = response["member_epoch"]
@@ -154,7 +160,9 @@ class Coordinator(Driver):
     def join_of(self, consumer):
         protocols = (("range", self.subscription(consumer)),)
         timeouts = SESSION_TIMEOUT_MS, REBALANCE_TIMEOUT_MS
-        return JoinRequest(GROUP, consumer.member_id, *timeouts, "consumer", protocols, consumer.instance_id, **CLIENT)
+        return JoinRequest(
+            GROUP, consumer.member_id, *timeouts, "consumer", protocols, consumer.instance_id, **CLIENT
+        )
 
     def start_join(self, consumer):
         """Send JoinGroup, again if it needs a member id, and return its ticket."""
@@ -186,31 +194,44 @@ class Coordinator(Driver):
             takers = [consumer.member_id for consumer in consumers if topic.name in consumer.topics]
             for rank, member_id in enumerate(takers[: topic.partition_count]):
                 shares[member_id][topic.topic_id] = range(rank, topic.partition_count, len(takers))
-        offer = tuple((key, embedded.encode_assignment(share, b"\0\1", self.cluster)) for key, share in shares.items())
+        offer = tuple(
+            (key, embedded.encode_assignment(share, b"\0\1", self.cluster)) for key, share in shares.items()
+        )
         tickets = [
-            self.start(SyncRequest(GROUP, one.member_id, one.epoch, one.instance_id, "consumer", "range", offer))
+            self.start(
+                SyncRequest(GROUP, one.member_id, one.epoch, one.instance_id, "consumer", "range", offer)
+            )
             for one in consumers
         ]
         for consumer, ticket in zip(consumers, tickets, strict=True):
             response = self.answers.get(ticket)
             if response is not None and not response["error_code"]:
-                consumer.assigned = consumer.owned = embedded.decode_assignment(response["assignment"], self.cluster)[0]
+                consumer.assigned = consumer.owned = embedded.decode_assignment(
+                    response["assignment"], self.cluster
+                )[0]
 
     def classic_beat(self, consumer):
-        return self.send(HeartbeatRequest(GROUP, consumer.member_id, consumer.epoch, consumer.instance_id))["error_code"]
+        return self.send(HeartbeatRequest(GROUP, consumer.member_id, consumer.epoch, consumer.instance_id))[
+            "error_code"
+        ]
 
     def commit(self, consumer, topic="a", partition=0, *, epoch=None, version=9, transactional=False):
         """Commit one offset, and return the error code."""
         topic_id = UUID(bytes=self.cluster.by_name[topic].topic_id)
         topics = (TopicCommit(topic, (PartitionCommit(partition, 1),), topic_id),)
         epoch = consumer.epoch if epoch is None else epoch
-        request = CommitRequest(GROUP, topics, consumer.member_id, epoch, consumer.instance_id, api_version=version)
+        request = CommitRequest(
+            GROUP, topics, consumer.member_id, epoch, consumer.instance_id, api_version=version
+        )
         response = self.send(TransactionalCommit(request) if transactional else request)
         return response["topics"][0]["partitions"][0]["error_code"]
 
     def compacted(self, log, rng):
         """Return a log without some of the records that a later one supersedes, as a load during compaction sees it."""
-        cleaned_from, last = rng.randint(0, len(log)) * rng.randint(0, 1), {key: i for i, (_, key, _) in enumerate(log)}
+        cleaned_from, last = (
+            rng.randint(0, len(log)) * rng.randint(0, 1),
+            {key: i for i, (_, key, _) in enumerate(log)},
+        )
         return [record for i, record in enumerate(log) if i < cleaned_from or last[record[1]] == i]
 
 
@@ -232,18 +253,32 @@ class RandomClients:
         if not self.consumers or (len(self.consumers) < 8 and rng.random() < 0.08):
             self._add()
             return
-        actions = {self._poll: 60, self._resubscribe: 5, self._leave: 5, self._use_offsets: 12, self._wait: 4, self._change_topic: 3, self._administer: 3}
+        actions = {
+            self._poll: 60,
+            self._resubscribe: 5,
+            self._leave: 5,
+            self._use_offsets: 12,
+            self._wait: 4,
+            self._change_topic: 3,
+            self._administer: 3,
+        }
         rng.choices(list(actions), list(actions.values()))[0](rng.choice(self.consumers))
 
     def _add(self):
         rng = self.rng
         self._count += 1
         is_classic = rng.random() < self._classic_chance
-        consumer = Consumer("" if is_classic else f"m{self._count}", is_classic=is_classic, assignor=self._assignor)
+        consumer = Consumer(
+            "" if is_classic else f"m{self._count}", is_classic=is_classic, assignor=self._assignor
+        )
         consumer.instance_id = rng.choice((None, None, None, "i1", "i2", "i3"))
         self._draw_subscription(consumer)
         if is_classic and self._is_classic_group():
-            others = [one for one in self._classic_members() if one.instance_id is None or one.instance_id != consumer.instance_id]
+            others = [
+                one
+                for one in self._classic_members()
+                if one.instance_id is None or one.instance_id != consumer.instance_id
+            ]
             if consumer.instance_id not in getattr(self.coordinator.group, "static_members", ()):
                 self.consumers.append(consumer)
                 self.coordinator.rebalance(consumer, *others, sync=rng.random() < 0.9)
@@ -298,9 +333,13 @@ class RandomClients:
         if self.rng.random() < 0.2:
             return  # the process dies
         if consumer.is_classic or self.rng.random() < 0.2:
-            self.coordinator.send(LeaveRequest(GROUP, (LeavingMember(consumer.member_id, consumer.instance_id),)))
+            self.coordinator.send(
+                LeaveRequest(GROUP, (LeavingMember(consumer.member_id, consumer.instance_id),))
+            )
         else:
-            self.coordinator.beat(consumer, member_epoch=-2 if consumer.instance_id and self.rng.random() < 0.8 else -1)
+            self.coordinator.beat(
+                consumer, member_epoch=-2 if consumer.instance_id and self.rng.random() < 0.8 else -1
+            )
 
     def _use_offsets(self, consumer):
         rng, coordinator = self.rng, self.coordinator

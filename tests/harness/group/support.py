@@ -38,7 +38,14 @@ def subscription(*topics: str) -> bytes:
 class Driver:
     """Carries effects out: the log, the clock and the waiting clients of one shard."""
 
-    def __init__(self, config: GroupConfig, *, auto_commit: bool = True, seed: int = 0, cluster: ClusterMetadata | None = None) -> None:
+    def __init__(
+        self,
+        config: GroupConfig,
+        *,
+        auto_commit: bool = True,
+        seed: int = 0,
+        cluster: ClusterMetadata | None = None,
+    ) -> None:
         self.config = config
         self.auto_commit = auto_commit
         self.seed = seed

@@ -12,6 +12,7 @@ from tests.simulation.mutant import Mutant, Patch, step
 from tests.simulation.schedule import Schedule, Step, TopicPlan
 
 from strandline_broker.coordinator.markers import MarkerSender
+from strandline_broker.group.consumer.group import ConsumerGroup
 from strandline_broker.log.append_times import AppendTimes, Mark
 from strandline_broker.log.changes import FileChanges
 from strandline_broker.log.cleaner_worker import InlineWorker
@@ -84,6 +85,10 @@ def _flush_without_snapshots() -> list[Patch]:
 
 def _record_only_at_refresh() -> list[Patch]:
     return [(cluster_recorder, "_is_unchanged", lambda wanted, stored: True)]
+
+
+def _assign_before_release() -> list[Patch]:
+    return [(ConsumerGroup, "has_owner", lambda *args: False)]
 
 
 def delete_topic(at: float, then: str, *, hidden: float, stall: float, grace: str = "1h") -> Step:
@@ -167,6 +172,13 @@ COMBINED_MUTANTS: dict[str, CombinedMutant] = {
         (step(3.0, "set-acls", users=[0, 1]), step(5.0, "set-acls", users=[1])),
         rule="restored ACLs differ",
         topics=(QUIET_TOPIC,),
+    ),
+    "partition-assigned-before-release": CombinedMutant(
+        "a member receives a partition that its previous owner has not revoked",
+        _assign_before_release,
+        (step(1.0, "start-members"), step(20.0, "pause-member", member=0, lasts=1.0)),
+        rule="two owners",
+        topics=(TopicPlan(COMPACTED, 6, compacted_config()),),
     ),
     "upload-age-reset-by-restart": CombinedMutant(
         "the age of a segment begins at zero when a broker opens it",

@@ -123,7 +123,8 @@ class _Describer:
         if resource_type == ResourceType.GROUP:
             if not name:
                 raise KafkaError(ErrorCode.INVALID_REQUEST, "Group name must not be empty")
-            return group_entries(state.group_configs.get(name, {}) if state is not None else {})
+            own = state.group_configs.get(name, {}) if state is not None else {}
+            return group_entries(own, self._broker.config.kafka_configs())
         if resource_type == ResourceType.CLIENT_METRICS:
             if not name:
                 raise KafkaError(

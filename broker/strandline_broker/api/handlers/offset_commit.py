@@ -1,6 +1,7 @@
 """OffsetCommit (key 8), versions 2-10.
 
-Differences from Kafka: none known. The response is sent when the offsets are durable.
+Differences from Kafka: a member of a consumer group may commit with an older epoch for partitions that it has owned since
+that epoch (KIP-1251). The response is sent when the offsets are durable.
 
 Version notes: v2-4 retention time, v5 without it (KIP-211), v6 leader epochs (KIP-320), v7 static membership, v8 flexible,
 v9 GROUP_ID_NOT_FOUND and STALE_MEMBER_EPOCH (KIP-848), v10 topic ids instead of names.

@@ -1,6 +1,6 @@
 """TxnOffsetCommit (key 28), versions 0-5.
 
-Differences from Kafka: none known.
+Differences from Kafka: older member epochs are accepted as in OffsetCommit (KIP-1251).
 
 Version notes: v2 leader epochs, v3 flexible, member id and generation (KIP-447), v4 TRANSACTION_ABORTABLE, v5 adds the
 group's partition to the transaction implicitly (KIP-890).

@@ -52,6 +52,7 @@ class ConsumerGroup(ModernGroup[Member]):
         self.patterns: Counter[str] = Counter()
         self.classic_protocols: Counter[str] = Counter()
         self.classic_count = 0
+        self._members_bytes = 0
         self._assignor_votes: Counter[str] = Counter()
         self._current: dict[str, Current] = {}
         # The number of owners by topic id and partition. It exceeds 1 only while a compacted log is replayed, or if the
@@ -80,6 +81,7 @@ class ConsumerGroup(ModernGroup[Member]):
             previous = super().apply(part, name, value)
             if part is Part.MEMBER:
                 self._count_choices(previous or Member(), value or Member())
+                self._members_bytes += _size_of(name, value) - _size_of(name, previous)
         return previous
 
     def _index_owners(self, old: Current, new: Current) -> None:
@@ -153,20 +155,12 @@ class ConsumerGroup(ModernGroup[Member]):
     def member_bytes(self, member_id: str) -> int | None:
         """Return the size of a member's metadata, or None if there is no such member."""
         member = self.members.get(member_id)
-        if member is None:
-            return None
-        texts = (member_id, member.instance_id, member.rack_id, member.client_id, member.pattern)
-        protocols = member.classic.protocols if member.classic is not None else ()
-        return (
-            sum(len(text or "") for text in texts)
-            + sum(map(len, member.topic_names))
-            + sum(len(name) + len(metadata) for name, metadata in protocols)
-        )
+        return None if member is None else _size_of(member_id, member)
 
     def count_members(self) -> tuple[int, int]:
         """Return the number of members, and the size of their metadata and of the resolved regular expressions."""
-        size = sum(self.member_bytes(member_id) or 0 for member_id in self.members)
-        return len(self.members), size + _ENTRY_BYTES * sum(len(one.topics) for one in self.resolved.values())
+        matches = sum(len(one.topics) for one in self.resolved.values())
+        return len(self.members), self._members_bytes + _ENTRY_BYTES * matches
 
     def describe(self) -> MutableBody:
         """Return the group's entry in ConsumerGroupDescribe."""
@@ -250,6 +244,18 @@ class ConsumerGroup(ModernGroup[Member]):
             return ErrorCode.NONE
         is_classic = self.members[member_id].classic is not None
         return ErrorCode.ILLEGAL_GENERATION if is_classic else ErrorCode.STALE_MEMBER_EPOCH
+
+
+def _size_of(member_id: str, member: Member | None) -> int:
+    if member is None:
+        return 0
+    texts = (member_id, member.instance_id, member.rack_id, member.client_id, member.pattern)
+    protocols = member.classic.protocols if member.classic is not None else ()
+    return (
+        sum(len(text or "") for text in texts)
+        + sum(map(len, member.topic_names))
+        + sum(len(name) + len(metadata) for name, metadata in protocols)
+    )
 
 
 def _protocol_names(member: Member) -> list[str]:

@@ -59,11 +59,11 @@ def _problem(request: ConsumerHeartbeatRequest) -> str | None:
         "GroupId": request.group_id,
         "InstanceId": request.instance_id,
         "RackId": request.rack_id,
-        "SubscribedTopicRegex": request.pattern if request.pattern and request.pattern.strip() else None,
     }
     for field, text in texts.items():
         if text is not None and not text.strip():
             return f"{field} can't be empty."
+    for field, text in (*texts.items(), ("SubscribedTopicRegex", request.pattern)):
         if text is not None and len(text.encode()) > MAX_STRING_BYTES:
             return f"{field} can't be longer than {MAX_STRING_BYTES} bytes."
     if epoch == JOIN_EPOCH:

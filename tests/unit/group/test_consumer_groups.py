@@ -1,0 +1,289 @@
+"""Consumer groups (KIP-848) in one shard. tests/foreign/test_group_coordinator.py compares them with Kafka's."""
+
+import random
+from collections import Counter
+
+import pytest
+from tests.harness.group.consumers import GROUP, REBALANCE_TIMEOUT_MS, Consumer, Coordinator, RandomClients
+
+from strandline_broker.errors import ErrorCode, KafkaError
+from strandline_broker.group.config import GroupConfig
+from strandline_broker.group.consumer.heartbeat import validate
+from strandline_broker.group.modern import slices, target
+from strandline_broker.group.requests import DeleteOffsetsRequest, FetchOffsetsRequest, TopicPartitions
+
+NONE = ErrorCode.NONE
+
+
+def partitions(consumer):
+    return sorted(partition for found in consumer.assigned.values() for partition in found)
+
+
+def stable_group(*names, partition_count=2, config=None):
+    coordinator = Coordinator(config, a=partition_count)
+    consumers = [Consumer(name) for name in names]
+    coordinator.settle(*consumers)
+    return coordinator, *consumers
+
+
+def state_of(shard):
+    """Return everything that a consumer group stores, or None if there is no such group."""
+    group = shard._groups.get(GROUP)
+    if group is None or group.group_type != "consumer":
+        return None
+    names = ("epoch", "metadata_hash", "assignment_epoch", "members", "static_members", "targets", "resolved")
+    indexes = ("subscribed_topics", "patterns", "classic_protocols", "classic_count", "_owners", "_current")
+    return {name: getattr(group, name) for name in names + indexes}
+
+
+# -- one owner ------------------------------------------------------------------------------------------------------
+
+
+def test_a_partition_that_returns_to_the_member_that_is_revoking_it_has_one_owner():
+    coordinator, first = stable_group("first")
+    second, third = Consumer("second"), Consumer("third")
+    coordinator.beat(second)
+    coordinator.beat(first, revoke=False)
+    assert partitions(first) == [0]
+    coordinator.beat(second, member_epoch=-1)
+    coordinator.beat(first, revoke=False)
+    assert partitions(first) == [0], "the member must finish its revocation first"
+    coordinator.beat(first)
+    coordinator.beat(first)
+    assert partitions(first) == [0, 1]
+    coordinator.beat(third)
+    assert partitions(third) == []
+
+
+def test_a_member_that_does_not_revoke_in_time_is_removed_and_cannot_commit():
+    coordinator, slow = stable_group("slow")
+    new = Consumer("new")
+    coordinator.beat(new)
+    coordinator.beat(slow, revoke=False)
+    coordinator.wait(REBALANCE_TIMEOUT_MS - 1)
+    coordinator.beat(slow, revoke=False)
+    assert coordinator.commit(slow, partition=1) is NONE
+    coordinator.wait(1)
+    coordinator.beat(new)
+    assert partitions(new) == [0, 1]
+    assert coordinator.commit(slow, partition=1) is ErrorCode.UNKNOWN_MEMBER_ID
+
+
+@pytest.mark.parametrize("instance_id", [None, "static"])
+def test_a_fenced_member_rejoins_with_epoch_0(instance_id):
+    coordinator, member = Coordinator(a=2), Consumer("m", instance_id)
+    coordinator.beat(member)
+    assert coordinator.beat(member, member_epoch=9)["error_code"] is ErrorCode.FENCED_MEMBER_EPOCH
+    assert coordinator.beat(member)["error_code"] is NONE
+    assert (member.epoch, partitions(member)) == (1, [0, 1])
+
+
+@pytest.mark.parametrize("transactional", [False, True])
+def test_an_older_epoch_may_commit_only_for_partitions_that_the_member_has_owned_since(transactional):
+    coordinator, stays, leaves = stable_group("stays", "leaves")
+    old_epoch, (kept,), (gained,) = stays.epoch, partitions(stays), partitions(leaves)
+    coordinator.beat(leaves, member_epoch=-1)
+    coordinator.beat(stays)
+    coordinator.reload()
+    stale = ErrorCode.ILLEGAL_GENERATION if transactional else ErrorCode.STALE_MEMBER_EPOCH
+    errors = [
+        coordinator.commit(stays, partition=partition, epoch=epoch, transactional=transactional)
+        for partition, epoch in (
+            (kept, old_epoch),
+            (gained, old_epoch),
+            (gained, stays.epoch),
+            (kept, stays.epoch + 1),
+        )
+    ]
+    assert errors == [NONE, stale, NONE, stale]
+
+
+def test_offset_fetch_with_a_stale_epoch_fails_as_a_whole_and_succeeds_after_a_heartbeat():
+    coordinator, member = stable_group("m")
+    coordinator.commit(member)
+
+    def fetch(epoch):
+        return coordinator.send(FetchOffsetsRequest(GROUP, (TopicPartitions("a", (0,)),), "m", epoch))
+
+    # A row with offset -1 would send the consumer to `auto.offset.reset`.
+    assert fetch(member.epoch - 1) == {
+        "group_id": GROUP,
+        "error_code": ErrorCode.STALE_MEMBER_EPOCH,
+        "topics": [],
+    }
+    coordinator.beat(member)
+    assert fetch(member.epoch)["topics"][0]["partitions"][0]["committed_offset"] == 1
+
+
+def test_classic_members_commit_with_old_versions_while_the_group_converts():
+    coordinator, classic, modern = Coordinator(a=2), Consumer("", is_classic=True), Consumer("modern")
+    coordinator.rebalance(classic)
+    coordinator.beat(modern)
+    assert (coordinator.group.group_type, partitions(modern)) == ("consumer", [])
+    assert coordinator.commit(classic, version=7) is NONE
+    assert coordinator.commit(modern, version=8) is ErrorCode.UNSUPPORTED_VERSION
+    assert coordinator.classic_beat(classic) is ErrorCode.REBALANCE_IN_PROGRESS
+    classic.owned = {}
+    coordinator.rebalance(classic)
+    assert coordinator.commit(classic, epoch=classic.epoch - 1, version=7) is ErrorCode.ILLEGAL_GENERATION
+    coordinator.beat(modern)
+    assert (partitions(classic), partitions(modern)) == ([0], [1])
+    coordinator.beat(modern, member_epoch=-1)
+    assert coordinator.group.group_type == "classic"
+    assert coordinator.commit(classic, version=7) is NONE
+
+
+def test_a_static_member_restarts_without_a_rebalance():
+    coordinator, old, new = Coordinator(a=2), Consumer("old", "i"), Consumer("new", "i")
+    coordinator.beat(old)
+    assert coordinator.beat(new)["error_code"] is ErrorCode.UNRELEASED_INSTANCE_ID
+    coordinator.beat(old, member_epoch=-2)
+    coordinator.beat(new)
+    assert (new.epoch, partitions(new)) == (1, [0, 1])
+    assert coordinator.beat(old, member_epoch=1)["error_code"] is ErrorCode.FENCED_INSTANCE_ID
+
+
+# -- durability -----------------------------------------------------------------------------------------------------
+
+
+def test_a_repeated_heartbeat_does_not_reveal_an_uncommitted_assignment():
+    coordinator, member = Coordinator(a=2), Consumer("m")
+    coordinator.auto_commit = False
+    tickets = [coordinator.start(coordinator.heartbeat_of(member)) for _ in range(2)]
+    assert not coordinator.answers
+    coordinator.commit_next()
+    assert [coordinator.answers[ticket]["member_epoch"] for ticket in tickets] == [1, 1]
+
+
+def test_a_member_whose_removal_was_not_written_expires_later():
+    coordinator, _ = stable_group("m")
+    coordinator.auto_commit = False
+    coordinator.wait(45_000)
+    coordinator.fail_next(ErrorCode.NOT_ENOUGH_REPLICAS)
+    coordinator.auto_commit = True
+    assert coordinator.group.state_name == "Stable"
+    coordinator.wait(45_000)
+    assert coordinator.group.state_name == "Empty"
+
+
+def test_a_full_disk_does_not_fail_the_heartbeats_of_a_stable_group():
+    coordinator, member = stable_group("m")
+    coordinator.auto_commit = False
+    coordinator.wait(20_000)
+    ticket = coordinator.start(coordinator.heartbeat_of(member))
+    coordinator.fail_next(ErrorCode.KAFKA_STORAGE_ERROR)
+    assert coordinator.answers[ticket]["error_code"] is NONE
+
+
+class FailingCoordinator(Coordinator):
+    """Rejects some appends immediately, as a full disk does."""
+
+    def __init__(self, rng, **topics):
+        self._rng = rng
+        super().__init__(**topics)
+
+    def commit_next(self):
+        if self._rng.random() < 0.1:
+            self.fail_next(ErrorCode.NOT_ENOUGH_REPLICAS)
+        else:
+            super().commit_next()
+
+    def send(self, request):
+        return super().send(request) or {"error_code": ErrorCode.REBALANCE_IN_PROGRESS}
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_the_state_equals_the_compacted_log_and_no_partition_has_two_owners(seed, monkeypatch):
+    if seed % 2:
+        monkeypatch.setattr(slices, "SLICE_WORK", 20)
+        monkeypatch.setattr(target, "SLICE_WORK", 20)
+    rng = random.Random(seed)
+    coordinator = FailingCoordinator(rng, a=7, b=5, c=3)
+    clients = RandomClients(coordinator, rng)
+    for step in range(200):
+        clients.step()
+        state = state_of(coordinator.shard)
+        if state is not None:
+            assert all(count == 1 for owners in state["_owners"].values() for count in owners.values())
+        if step % 20 == 0:
+            whole, coordinator.log = coordinator.log, coordinator.compacted(coordinator.log, rng)
+            assert state_of(coordinator.replayed()) == state
+            coordinator.log = whole
+    coordinator.wait(600_000)
+    assert coordinator.group is None or coordinator.group.is_empty, "a member has lost its session timer"
+    assert list(coordinator.timers) == [("expiry",)]
+
+
+# -- offsets --------------------------------------------------------------------------------------------------------
+
+
+def test_offsets_of_subscribed_topics_stay_and_an_expired_group_leaves_no_records():
+    coordinator = Coordinator(
+        GroupConfig(offsets_retention_minutes=1, offsets_retention_check_interval_ms=30_000), a=1, b=1
+    )
+    member = Consumer("m", topics=frozenset(), pattern="a")
+    coordinator.settle(member)
+    coordinator.commit(member, "a")
+    coordinator.commit(member, "b")
+    for _ in range(4):
+        coordinator.wait(30_000)
+        coordinator.beat(member)
+    assert coordinator.shard.committed_offsets(GROUP) == {"a": {0: 1}}
+    deletion = coordinator.send(DeleteOffsetsRequest(GROUP, (TopicPartitions("a", (0,)),)))
+    assert deletion["topics"][0]["partitions"][0]["error_code"] is ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC
+    assert coordinator.send(GROUP)["error_code"] is ErrorCode.NON_EMPTY_GROUP
+    coordinator.wait(90_000)
+    assert coordinator.shard.list_groups() == []
+    assert not any({key: value for _, key, value in coordinator.log}.values())
+
+
+# -- long computations ----------------------------------------------------------------------------------------------
+
+
+def test_a_pattern_that_backtracks_exponentially_elsewhere_is_resolved():
+    coordinator = Coordinator(**{"a" * 200 + "b": 1, "aaa": 2})
+    member = Consumer("m", topics=frozenset(), pattern="(a+)+")
+    coordinator.settle(member)
+    assert partitions(member) == [0, 1]
+
+
+@pytest.mark.parametrize("pattern", ["(", r"(a)\1", "(?=a)", r"(\pL{900}){900}"])
+def test_an_invalid_pattern_is_rejected_without_creating_the_group(pattern):
+    coordinator = Coordinator()
+    response = coordinator.beat(Consumer("m", pattern=pattern))
+    assert response["error_code"] is ErrorCode.INVALID_REGULAR_EXPRESSION
+    assert (coordinator.group, coordinator.log) == (None, [])
+
+
+def test_a_large_assignment_is_computed_after_the_heartbeat_and_survives_a_failover_halfway():
+    coordinator, first = stable_group("first", partition_count=66_000)
+    second = Consumer("second")
+    coordinator.start(coordinator.heartbeat_of(second))
+    assert coordinator.group.state_name == "Assigning"
+    old_target = coordinator.group.targets["first"]
+    while coordinator.group.targets["first"] == old_target:
+        coordinator.fire((target.ASSIGN, GROUP))
+    assert coordinator.group.state_name == "Assigning"
+    coordinator.reload()
+    coordinator.settle(first, second)
+    coordinator.settle(first, second)
+    assert (len(partitions(first)), coordinator.group.state_name) == (33_000, "Stable")
+    assert Counter(partitions(first) + partitions(second)) == Counter(range(66_000))
+
+
+@pytest.mark.parametrize(
+    ("changes", "message"),
+    [
+        ({"instance_id": " "}, "InstanceId can't be empty"),
+        ({"rebalance_timeout_ms": -1}, "RebalanceTimeoutMs must be provided"),
+        ({"owned": None}, "TopicPartitions must be empty"),
+        ({"topic_names": None, "pattern": None}, "Either SubscribedTopicNames"),
+        ({"pattern": " " * 40_000}, "longer than"),
+        ({"member_epoch": -2}, "InstanceId can't be null"),
+        ({"member_epoch": -3}, "MemberEpoch is invalid"),
+        ({"assignor": "sticky"}, "Supported assignors: uniform, range"),
+    ],
+)
+def test_invalid_heartbeats(changes, message):
+    with pytest.raises(KafkaError, match=message):
+        validate(Coordinator().heartbeat_of(Consumer("m"), **changes))
