@@ -307,9 +307,10 @@ class Groups(Feature):
             process.resume()
 
     def faults_ended(self) -> None:
-        """Let the members stay."""
+        """Let the members stay, and end their pauses."""
         for member in self._members:
             member.client.stopping = True
+            member.client.process.resume()
 
     def pending(self) -> Iterator[Finding]:
         """Every partition must get exactly one owner."""
