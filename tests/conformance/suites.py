@@ -98,4 +98,7 @@ KCAT: Final = Suite(name="kcat", package="kcat", version="any", kind="kcat")
 
 KAFKAJS: Final = Suite(name="kafkajs", package="kafkajs", version="2.2.4", kind="kafkajs")
 
-SUITES: Final = {suite.name: suite for suite in (KAFKA_PYTHON, CONFLUENT, CONFLUENT_CONSUMER_PROTOCOL, AIOKAFKA, KCAT, KAFKAJS)}
+SUITES: Final = {
+    suite.name: suite
+    for suite in (KAFKA_PYTHON, CONFLUENT, CONFLUENT_CONSUMER_PROTOCOL, AIOKAFKA, KCAT, KAFKAJS)
+}

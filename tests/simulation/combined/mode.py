@@ -16,6 +16,7 @@ from tests.simulation.combined.compaction import CLEANER_SETTINGS, COMPACTED, Co
 from tests.simulation.combined.deletion import DELETABLE, LOCAL_CONFIG, Deletion
 from tests.simulation.combined.feature import DURATION_S, Action, Draft, Feature, World
 from tests.simulation.combined.flush import Flush
+from tests.simulation.combined.groups import Groups
 from tests.simulation.combined.moves import Moves
 from tests.simulation.combined.policies import Policies
 from tests.simulation.combined.records import Records
@@ -38,6 +39,7 @@ FEATURES: tuple[type[Feature], ...] = (
     Deletion,
     Moves,
     Policies,
+    Groups,
     Restore,
     Access,
     Flush,
