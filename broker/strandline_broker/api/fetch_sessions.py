@@ -69,6 +69,7 @@ class FetchTarget:
         "last_fetched_epoch",
         "log_start_offset",
         "max_bytes",
+        "name",
         "sent_age_offset",
         "sent_compaction",
         "sent_high_watermark",
@@ -84,6 +85,7 @@ class FetchTarget:
         self.sent_start_offset = -1
         self.sent_tiered_through = -1
         self.index = entry[0]
+        self.name = (key, self.index)
         self.update(entry)
 
     def update(self, entry: tuple[int, int, int, int, int, int]) -> None:
@@ -114,7 +116,7 @@ class FetchSession:
         # The permissions under which all targets were authorized, or None if they must be checked again.
         self.readable_by: ConnectionPermissions | None = None
         self.targets: OrderedDict[tuple[TopicKey, int], FetchTarget] = OrderedDict(
-            ((target.key, target.index), target) for target in targets
+            (target.name, target) for target in targets
         )
 
     def update(self, request: FetchRequest) -> None:
@@ -134,7 +136,7 @@ class FetchSession:
 
     def served(self, target: FetchTarget) -> None:
         """Move a partition that returned records to the end, so that full responses do not starve the others."""
-        self.targets.move_to_end((target.key, target.index))
+        self.targets.move_to_end(target.name)
 
 
 class FetchSessionCache:
@@ -270,14 +272,14 @@ def encode_rows(
     throttle_time_ms: int = 0,
 ) -> Response:
     """Encode a response, and record the values that it sends in the session."""
-    if session is not None:
-        _remember(session, topics)
-    leaders = {
-        cast("tuple[int, int]", row[_ROW_LEADER])[0]
-        for rows in topics.values()
-        for row in rows
-        if len(row) > _ROW_LEADER and row[_ROW_LEADER] is not None
-    }
+    leaders = set()
+    for key, rows in topics.items():
+        for row in rows:
+            if row[1] == 0:
+                if session is not None:
+                    _remember(session, key, row)
+            elif (leader := cast("tuple[int, int] | None", row[_ROW_LEADER])) is not None:
+                leaders.add(leader[0])
     endpoints = leader_endpoints(view, connection.listener.name, leaders) if leaders else []
     session_id = session.id if session is not None else 0
     return encode_fetch_response(
@@ -285,19 +287,17 @@ def encode_rows(
     )
 
 
-def _remember(session: FetchSession, topics: dict[TopicKey, list[Row]]) -> None:
-    """Record the values being sent, and move partitions that returned records to the end of the session."""
-    for key, rows in topics.items():
-        for row in rows:
-            target = session.targets.get((key, row[0]))  # type: ignore[arg-type]
-            if target is None or row[1] != 0:
-                continue
-            target.sent_high_watermark = row[2]  # type: ignore[assignment]
-            target.sent_start_offset = row[4]  # type: ignore[assignment]
-            if len(row) > _ROW_COMPACTION:
-                _remember_tags(target, row)
-            if row[7] is not NO_RECORDS:
-                session.served(target)
+def _remember(session: FetchSession, key: TopicKey, row: Row) -> None:
+    """Record the values being sent, and move a partition that returned records to the end of the session."""
+    target = session.targets.get((key, row[0]))  # type: ignore[arg-type]
+    if target is None:
+        return
+    target.sent_high_watermark = row[2]  # type: ignore[assignment]
+    target.sent_start_offset = row[4]  # type: ignore[assignment]
+    if len(row) > _ROW_COMPACTION:
+        _remember_tags(target, row)
+    if row[7] is not NO_RECORDS:
+        session.served(target)
 
 
 def _remember_tags(target: FetchTarget, row: Row) -> None:

@@ -37,8 +37,8 @@ Two limits apply:
   another request, and the server closes clients that have stopped reading.
 
 The `Hub` also coalesces writes. Responses that complete during a burst are sent when the burst ends. Responses that
-complete at other times, for example after an fsync, are sent in the next loop iteration. A paused connection also resumes
-in a later iteration, never inside another connection's burst.
+complete at other times, for example after an fsync, are sent in the next loop iteration, except with `complete_now`. A
+paused connection resumes in a later iteration, never inside another connection's burst.
 
 Handlers may use a connection's public attributes, `throttle`, `resume` and `close`. The methods `wake`,
 `flush_collected`, `drain` and `completed` are internal to this package.
@@ -172,6 +172,19 @@ class Pending:
         elif not self._lost:
             # Completed inside `handle`. The connection reads the response when the handler returns this object.
             self.response = response
+
+    def complete_now(self, response: Response) -> None:
+        """Like `complete`, but send without waiting for the next loop iteration.
+
+        This suits a response that mutes its connection, because no other response can be sent together with it. Do not
+        call this during a burst.
+        """
+        owner = self._owner
+        if owner is None:
+            self.complete(response)
+        else:
+            self._done, self._owner = True, None
+            owner.completed(self, response, send_now=True)
 
     def attach(self, owner: Connection) -> None:
         """Set the connection that receives the response. Only the connection calls this."""
@@ -573,7 +586,7 @@ class Connection:
             self._blocked |= IN_FLIGHT
             self._hub.metrics.in_flight_pauses += 1
 
-    def completed(self, pending: Pending, response: Response | None, /) -> None:
+    def completed(self, pending: Pending, response: Response | None, /, *, send_now: bool = False) -> None:
         """Accept the response of a `Pending` and move all responses that are now ready to the outbox."""
         queue = self._queue
         first = queue[0]
@@ -608,7 +621,14 @@ class Connection:
         assert self._queued_bytes >= 0, "queued bytes are counted when queued"
         if self._blocked & IN_FLIGHT and len(queue) <= self._hub.limits.max_in_flight_requests // 2:
             self._unblock(IN_FLIGHT)
-        if not self._collected:
+        if self._collected:
+            return
+        if send_now:
+            try:
+                self.flush_collected()
+            except Exception as error:  # noqa: BLE001  # only this connection fails
+                self.fail(error)
+        else:
             self._collected = True
             self._hub.flush_later(self)
 

@@ -38,6 +38,7 @@ from concurrent.futures import Executor
 from typing import TYPE_CHECKING, Final, Protocol
 
 from strandline_broker.errors import DecodeError, ErrorCode
+from strandline_broker.net.deadline import Deadline
 from strandline_broker.net.tls import TlsScratch, TlsStream
 from strandline_broker.seams.disk import Buffer
 from strandline_broker.seams.network import Network, Stream
@@ -318,6 +319,7 @@ class SocketPeerConnection:
     __slots__ = (
         "_client_id",
         "_correlation_id",
+        "_deadline",
         "_failure",
         "_header_version",
         "_loop",
@@ -350,6 +352,7 @@ class SocketPeerConnection:
         self._client_id = encode_string(client_id)
         self._request_timeout_s = request_timeout_s
         self._loop = asyncio.get_running_loop()
+        self._deadline = Deadline(self._loop, self._on_timeout)
         self._response = ResponseBuffer(buffer_bytes)
         self._correlation_id = 0
         self._header_version = 0
@@ -385,7 +388,7 @@ class SocketPeerConnection:
         size = _HEADER_BYTES + len(tail) + len(body)
         waiter: asyncio.Future[memoryview] = self._loop.create_future()
         self._waiter = waiter
-        timer = self._loop.call_later(self._request_timeout_s, self._on_timeout)
+        self._deadline.set(self._loop.time() + self._request_timeout_s)
         try:
             self._unsent = [_pack_header(size, api_key, version, correlation_id) + tail, body]
             self._send()
@@ -394,7 +397,7 @@ class SocketPeerConnection:
             self._fail("a request was cancelled")
             raise
         finally:
-            timer.cancel()
+            self._deadline.clear()
             self._waiter = None
 
     def close(self) -> None:
@@ -505,6 +508,7 @@ class SocketPeerConnection:
             return
         self._failure = PeerError(f"{self._name}: {reason}")
         self._stream.close()
+        self._deadline.close()
         self._unsent = []
         waiter = self._waiter
         if waiter is not None and not waiter.done():

@@ -79,7 +79,7 @@ class ManualLoop:
         """Let what is due happen, then time pass, then what is due by then."""
         self._run_soon()
         self._clock.advance(seconds)
-        for timer in [timer for timer in self.timers if timer.at <= self.time() + 1e-9]:
+        while timer := next((timer for timer in self.timers if timer.at <= self.time() + 1e-9), None):
             self.timers.remove(timer)
             if not timer.cancelled:
                 timer.run()

@@ -274,7 +274,7 @@ class FetchHandler:
             )
         else:
             response = encode_rows(self._view, connection, version, correlation_id, session, topics)
-        operation.complete(response)
+        operation.complete_now(response)
 
     def _unpark(self, operation: FetchOperation, *, lost: bool = False) -> None:
         del self._parked[operation.connection]

@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, cast
 from strandline_broker.api.fetch_sessions import NO_RECORDS, NO_REPLICA, Row, encode_rows, error_row
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.net.connection import Pending
+from strandline_broker.net.deadline import Deadline
 from strandline_broker.replica.compaction import note_catching_up
 from strandline_broker.wire.fetch import encode_fetch_response
 
@@ -32,11 +33,13 @@ if TYPE_CHECKING:
 
     from strandline_broker.api.fetch_sessions import FetchSession, FetchSessionCache, FetchTarget, TopicKey
     from strandline_broker.cluster.view import ClusterView
+    from strandline_broker.log.log import Log
     from strandline_broker.net.buffers import Response
     from strandline_broker.net.connection import Connection
     from strandline_broker.replica.copying import CopyLimit
     from strandline_broker.replica.manager import ReplicaManager
     from strandline_broker.replica.partition import Partition
+    from strandline_broker.replica.tier import PartitionTier
     from strandline_broker.seams.clock import Clock
     from strandline_broker.seams.disk import FileSlice
     from strandline_broker.wire.apis import RequestHeader
@@ -51,22 +54,27 @@ class ReplicaFeed:
     __slots__ = (
         "_full_scan_at",
         "_joining_scan_at",
-        "_replicas",
-        "_watched",
+        "_respond",
+        "deadline",
         "held_back",
         "news",
         "outside",
         "parked",
         "session",
+        "watched",
     )
 
-    def __init__(self, replicas: ReplicaManager) -> None:
-        self._replicas = replicas
-        self._watched: dict[TargetKey, Partition] = {}
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, respond: Callable[[ReplicaFetchOperation], None]
+    ) -> None:
+        """`respond` is called with the parked fetch when its wait is over."""
+        self._respond = respond
+        self.watched: dict[TargetKey, Partition] = {}
         self._full_scan_at = self._joining_scan_at = float("-inf")
         self.session: FetchSession | None = None
         self.parked: ReplicaFetchOperation | None = None
         """The follower's parked fetch, if any."""
+        self.deadline = Deadline(loop, self._expired)
         self.held_back: Container[TargetKey] = ()
         """Partitions that are throttled while the fetch is parked. Their new records do not wake it."""
         self.news: dict[TargetKey, None] = {}
@@ -74,13 +82,18 @@ class ReplicaFeed:
         self.outside: dict[TargetKey, None] = {}
         """Partitions whose ISR the follower may join. Every fetch scans them, unless there are over `MANY_JOINING`."""
 
+    def _expired(self) -> None:
+        assert self.parked is not None, "the deadline is cleared when the fetch is unparked"
+        self._respond(self.parked)
+
     # -- notifications from partitions ---------------------------------------------------------------------------------
 
     def data_arrived(self, key: TargetKey) -> None:
         """Wake the parked fetch, because a partition has new records or a new role."""
         self.news[key] = None
-        if self.parked is not None and key not in self.held_back:
-            self.parked.respond_soon()
+        parked = self.parked
+        if parked is not None and not parked.is_ready and key not in self.held_back:
+            parked.respond_soon()
 
     def high_watermark_moved(self, key: TargetKey) -> None:
         """Shorten the parked fetch's wait. Records that arrive in the meantime deliver the high watermark sooner."""
@@ -108,7 +121,8 @@ class ReplicaFeed:
             self.session = session
             self._full_scan_at = self._joining_scan_at = now
             self.outside.clear()
-            self._watch_all(targets)
+            for key in self.watched.keys() - {target.name for target in targets}:
+                self.watch(key, None)
             return targets
         keys = dict(self.news)
         if len(self.outside) <= MANY_JOINING or now - self._joining_scan_at >= JOINING_SCAN_INTERVAL_S:
@@ -116,9 +130,7 @@ class ReplicaFeed:
             keys |= self.outside
         for topic, entries in request.topics:
             for entry in entries:
-                key = (topic, entry[0])
-                keys[key] = None
-                self._watch(key)
+                keys[topic, entry[0]] = None
         return self._targets(session, keys)
 
     def new_since(self, operation: ReplicaFetchOperation) -> Collection[FetchTarget]:
@@ -133,39 +145,24 @@ class ReplicaFeed:
         # A partition may still send notifications after the follower has removed it from the session.
         return [targets[key] for key in keys if key in targets]
 
-    def set_joining(self, key: TargetKey, *, may_join: bool) -> None:
-        """Record whether the next fetch must scan this partition even if it is unchanged."""
-        if may_join:
-            self.outside[key] = None
-        elif self.outside:
-            self.outside.pop(key, None)
-
     # -- subscriptions -------------------------------------------------------------------------------------------------
 
-    def _watch(self, key: TargetKey) -> None:
-        partition = self._replicas.find_for_broker(*key)
-        present = self._watched.get(key)
-        if present is partition:
-            return
-        if present is not None:
-            present.replica_waiters.pop(self, None)
-            del self._watched[key]
+    def watch(self, key: TargetKey, partition: Partition | None) -> None:
+        """Subscribe to `partition` instead of the one that `key` named before. None only unsubscribes."""
+        former = self.watched.pop(key, None)
+        if former is not None:
+            former.replica_waiters.pop(self, None)
         if partition is not None:
             partition.replica_waiters[self] = key
-            self._watched[key] = partition
-
-    def _watch_all(self, targets: Collection[FetchTarget]) -> None:
-        keys = {(target.key, target.index) for target in targets}
-        for key in self._watched.keys() - keys:
-            self._watched.pop(key).replica_waiters.pop(self, None)
-        for key in keys:
-            self._watch(key)
+            self.watched[key] = partition
 
     def close(self) -> None:
         """Unsubscribe from all partitions after the connection has closed."""
-        for partition in self._watched.values():
+        for partition in self.watched.values():
             partition.replica_waiters.pop(self, None)
-        self._watched.clear()
+        self.parked = None
+        self.deadline.close()
+        self.watched.clear()
         self.news.clear()
         self.outside.clear()
 
@@ -198,7 +195,6 @@ class ReplicaFetchOperation(Pending):
         "session",
         "short",
         "targets",
-        "timer",
         "version",
     )
 
@@ -224,13 +220,11 @@ class ReplicaFetchOperation(Pending):
         self.is_ready = False
         self.short = False
         """Whether the wait has already been shortened to `HIGH_WATERMARK_DELAY_MS`."""
-        self.timer: asyncio.TimerHandle | None = None
 
     def respond_soon(self) -> None:
         """Schedule the response for the next loop iteration."""
-        if not self.is_ready:
-            self.is_ready = True
-            self._handler.ready(self)
+        self.is_ready = True
+        self._handler.ready(self)
 
     def shorten_wait(self) -> None:
         """Schedule the response within `HIGH_WATERMARK_DELAY_MS`."""
@@ -301,7 +295,7 @@ class ReplicaFetchHandler:
             return encode_fetch_response(version, correlation_id, int(error.code), 0, [])
         feed = self._feeds.get(connection)
         if feed is None:
-            feed = self._feeds[connection] = ReplicaFeed(self._replicas)
+            feed = self._feeds[connection] = ReplicaFeed(self._loop, self._respond)
         full_scan_interval_s = max(self._full_scan_interval_s, len(targets) * SCAN_INTERVAL_PER_PARTITION_S)
         due = feed.due(
             request, session, targets, now, min(full_scan_interval_s, self._full_scan_interval_max_s)
@@ -321,7 +315,7 @@ class ReplicaFetchHandler:
             min(request.max_wait_ms, HIGH_WATERMARK_DELAY_MS) if operation.short else request.max_wait_ms
         )
         wait_s = min(wait_ms / 1000, *held_back.values()) if held_back else wait_ms / 1000
-        operation.timer = self._loop.call_later(wait_s, self._respond, operation)
+        feed.deadline.set(self._loop.time() + wait_s)
         return operation
 
     def roles_changed(self) -> None:
@@ -345,11 +339,9 @@ class ReplicaFetchHandler:
 
     def hurry(self, operation: ReplicaFetchOperation) -> None:
         """Shorten the fetch's remaining wait to at most `HIGH_WATERMARK_DELAY_MS`."""
-        assert operation.timer is not None
-        at = self._loop.time() + HIGH_WATERMARK_DELAY_MS / 1000
-        if operation.timer.when() > at:
-            operation.timer.cancel()
-            operation.timer = self._loop.call_at(at, self._respond, operation)
+        at, deadline = self._loop.time() + HIGH_WATERMARK_DELAY_MS / 1000, operation.feed.deadline
+        if at < deadline.at:
+            deadline.set(at)
 
     def _respond_to_ready(self) -> None:
         ready, self._ready = self._ready, []
@@ -360,10 +352,11 @@ class ReplicaFetchHandler:
         feed = operation.feed
         if feed.parked is not operation:
             return
-        self._unpark(operation)
+        feed.parked, feed.held_back = None, ()
+        feed.deadline.clear()
         due = feed.new_since(operation)
         topics = self._read(feed, operation.request, operation.session, due, arrived=False).topics
-        operation.complete(
+        operation.complete_now(
             encode_rows(
                 self._view,
                 operation.connection,
@@ -374,19 +367,10 @@ class ReplicaFetchHandler:
             )
         )
 
-    @staticmethod
-    def _unpark(operation: ReplicaFetchOperation) -> None:
-        operation.feed.parked = None
-        operation.feed.held_back = {}
-        if operation.timer is not None:
-            operation.timer.cancel()
-
     def connection_lost(self, connection: Connection) -> None:
         """Discard the feed and the parked fetch of a closed connection."""
         feed = self._feeds.pop(connection, None)
         if feed is not None:
-            if feed.parked is not None:
-                self._unpark(feed.parked)
             feed.close()
 
     def _read(
@@ -405,26 +389,30 @@ class ReplicaFetchHandler:
         reading = _ReadResult(min(request.max_bytes, self._max_bytes))
         incremental = session is not None and request.session_epoch > 0
         now = self._clock.monotonic()
-        news = feed.news
+        news, watched, replica_id = feed.news, feed.watched, request.replica_id
         news.clear()
         joining = []
         for target in targets:
-            key = (target.key, target.index)
+            key = target.name
             partition = self._replicas.find_for_broker(target.key, target.index)
+            if watched.get(key) is not partition:
+                feed.watch(key, partition)
             try:
                 if partition is None:
                     raise self._replicas.why_absent(target.key, target.index)
-                diverging = self._check_divergence(partition, target, request.replica_id)
+                diverging = self._check_divergence(partition, target, replica_id)
                 if diverging is not None:
                     reading.must_respond = True
                     reading.add(target, _diverging_row(partition, target, diverging))
                     continue
                 if arrived:
-                    may_join = _record_progress(partition, request, target, now)
-                    feed.set_joining(key, may_join=may_join)
-                    if may_join:
+                    if _record_progress(partition, request, target, now):
+                        feed.outside[key] = None
                         joining.append(key)
-                found = self._records(reading, partition, target, request.replica_id, now)
+                    elif feed.outside:
+                        feed.outside.pop(key, None)
+                is_behind = target.fetch_offset != partition.log.end_offset
+                found = self._records(reading, partition, target, replica_id, now) if is_behind else None
             except KafkaError as error:
                 reading.must_respond = True
                 reading.add(target, error_row(self._replicas, target, error, partition))
@@ -434,7 +422,7 @@ class ReplicaFetchHandler:
             if row is not None:
                 reading.add(target, row)
                 news.pop(key, None)  # including changes that this follower's progress caused
-            elif target.fetch_offset != partition.log.end_offset:
+            elif is_behind:
                 news[key] = None  # the response is full, or the partition is throttled
         if joining:
             self._may_join(joining)
@@ -444,11 +432,9 @@ class ReplicaFetchHandler:
         self, reading: _ReadResult, partition: Partition, target: FetchTarget, replica_id: int, now: float
     ) -> FileSlice | None:
         """Return the records that the follower lacks, within the size limits and the throttle. Raises KafkaError."""
-        if target.fetch_offset == partition.log.end_offset:
-            return None
         wait_s = self._throttled_s(partition, replica_id, now)
         if wait_s > 0:
-            reading.held_back[(target.key, target.index)] = wait_s
+            reading.held_back[target.name] = wait_s
             return None
         if reading.left <= 0:
             return None
@@ -486,7 +472,11 @@ class ReplicaFetchHandler:
         if target.current_leader_epoch < 0:
             raise KafkaError(ErrorCode.FENCED_LEADER_EPOCH, "a follower must send its leader epoch")
         partition.check_leader(target.current_leader_epoch)
-        if target.last_fetched_epoch >= 0:
+        log = partition.log
+        # A follower whose last epoch is this log's last epoch can diverge only by being longer.
+        if target.last_fetched_epoch >= 0 and (
+            target.last_fetched_epoch != log.epochs.latest_epoch or target.fetch_offset > log.end_offset
+        ):
             diverging = partition.diverging_epoch(target.last_fetched_epoch, target.fetch_offset)
             if diverging is not None:
                 return diverging
@@ -497,7 +487,6 @@ class ReplicaFetchHandler:
             is_added=leadership is not None and replica_id in leadership.state.adding,
         ):
             raise KafkaError(ErrorCode.OFFSET_MOVED_TO_TIERED_STORAGE)
-        log = partition.log
         if not log.start_offset <= target.fetch_offset <= log.end_offset:
             raise KafkaError(ErrorCode.OFFSET_OUT_OF_RANGE)
         return None
@@ -517,34 +506,26 @@ def _row(
     partition: Partition, target: FetchTarget, found: FileSlice | None, clock: Clock, *, incremental: bool
 ) -> Row | None:
     """Return the response row of a partition, or None if an incremental fetch has nothing new for it."""
-    high_watermark, start_offset = partition.high_watermark, partition.log_start_offset
-    tier = _tier_news(partition, target, clock)
-    offsets = partition.log.compaction.offsets
+    high_watermark, log = partition.high_watermark, partition.log
+    if partition.tier is None:
+        start_offset, tier = log.start_offset, None
+    else:
+        start_offset, tier = partition.tier.log_start, _tier_news(partition.tier, log, target, clock)
+    offsets = log.compaction.offsets
     sends_offsets = offsets is not target.sent_compaction or (
         found is not None and target.fetch_offset < offsets.compacted_below
     )
-    row = (
-        target.index,
-        0,
-        high_watermark,
-        high_watermark,
-        start_offset,
-        None,
-        NO_REPLICA,
-        found or NO_RECORDS,
-    )
+    records = NO_RECORDS if found is None else found
+    row = (target.index, 0, high_watermark, high_watermark, start_offset, None, NO_REPLICA, records)
     if tier is not None or sends_offsets:
         return (*row, None, None, None, tier, offsets if sends_offsets else None)
-    sent = (target.sent_high_watermark, target.sent_start_offset)
-    return row if found is not None or not incremental or sent != (high_watermark, start_offset) else None
+    is_unchanged = target.sent_high_watermark == high_watermark and target.sent_start_offset == start_offset
+    return None if is_unchanged and incremental and found is None else row
 
 
-def _tier_news(partition: Partition, target: FetchTarget, clock: Clock) -> TierUpdate | None:
+def _tier_news(tier: PartitionTier, log: Log, target: FetchTarget, clock: Clock) -> TierUpdate | None:
     """Return the tiering state to send to a follower, or None if the follower already has it."""
-    tier = partition.tier
-    if tier is None:
-        return None
-    times = partition.log.append_times
+    times = log.append_times
     if tier.tiered_through == target.sent_tiered_through and times.newest_offset == target.sent_age_offset:
         return None
     return tier.news._replace(ages=times.ages(clock.now_ms()))
