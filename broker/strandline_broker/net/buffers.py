@@ -28,7 +28,7 @@ An `Inbox` tracks where the received bytes of one connection are:
 
 Copying a partial small frame (at most 64 KiB) lets one recv also return the frames after it. Of a large frame, only the
 bytes that arrived with its length prefix are copied. To keep those few, the first recv is limited to 16 KiB if the previous
-frame was larger than the shared buffer. Frames that fit into the shared buffer are worth copying, because frames that are
+frame was larger than 256 KiB. Smaller frames are worth copying, because frames that are
 handled together reach followers in one response. Frames are slices of `view` and are valid only during the burst.
 
 **Responses.** Each connection has a `SendQueue`, which coalesces buffers and sends file ranges with sendfile.
@@ -63,6 +63,8 @@ _PAGE = mmap.PAGESIZE
 
 _FIRST_RECV_BYTES = 16 * 1024
 _SHORT_RECV_BYTES = 1024
+_GATHERED_FRAME_BYTES = 256 * 1024
+"""Largest frame for which a partial copy costs less than handling each frame in a burst of its own."""
 _MODEST_BYTES = 1024 * 1024 + 64 * 1024
 """The largest size class that uses the reserved memory and the queue for typical produce requests."""
 _EMPTY = memoryview(b"")
@@ -404,7 +406,7 @@ class Inbox:
         buffer.view[:have] = self.view[position : self.end]
         self._refund()
         self._large = buffer
-        self._expect_large = need > len(self._shared.whole)
+        self._expect_large = need > _GATHERED_FRAME_BYTES
         self.view = buffer.view
         self.start = 0
         self.end = have
@@ -457,12 +459,14 @@ class SendQueue:
             self.size += len(response)
             return
         for part in response:
-            length = len(part)
+            if type(part) is FileSlice:
+                length = part.length
+                self.in_files += length
+            else:
+                length = len(part)
             if length:
                 self.parts.append(part)
                 self.size += length
-                if type(part) is FileSlice:
-                    self.in_files += length
 
     def clear(self) -> None:
         """Drop everything."""
@@ -494,26 +498,32 @@ class SendQueue:
 
     def _send_some(self, stream: Stream) -> int:
         """Send the buffers up to the next large file range, or some of that range; return the bytes sent."""
-        head = self.parts[0]
+        parts = self.parts
+        head = parts[0]
         if type(head) is FileSlice and head.length > COPIED_SLICE_BYTES:
-            return self._send_file(stream, head)
-        buffers, more = self._gather()
-        sent = stream.send(buffers, more=more)
-        self._drop(sent)
-        return sent
-
-    def _send_file(self, stream: Stream, head: FileSlice) -> int:
-        try:
-            sent = stream.sendfile(head.file, head.offset, head.length)
-        except BlockingIOError:
-            raise
-        except OSError as error:
-            if isinstance(error, ConnectionError | TimeoutError):
-                raise
-            raise BrokenSliceError(f"cannot send from {head.file.path}: {error}") from error
-        if sent <= 0:
-            raise BrokenSliceError(f"{head.file.path} ends before offset {head.offset + head.length}")
-        self._drop(sent)
+            size, sent = head.length, _send_file(stream, head)
+            if sent == size:
+                self.in_files -= size
+        elif (
+            type(head) is bytes
+            and len(parts) > 1
+            and type(after := parts[1]) is FileSlice
+            and after.length > COPIED_SLICE_BYTES
+        ):
+            size, sent = (
+                len(head),
+                stream.send((head,), more=True),
+            )  # the fields that precede a partition's records
+        else:
+            buffers, more = self._gather()
+            sent = stream.send(buffers, more=more)
+            self._drop(sent)
+            return sent
+        if sent == size:
+            self.size -= size
+            del parts[0]
+        else:
+            self._drop(sent)
         return sent
 
     def _gather(self) -> tuple[list[Buffer], bool]:
@@ -554,6 +564,18 @@ class SendQueue:
                 parts[0] = FileSlice(head.file, head.offset + sent, head.length - sent)
             else:
                 parts[0] = memoryview(head)[sent:]  # type: ignore[arg-type]
+
+
+def _send_file(stream: Stream, part: FileSlice) -> int:
+    try:
+        sent = stream.sendfile(part.file, part.offset, part.length)
+    except (BlockingIOError, ConnectionError, TimeoutError):
+        raise
+    except OSError as error:
+        raise BrokenSliceError(f"cannot send from {part.file.path}: {error}") from error
+    if sent <= 0:
+        raise BrokenSliceError(f"{part.file.path} ends before offset {part.offset + part.length}")
+    return sent
 
 
 def _read_slice(part: FileSlice) -> bytes:

@@ -48,7 +48,7 @@ class Limits:
     """Largest inter-broker request. The default fits a fetch of 200,000 partitions."""
     request_memory_cache_bytes: int = 32 * 1024 * 1024
     """Idle buffers kept for reuse. A buffer that is unused for ten to twenty seconds is freed."""
-    receive_buffer_bytes: int = 256 * 1024
+    receive_buffer_bytes: int = 1024 * 1024
     """The one buffer that all connections read into; at least 128 KiB."""
     output_backlog_bytes: int = 8 * 1024 * 1024
     """Unsent response bytes per connection. Above the limit, the connection is paused until they drop to half."""
