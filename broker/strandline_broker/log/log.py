@@ -34,6 +34,8 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final, NoReturn, Protocol
 
+from crc32c import crc32c
+
 from strandline_broker.errors import DecodeError, ErrorCode, KafkaError
 from strandline_broker.log.append_times import AppendTimes
 from strandline_broker.log.changes import ATTEMPTS, FileChanges, attempt
@@ -64,11 +66,11 @@ from strandline_broker.log.transactions import ALL_SETTLED
 from strandline_broker.log.validate import validate_client_batch
 from strandline_broker.seams.disk import DiskError, FileSlice, is_out_of_descriptors
 from strandline_broker.wire.batch import (
+    ATTRIBUTES_OFFSET,
     LOG_OVERHEAD,
     MAGIC,
     TRANSACTIONAL_FLAG,
     build_end_txn_marker,
-    crc_ok,
     iter_batches,
     set_max_timestamp_and_crc,
 )
@@ -511,28 +513,28 @@ class Log:
     def _stage_follower(self, batches: memoryview) -> None:
         roll_timestamp = self.active.roll_timestamp
         for position, header in iter_batches(batches):
-            size = header.size
+            base_offset, length, epoch, magic, crc, _, delta, _, timestamp, producer_id, _, _, _ = header
+            size = length + LOG_OVERHEAD
             batch = batches[position : position + size]
-            if header.magic != MAGIC or header.last_offset_delta < 0 or not crc_ok(batch):
-                raise DecodeError(f"corrupt batch at offset {header.base_offset}")
-            if header.base_offset < self._next_offset:
+            if magic != MAGIC or delta < 0 or crc != crc32c(batch[ATTRIBUTES_OFFSET:]):
+                raise DecodeError(f"corrupt batch at offset {base_offset}")
+            if base_offset < self._next_offset:
                 raise KafkaError(
                     ErrorCode.OFFSET_OUT_OF_RANGE,
-                    f"{self.directory}: offset {header.base_offset} appended where {self._next_offset} comes next",
+                    f"{self.directory}: offset {base_offset} appended where {self._next_offset} comes next",
                 )
-            if header.leader_epoch > self.epochs.latest_epoch:
-                self.epochs.assign(header.leader_epoch, header.base_offset)
-            if header.producer_id >= 0:
+            if epoch > self.epochs.latest_epoch:
+                self.epochs.assign(epoch, base_offset)
+            if producer_id >= 0:
                 if header.is_control:
                     note_control_batch(self.producers, header, batch)
                 else:
                     self.producers.note_header(header)
-            last_offset = header.last_offset
-            if header.max_timestamp > roll_timestamp:
+            if timestamp > roll_timestamp:
                 self._needs_roll_check = True
-            self.staged.append((batch, header.base_offset, last_offset, header.max_timestamp, size))
+            self.staged.append((batch, base_offset, base_offset + delta, timestamp, size))
             self._staged_bytes += size
-            self._next_offset = last_offset + 1
+            self._next_offset = base_offset + delta + 1
 
     def commit(self) -> None:
         """Write all staged batches, rolling the active segment when necessary.

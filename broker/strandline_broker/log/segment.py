@@ -69,6 +69,7 @@ MIN_BACKFILL_SEGMENT_BYTES = 1 << 20
 _ALLOCATE_FROM_BYTES = 1 << 20
 _MAX_ALLOCATE_AHEAD_BYTES = 16 << 20
 _STAGGER_FROM_BYTES = 1 << 20
+_INDEX_CHECK_ENTRIES = 1024
 # More entries than can be added to an index between two checks of its size.
 _INDEX_MARGIN = 4096
 Batch = tuple["Buffer", int, int, int, int]
@@ -97,6 +98,7 @@ class Segment:
         "_suffix",
         "_time_index",
         "_trim_lock",
+        "_unchecked_entries",
         "base_offset",
         "bytes_since_index",
         "config",
@@ -152,6 +154,7 @@ class Segment:
         self.next_offset = base_offset
         self.max_next_offset = base_offset + MAX_RELATIVE_OFFSET + 1
         self.safe_size = 0
+        self._unchecked_entries = 0
         self.bytes_since_index = 0
         self.first_timestamp: int | None = None
         self._max_timestamp: int | None = None
@@ -379,6 +382,7 @@ class Segment:
 
     def _update_safe_size(self) -> None:
         """Set `safe_size`. If an index is nearly full, every append must call `should_roll`."""
+        self._unchecked_entries = 0
         room = self._time_index.max_entries - max(len(self._offset_index), len(self._time_index))
         self.safe_size = self._size_limit() if room > _INDEX_MARGIN else 0
 
@@ -457,7 +461,8 @@ class Segment:
             if since > interval:
                 self._offset_index.append(last, position)
                 self._time_index.maybe_append(max_timestamp, self._max_timestamp_offset)
-                if not len(self._offset_index) & 1023:
+                self._unchecked_entries += 1
+                if self._unchecked_entries >= _INDEX_CHECK_ENTRIES:
                     self._update_safe_size()
                 since = 0
             since += size
@@ -845,9 +850,10 @@ class SparseIndex(IndexFile[IndexEntry]):
         return low
 
     def _add(self, entry: IndexEntry) -> None:
-        self._tail.append(entry)
-        if len(self._tail) >= _SPILL_AT_ENTRIES and len(self._tail) % _SPILL_AT_ENTRIES == 0:
-            self._spill(len(self._tail) // 2)
+        tail = self._tail
+        tail.append(entry)
+        if len(tail) % _SPILL_AT_ENTRIES == 0:
+            self._spill(len(tail) // 2)
 
     def _truncate_file(self) -> None:
         self._forget_block()

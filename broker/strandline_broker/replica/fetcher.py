@@ -493,7 +493,7 @@ class LeaderFetcher:
     def _hold_back(self, one: _Followed) -> bool:
         """Delay a lagging partition if the replication limit requires it. Return whether it was delayed."""
         partition = one.partition
-        if self._limit is None or partition.lag == 0:
+        if self._limit is None or 0 <= partition.leader_high_watermark <= partition.log.end_offset:
             return False
         wait_s = self._limit.wait_s(partition, self._own.broker_id, self._clock.monotonic())
         if wait_s > 0:

@@ -124,6 +124,7 @@ class Leadership:
         "_counted",
         "_counted_ids",
         "_own",
+        "alone",
         "attempts",
         "began_at",
         "catching_up",
@@ -154,6 +155,8 @@ class Leadership:
         # The followers that must have a record before it is committed. Recomputed when the ISR or the attempts change.
         self._counted: tuple[ReplicaRef, ...] = ()
         self._counted_ids: frozenset[int] = frozenset()
+        self.alone = True
+        """Whether the leader can commit records without waiting for any follower."""
         self.frozen = False
         self._recount()
 
@@ -204,12 +207,8 @@ class Leadership:
     def _recount(self) -> None:
         members = high_watermark_replicas(self.state.isr, [attempt.isr for attempt in self.attempts])
         self._counted, self._counted_ids = _others(members, self._own)
+        self.alone = not self._counted
         self.frozen = not may_advance_high_watermark(self.state.isr, self.min_isr)
-
-    @property
-    def alone(self) -> bool:
-        """Whether the leader can commit records without waiting for any follower."""
-        return not self._counted
 
     def committed_end(self, own_end: int) -> int:
         """Return the lowest log end of the leader and all required followers, or -1 while one of them is unknown."""
@@ -219,7 +218,8 @@ class Leadership:
             follower = followers.get(broker_id)
             if follower is None or follower.generation != generation:
                 return _UNKNOWN
-            end = min(end, follower.log_end)
+            if follower.log_end < end:
+                end = follower.log_end
         return end
 
     def counts(self, broker_id: int) -> bool:

@@ -86,6 +86,10 @@ class Recovery(Enum):
     OFFSETS = "offsets"
 
 
+_RECOVERING_LOG = Recovery.LOG
+"""An alias for the hot paths, because Python 3.11 looks up enum members slowly."""
+
+
 def recovery_of(
     state: PartitionState, *, has_bucket: bool, is_tiered: bool, has_group_offsets: bool
 ) -> Recovery:
@@ -316,7 +320,7 @@ class Partition:
 
     def inherited_transactions(self) -> list[ProducerEntry]:
         """On a serving leader, return the producers whose transactions have been open since `inherit_transactions`."""
-        if not self.is_leader or self.recovery is Recovery.LOG:
+        if not self.is_leader or self.recovery is _RECOVERING_LOG:
             return []
         return self._open_transactions(self._inherited_end)
 
@@ -413,7 +417,7 @@ class Partition:
         A leader that is still recovering its log rejects all requests. Raises KafkaError NOT_LEADER_OR_FOLLOWER,
         FENCED_LEADER_EPOCH or UNKNOWN_LEADER_EPOCH.
         """
-        if not self.is_leader or self.recovery is Recovery.LOG:
+        if not self.is_leader or self.recovery is _RECOVERING_LOG:
             raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
         if current_leader_epoch >= 0 and current_leader_epoch != self.leader_epoch:
             self._reject_epoch(current_leader_epoch)
@@ -451,7 +455,7 @@ class Partition:
         """
         if (
             not self.is_leader
-            or self.recovery is Recovery.LOG
+            or self.recovery is _RECOVERING_LOG
             or (waiter.acks == -1 and self.isr_size < self.min_isr)
         ):
             self._refuse_append()
@@ -479,7 +483,7 @@ class Partition:
         if not self.is_leader:
             raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
         self._gap_grace_since_ms = -1
-        if self.recovery is Recovery.LOG:
+        if self.recovery is _RECOVERING_LOG:
             raise KafkaError(
                 ErrorCode.NOT_LEADER_OR_FOLLOWER,
                 "the leader is still recovering this partition from the bucket",
@@ -515,7 +519,7 @@ class Partition:
         INVALID_PRODUCER_EPOCH, TRANSACTION_COORDINATOR_FENCED, NOT_LEADER_OR_FOLLOWER, NOT_ENOUGH_REPLICAS,
         KAFKA_STORAGE_ERROR.
         """
-        if not self.is_leader or self.recovery is Recovery.LOG or self.isr_size < self.min_isr:
+        if not self.is_leader or self.recovery is _RECOVERING_LOG or self.isr_size < self.min_isr:
             self._refuse_append()
         offset = self.log.stage_marker(self.leader_epoch, now_ms, **marker._asdict())
         row.base_offset = offset
@@ -560,7 +564,8 @@ class Partition:
                 follower.data_arrived(key)
         if fsync:
             return self.log.end_offset > durable_end
-        self.advance_high_watermark()
+        if self.leadership is not None and self.leadership.alone:
+            self.advance_high_watermark()  # otherwise only a follower's fetch can commit the new records
         return False
 
     def synced(self) -> None:
@@ -612,7 +617,7 @@ class Partition:
         while recovery may still discard this log.
         """
         leadership = self.leadership
-        if leadership is None or leadership.frozen or self.recovery is Recovery.LOG:
+        if leadership is None or leadership.frozen or self.recovery is _RECOVERING_LOG:
             return
         end = self.log.synced_end if self._fsync else self.log.written_end
         if not leadership.alone:
@@ -672,9 +677,11 @@ class Partition:
             size = self.log.size_bytes
             arrived = size - self._size_at_high_watermark
             self._size_at_high_watermark = size
-            for reader in tuple(self.fetch_waiters):
-                reader.data_arrived(max(arrived, 1))
-            self._wake_stable()
+            if self.fetch_waiters:
+                for reader in tuple(self.fetch_waiters):
+                    reader.data_arrived(max(arrived, 1))
+            if self.stable_waiters:
+                self._wake_stable()
         # A log that was restarted at the beginning of a batch may begin below the log start of its tier.
         if log_start > self.log_start_offset or log_start > self.log.start_offset:
             self.raise_log_start(min(log_start, self.log.end_offset))
@@ -991,7 +998,8 @@ class Partition:
         """Notify follower fetches and DeleteRecords requests that an offset has changed."""
         for follower, key in tuple(self.replica_waiters.items()):
             follower.high_watermark_moved(key)
-        self._wake_deletions()
+        if self._deletions:
+            self._wake_deletions()
 
     def _wake_stable(self) -> None:
         """Notify `read_committed` fetches if the last stable offset has advanced."""

@@ -27,9 +27,7 @@ class SystemClock:
 
     __slots__ = ()
 
-    def monotonic(self) -> float:
-        """Return `time.monotonic()`."""
-        return time.monotonic()
+    monotonic = staticmethod(time.monotonic)
 
     def now_ms(self) -> int:
         """Return the wall clock in milliseconds."""

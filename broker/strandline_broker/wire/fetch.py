@@ -71,6 +71,8 @@ _PARTITION_V5 = struct.Struct(">iqqi")
 _PARTITION_V9 = struct.Struct(">iiqqi")
 _PARTITION_V12 = struct.Struct(">iiqiqi").unpack_from
 _REPLICA_STATE_TAG: Final = 1
+_ONLY_REPLICA_STATE: Final = bytes((1, _REPLICA_STATE_TAG, 13))
+"""How a follower's tagged fields begin: their count, then the tag and the size of the only field."""
 _unpack_replica_state = struct.Struct(">iq").unpack_from
 # Requests from a follower. Each partition ends with an empty block of tagged fields. The replica state is tagged field 1
 # and has 13 bytes: replica id, replica epoch and an empty block of tagged fields.
@@ -255,7 +257,14 @@ def _decode_flexible_request(frame: memoryview, pos: int, version: int) -> Fetch
         pos += 1
     else:
         rack_id, pos = read_compact_string(frame, pos)
-    if frame[pos] != 0:
+    if (
+        version >= FIRST_WITH_REPLICA_STATE
+        and len(frame) - pos == 16
+        and frame[pos : pos + 3] == _ONLY_REPLICA_STATE
+        and frame[-1] == 0
+    ):
+        replica_id, replica_epoch = _unpack_replica_state(frame, pos + 3)
+    elif frame[pos] != 0:
         tags, pos = read_tagged_fields(frame, pos)
         if 0 in tags:
             read_compact_nullable_string(tags[0], 0)  # the cluster id, which only KRaft uses
@@ -437,7 +446,7 @@ def _encode_flexible_response(
             else:
                 index, error, high, stable, start, aborted, preferred, records = partition[:8]
                 tags = _encode_partition_tags(partition)
-            size = 1 if records is None else len(records) + 1
+            size = 1 + (records.length if type(records) is FileSlice else len(records or b""))
             if aborted:
                 fixed = _FIXED_V12(index, error, high, stable, start) + _encode_aborted_flexible(aborted)
                 fixed += _pack_int32(preferred) + encode_uvarint(size)
