@@ -6,7 +6,7 @@ import itertools
 import time
 from pathlib import Path
 
-from benchmarks import cpu, load, processes, raw_client, requests, segments
+from benchmarks import controls, cpu, load, processes, raw_client, requests, segments
 from benchmarks.experiment import (
     FSYNC,
     KAFKA,
@@ -57,6 +57,8 @@ def _round(broker: Broker, workspace: Workspace, prefix: str) -> Values:
     records = workspace.scaled(_RECORDS)
     values = prefixed("large", _produce(broker, f"{prefix}-large", records, 1_000_000))
     values |= prefixed("fetch", _fetch(broker, f"{prefix}-large", records))
+    if broker.login is None:
+        values |= _controls(broker, f"{prefix}-large", workspace)
     values |= prefixed("small", _produce(broker, f"{prefix}-small", records // 2, 16_384))
     topic = _create(broker, f"{prefix}-requests")
     values |= prefixed("sequential", _sequential(broker, topic, workspace.scaled(_SEQUENTIAL_REQUESTS)))
@@ -91,6 +93,18 @@ def _fetch(broker: Broker, topic: str, records: int) -> Values:
     with cpu.of_broker(broker) as use:
         moved = load.fetch(f"{HOST}:{broker.load_port}", topic, _PARTITIONS, records, broker.login)
     return _per_gigabyte(use, moved)
+
+
+def _controls(broker: Broker, topic: str, workspace: Workspace) -> Values:
+    """Move the topic's bytes again with only the system calls that produce and fetch need."""
+    files = [
+        path for partition in _PARTITIONS for path in broker.log_directory(topic, partition).glob("*.log")
+    ]
+    size_bytes = sum(path.stat().st_size for path in files)
+    return {
+        "sendfile_cpu_s_per_gb": controls.sendfile_s_per_gb(files),
+        "write_cpu_s_per_gb": controls.recv_and_write_s_per_gb(workspace.directory / "control", size_bytes),
+    }
 
 
 def _per_gigabyte(use: cpu.CpuUse, moved: load.Moved) -> Values:
@@ -133,14 +147,17 @@ EXPERIMENT = Experiment(
     method=(
         "Eight partitions with one replica, records of 1 KiB and `acks=all`. librdkafka produces and fetches the batches. "
         "One-record requests come from a raw socket, either one at a time or with five in flight on each of eight "
-        "connections. *Strandline TLS* is *Replicated* behind a listener with TLS, SCRAM-SHA-512 and 100 ACLs."
+        "connections. *Strandline TLS* is *Replicated* behind a listener with TLS, SCRAM-SHA-512 and 100 ACLs. "
+        "A *control* moves the same number of bytes over a bare socket without a broker, which shows the kernel's share."
     ),
     rows=(
         Row("large_cpu_s_per_gb", "produce, 1 MB batches: CPU", "s/GB"),
+        Row("write_cpu_s_per_gb", "control, only `recv` and `writev`: CPU", "s/GB"),
         Row("large_mb_per_s", "produce, 1 MB batches: throughput", "MB/s"),
         Row("small_cpu_s_per_gb", "produce, 16 KB batches: CPU", "s/GB"),
         Row("small_mb_per_s", "produce, 16 KB batches: throughput", "MB/s"),
         Row("fetch_cpu_s_per_gb", "fetch from the page cache: CPU", "s/GB"),
+        Row("sendfile_cpu_s_per_gb", "control, only `sendfile`: CPU", "s/GB"),
         Row("fetch_mb_per_s", "fetch from the page cache: throughput", "MB/s"),
         Row("sequential_cpu_us", "one request at a time: CPU", "µs/request"),
         Row("sequential_p50_us", "one request at a time: latency p50", "µs"),
