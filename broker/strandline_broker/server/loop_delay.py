@@ -19,7 +19,15 @@ class LoopDelay:
     async def run(self) -> None:
         """Sample until cancelled."""
         loop = asyncio.get_running_loop()
-        while True:
-            due_s = loop.time() + SAMPLE_INTERVAL_S
-            await asyncio.sleep(SAMPLE_INTERVAL_S)
-            self.delays.add(max(loop.time() - due_s, 0.0))
+
+        # A callback needs one loop iteration per sample, and `asyncio.sleep` would need two.
+        def sample() -> None:
+            nonlocal timer
+            self.delays.add(max(loop.time() - timer.when(), 0.0))
+            timer = loop.call_later(SAMPLE_INTERVAL_S, sample)
+
+        timer = loop.call_later(SAMPLE_INTERVAL_S, sample)
+        try:
+            await loop.create_future()
+        finally:
+            timer.cancel()
