@@ -133,7 +133,7 @@ class Pending:
     The class may be subclassed.
     """
 
-    __slots__ = ("_done", "_lost", "_owner", "counts_for", "durations", "mute", "response", "since")
+    __slots__ = ("_lost", "_owner", "counts_for", "done", "durations", "mute", "response", "since")
 
     def __init__(self, mute: bool = False) -> None:
         self.mute = mute
@@ -144,13 +144,9 @@ class Pending:
         self.since = 0.0
         """Loop time at which the measurement starts. A handler resets it to exclude time spent waiting for an event."""
         self._owner: Connection | None = None
-        self._done = False
+        self.done = False
+        """Whether the response has been set."""
         self._lost = False
-
-    @property
-    def done(self) -> bool:
-        """Whether `complete` was called."""
-        return self._done
 
     @property
     def lost(self) -> bool:
@@ -162,9 +158,9 @@ class Pending:
 
         Raises RuntimeError if called twice.
         """
-        if self._done:
+        if self.done:
             raise RuntimeError("a request was answered twice")
-        self._done = True
+        self.done = True
         owner = self._owner
         if owner is not None:
             self._owner = None
@@ -183,7 +179,7 @@ class Pending:
         if owner is None:
             self.complete(response)
         else:
-            self._done, self._owner = True, None
+            self.done, self._owner = True, None
             owner.completed(self, response, send_now=True)
 
     def attach(self, owner: Connection) -> None:

@@ -35,52 +35,48 @@ class TokenBucket:
     The size of a transfer is known only afterwards, so the bucket may go into debt. Transfers wait until it is repaid.
     """
 
-    __slots__ = ("_burst_s", "_rate", "_refilled_at", "_tokens")
+    __slots__ = ("_burst_s", "_refilled_at", "_tokens", "rate")
 
     def __init__(self, burst_s: float = BURST_S) -> None:
         """Create a bucket that holds at most `burst_s` seconds' worth of tokens."""
         self._burst_s = burst_s
-        self._rate: float | None = None
+        self.rate: float | None = None
+        """Bytes per second, None for no limit."""
         self._tokens = 0.0
         self._refilled_at = 0.0
 
-    @property
-    def rate(self) -> float | None:
-        """Bytes per second, None for no limit."""
-        return self._rate
-
     def set_rate(self, rate: float | None, now: float) -> None:
         """Change the rate. A new limit starts with a full bucket, and an existing debt is repaid at the new rate."""
-        if rate == self._rate:
+        if rate == self.rate:
             return
-        if self._rate is None or rate is None:
+        if self.rate is None or rate is None:
             self._tokens = self._burst_s * (rate or 0.0)
         else:
             self._refill(now)
             self._tokens = min(self._tokens, self._burst_s * rate)
-        self._rate = rate
+        self.rate = rate
         self._refilled_at = now
 
     def _refill(self, now: float) -> None:
-        assert self._rate is not None
-        self._tokens = min(self._burst_s * self._rate, self._tokens + (now - self._refilled_at) * self._rate)
+        assert self.rate is not None
+        self._tokens = min(self._burst_s * self.rate, self._tokens + (now - self._refilled_at) * self.rate)
         self._refilled_at = now
 
     def wait_s(self, now: float) -> float:
         """Return the seconds until the next transfer is allowed, at most `MAX_WAIT_S`."""
-        if self._rate is None:
+        if self.rate is None:
             return 0.0
         self._refill(now)
         if self._tokens > 0:
             return 0.0
-        if self._rate == 0:
+        if self.rate == 0:
             return MAX_WAIT_S
         # Wait for one byte more than the debt, because an empty bucket allows no transfer.
-        return min(MAX_WAIT_S, (1.0 - self._tokens) / self._rate)
+        return min(MAX_WAIT_S, (1.0 - self._tokens) / self.rate)
 
     def spend(self, byte_count: int, now: float) -> None:
         """Deduct transferred bytes."""
-        if self._rate is not None:
+        if self.rate is not None:
             self._refill(now)
             self._tokens -= byte_count
 

@@ -12,7 +12,8 @@ Source: Apache Kafka, `ProduceRequest.json`, `ProduceResponse.json`.
 from __future__ import annotations
 
 import struct
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import lru_cache
 from typing import Final, NamedTuple
 
 from strandline_broker.errors import DecodeError, EncodeError
@@ -255,6 +256,14 @@ def _encode_flexible(
     throttle_time_ms: int,
     node_endpoints: Sequence[NodeEndpoint],
 ) -> bytes:
+    if len(topics) == 1 and not node_endpoints:
+        key, results = topics[0]
+        if len(results) == 1 and (one := results[0]).rejection is None:
+            pack, size, topic = _single_partition_layout(version, key)
+            return pack(
+                size, correlation_id, topic, one.index, one.error_code, one.base_offset, one.append_time_ms,
+                one.log_start_offset, _NOT_REJECTED, throttle_time_ms,
+            )  # fmt: skip
     parts = [encode_uvarint(len(topics) + 1)]
     append = parts.append
     for key, results in topics:
@@ -281,6 +290,17 @@ def _encode_flexible(
         append(b"\x00")
     body = b"".join(parts)
     return _PREFIX_FLEXIBLE(len(body) + 5, correlation_id, 0) + body
+
+
+@lru_cache(maxsize=1024)
+def _single_partition_layout(version: int, key: TopicKey) -> tuple[Callable[..., bytes], int, bytes]:
+    """Return the packer, the length prefix and the topic's fields of a flexible response for one accepted batch.
+
+    librdkafka sends each batch in a request of its own, so most responses have this shape.
+    """
+    topic = b"\x02" + _encode_key(version, key) + b"\x02"  # compact arrays of one topic and one partition
+    layout = struct.Struct(f">iix{len(topic)}sihqqq3sxix")  # each x is an empty block of tagged fields
+    return layout.pack, layout.size - INT32.size, topic
 
 
 def _encode_rejection(version: int, rejection: Rejection) -> bytes:

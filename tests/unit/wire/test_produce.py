@@ -187,6 +187,12 @@ def test_responses_of_every_version_equal_kio_byte_for_byte(
     assert ours == kio_response(version, topics, throttle, endpoints)
 
 
+@pytest.mark.parametrize("version", VERSIONS)
+def test_the_response_for_one_accepted_batch_equals_kio(version):
+    topics = [(bytes(range(16)) if version >= 13 else "t" * 200, [(3, 0, 2**40, 1_700_000_000_000, 5)])]
+    assert encode_produce_response(version, 77, results(topics), 9) == kio_response(version, topics, 9, ())
+
+
 def test_counts_that_need_two_bytes() -> None:
     topics = [(f"topic-{i}" * 30, [(p, 0, i, -1, 0) for p in range(130)]) for i in range(130)]
     for version in (8, 12):
