@@ -19,6 +19,7 @@ class LoopDelay:
     async def run(self) -> None:
         """Sample until cancelled."""
         loop = asyncio.get_running_loop()
+        timer: asyncio.TimerHandle
 
         # A callback needs one loop iteration per sample, and `asyncio.sleep` would need two.
         def sample() -> None:
