@@ -24,6 +24,7 @@ _SETTLE_S = 6.0
 """Longer than the interval at which a leader considers a rewrite."""
 _CONFIG = {
     "cleanup.policy": "compact",
+    "remote.storage.enable": "true",
     "segment.bytes": str(_SEGMENT_BYTES),
     "delete.retention.ms": "0",
     "min.cleanable.dirty.ratio": "0.01",
