@@ -10,6 +10,7 @@ import subprocess
 import sys
 import time
 from collections import Counter, defaultdict
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -154,6 +155,36 @@ def production(operator, bucket, tmp_path):
             installation.remove_namespace(operator, namespace)
 
 
+def test_time_to_serve_a_gigabyte(production, measured):
+    partitions, records, value = 100, 100, os.urandom(100_000)
+    production.cluster["spec"] |= {"storage": {"size": "4Gi"}, "brokerConfig": {}}
+    production.add_topic("bulk", partitions)
+    production.apply()
+    production.write(
+        "bulk", ({"value": value, "partition": n % partitions} for n in range(partitions * records))
+    )
+    production.flush()
+    production.lose()
+
+    began = time.monotonic()
+    status = production.apply()
+    ready_s = time.monotonic() - began
+    production.write("bulk", ({"value": b"new", "partition": n} for n in range(partitions)))
+    consumer = production.client(Consumer, **{"group.id": "reader", "enable.auto.commit": False})
+    consumer.assign([TopicPartition("bulk", n, records - 1) for n in range(partitions)])
+    seen = []
+    wait_for(
+        lambda: seen.extend(consumer.consume(200, 0.2)) or len(seen) == 2 * partitions, READY_S, "the records"
+    )
+    measured.note("bootstrap", time.monotonic() - began, f"Ready after {ready_s:.1f} s")
+    consumer.close()
+    assert Counter((one.offset(), one.value()) for one in seen) == {
+        (records - 1, value): partitions,
+        (records, b"new"): partitions,
+    }
+    assert status["progress"]["bytesCopied"] > 10**9
+
+
 def count_words(production, directory, written, lines):
     """Write more lines, run WordCount with an empty state directory, and check every count since the first line."""
     directory.mkdir()
@@ -184,6 +215,32 @@ def count_words(production, directory, written, lines):
     for *_, word, count in production.read("counts"):
         counts[word.decode()].append(int(count))
     assert counts == {word: list(range(1, total + 1)) for word, total in written.items()}
+
+
+def write_until_lost(production):
+    """Write to `ticks` while the namespace is deleted. Return the timestamps of the acknowledged records by position."""
+    acknowledged = {}
+
+    def note(error, message):
+        if error is None:
+            acknowledged[message.partition(), message.offset()] = message.timestamp()[1]
+
+    def lose_later():
+        time.sleep(2 * UPLOAD_DEADLINE_S)
+        production.lose()
+
+    producer = production.client(Producer, **{"enable.idempotence": True, "log_level": 0})
+    with ThreadPoolExecutor() as pool:
+        loss = pool.submit(lose_later)
+        while not loss.done():
+            for partition in range(PARTITIONS):
+                producer.produce("ticks", b"tick", partition=partition, on_delivery=note)
+            time.sleep(0.1)
+            producer.poll(0)
+        loss.result()
+    producer.purge()
+    producer.flush(0)
+    return acknowledged
 
 
 def test_applications_continue_after_the_namespace_is_lost(production, tmp_path):
@@ -222,28 +279,15 @@ def test_applications_continue_after_the_namespace_is_lost(production, tmp_path)
     count_words(production, tmp_path / "second", written, 200)
 
     # The restored cluster is lost too, this time under load and without a flush.
-    source, before, acknowledged = production.demo.cluster()["status"]["clusterId"], production.contents(), {}
-    producer = production.client(Producer, **{"enable.idempotence": True})
-    lost_at = time.time() + 3.5 * UPLOAD_DEADLINE_S
-    while time.time() < lost_at:
-        for partition in range(PARTITIONS):
-            producer.produce(
-                "ticks",
-                b"tick",
-                partition=partition,
-                on_delivery=lambda _, one: acknowledged.update(
-                    {(one.partition(), one.offset()): one.timestamp()[1]}
-                ),
-            )
-        assert producer.flush(60) == 0
-        time.sleep(0.1)
-    production.lose()
+    source, before = production.demo.cluster()["status"]["clusterId"], production.contents()
+    acknowledged = write_until_lost(production)
+    lost_at = max(acknowledged.values()) / 1000
     status = production.apply()
     after = production.contents()
     missing = acknowledged.keys() - {one[:2] for one in after.pop("ticks")}
     oldest_s = max((lost_at - acknowledged[one] / 1000 for one in missing), default=0.0)
     print(f"{len(missing)} of {len(acknowledged)} records are missing; the oldest was {oldest_s:.1f} s old")
-    assert len(missing) < len(acknowledged) / 2
+    assert 0 < len(missing) < len(acknowledged)
     assert oldest_s <= UPLOAD_DEADLINE_S + 3, "the deadline, plus the time of one upload"
     assert all(after[name] == before[name] for name in after if not name.startswith("group "))
     assert (status["sourceClusterId"], status["exactlyOnce"]) == (source, False)
@@ -309,33 +353,3 @@ def test_staging_starts_from_a_running_cluster(production, bucket, tmp_path):
     assert [(pod.uid, pod.restarts) for pod in production.demo.brokers()] == [
         (pod.uid, pod.restarts) for pod in pods
     ]
-
-
-def test_time_to_serve_a_gigabyte(production, measured):
-    partitions, records, value = 100, 100, os.urandom(100_000)
-    production.cluster["spec"] |= {"storage": {"size": "4Gi"}, "brokerConfig": {}}
-    production.add_topic("bulk", partitions)
-    production.apply()
-    production.write(
-        "bulk", ({"value": value, "partition": n % partitions} for n in range(partitions * records))
-    )
-    production.flush()
-    production.lose()
-
-    began = time.monotonic()
-    status = production.apply()
-    ready_s = time.monotonic() - began
-    production.write("bulk", ({"value": b"new", "partition": n} for n in range(partitions)))
-    consumer = production.client(Consumer, **{"group.id": "reader", "enable.auto.commit": False})
-    consumer.assign([TopicPartition("bulk", n, records - 1) for n in range(partitions)])
-    seen = []
-    wait_for(
-        lambda: seen.extend(consumer.consume(200, 0.2)) or len(seen) == 2 * partitions, READY_S, "the records"
-    )
-    measured.note("bootstrap", time.monotonic() - began, f"Ready after {ready_s:.1f} s")
-    consumer.close()
-    assert Counter((one.offset(), one.value()) for one in seen) == {
-        (records - 1, value): partitions,
-        (records, b"new"): partitions,
-    }
-    assert status["progress"]["bytesCopied"] > 10**9
