@@ -28,8 +28,8 @@ An `Inbox` tracks where the received bytes of one connection are:
 
 Copying a partial small frame (at most 64 KiB) lets one recv also return the frames after it. Of a large frame, only the
 bytes that arrived with its length prefix are copied. To keep those few, the first recv is limited to 16 KiB if the previous
-frame was larger than 256 KiB. Smaller frames are worth copying, because frames that are
-handled together reach followers in one response. Frames are slices of `view` and are valid only during the burst.
+frame was larger than 256 KiB. Smaller frames are worth copying, because frames that are handled together reach followers
+in one response. Frames are slices of `view` and are valid only during the burst.
 
 **Responses.** Each connection has a `SendQueue`, which coalesces buffers and sends file ranges with sendfile.
 

@@ -58,6 +58,7 @@ from typing import Any, Final, Protocol
 from strandline_broker.errors import quoted
 from strandline_broker.limits import RateLimitedLog
 from strandline_broker.net.buffers import (
+    SMALL_FRAME_BYTES,
     BrokenSliceError,
     BufferPool,
     Inbox,
@@ -911,7 +912,9 @@ class Hub:
         """Memory used by the unsent responses of all connections, in bytes."""
         self.max_unsent = limits.output_backlog_bytes
         """Unsent bytes above which a connection pauses. It is 0 while response memory is exhausted."""
-        self.receive_buffer = ReceiveBuffer(limits.receive_buffer_bytes)
+        # One read must not take a pool from below `short` to `full`, which would stop all of its connections.
+        headroom = max(min(limits.request_memory_bytes // 16, before_login // 2), 4 * SMALL_FRAME_BYTES)
+        self.receive_buffer = ReceiveBuffer(min(limits.receive_buffer_bytes, headroom))
         # Used as an ordered set.
         self.connections: dict[Connection, None] = {}
         # The loop time at which each connection's incomplete frame began. The server closes slow senders.

@@ -49,7 +49,7 @@ class Limits:
     request_memory_cache_bytes: int = 32 * 1024 * 1024
     """Idle buffers kept for reuse. A buffer that is unused for ten to twenty seconds is freed."""
     receive_buffer_bytes: int = 1024 * 1024
-    """The one buffer that all connections read into; at least 128 KiB."""
+    """The one buffer that all connections read into; at least 128 KiB. It shrinks to 256 KiB if request memory is small."""
     output_backlog_bytes: int = 8 * 1024 * 1024
     """Unsent response bytes per connection. Above the limit, the connection is paused until they drop to half."""
     output_memory_bytes: int = 256 * 1024 * 1024

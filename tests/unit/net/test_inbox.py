@@ -3,10 +3,15 @@
 from __future__ import annotations
 
 from typing import cast
+from unittest.mock import Mock
 
+import pytest
 from tests.harness.net.support import frame
 
 from strandline_broker.net.buffers import BufferPool, Inbox, ReceiveBuffer
+from strandline_broker.net.connection import Hub
+from strandline_broker.net.limits import Limits
+from strandline_broker.net.metrics import NetMetrics
 from strandline_broker.seams.network import Stream
 
 MIB = 1 << 20
@@ -97,3 +102,23 @@ def test_what_is_kept_is_not_copied_again_for_each_frame_of_it() -> None:
     here.inbox.clear()
     assert here.pool.in_use == 0
     assert len(here.received()) == 0
+
+
+@pytest.mark.parametrize(("frame_bytes", "next_recv_bytes"), [(70_000, MIB), (900_000, 16 * 1024)])
+def test_only_frames_that_are_cheap_to_copy_are_read_many_at_a_time(frame_bytes, next_recv_bytes):
+    here = Receiving()
+    here.inbox = Inbox(ReceiveBuffer(MIB), here.pool)
+    here.receive(bytes(1000))
+    here.inbox.begin_large(here.pool.try_acquire(frame_bytes), 0, frame_bytes)
+    here.receive(bytes(frame_bytes - 1000))
+    here.inbox.settle(frame_bytes, 0)
+    assert here.receive(b"next") == next_recv_bytes
+
+
+@pytest.mark.parametrize(
+    ("memory_bytes", "recv_bytes"), [(256 * MIB, MIB), (8 * MIB, MIB // 2), (2 * MIB, WHOLE)]
+)
+def test_the_receive_buffer_shrinks_with_the_request_memory(memory_bytes, recv_bytes):
+    limits = Limits(max_frame_bytes=MIB, request_memory_bytes=memory_bytes)
+    hub = Hub(Mock(), Mock(), limits, NetMetrics(), print)
+    assert len(hub.receive_buffer.whole) == recv_bytes
