@@ -19,7 +19,9 @@ from tests.harness.trio import trio
 
 from strandline_broker.cluster.model import ACCESS_RULES, AccessRules
 from strandline_broker.config.broker import STANDARD_AUTHORIZER
+from strandline_broker.coordinator import groups
 from strandline_broker.errors import ErrorCode
+from strandline_broker.monitoring.group_lag import GroupLag, GroupLags
 from strandline_broker.security.acl import AclRule, Operation, ResourceType
 from strandline_broker.server import registration
 from strandline_broker.wire.apis import ApiKey
@@ -63,6 +65,19 @@ def test_a_partition_moves_to_a_new_member_after_its_revocation(tmp_path, versio
             assert rows(await second.commit(client, {1: 7})) == [(1, ErrorCode.NONE)]
             assert await committed(client) == {("t", 1): 7}
 
+    run(scenario())
+
+
+def test_members_count_towards_the_limit_of_the_broker(tmp_path, monkeypatch):
+    async def scenario():
+        async with one_broker(tmp_path) as (_, _, client):
+            member = ConsumerMember("a")
+            await member.beat(client)
+            await asyncio.sleep(5)  # until the usage has been recounted
+            assert (await ConsumerMember("b").send(client)).error_code is ErrorCode.GROUP_MAX_SIZE_REACHED
+            await member.beat(client)
+
+    monkeypatch.setattr(groups, "MAX_MEMBERS", 1)
     run(scenario())
 
 
@@ -202,7 +217,11 @@ def test_a_member_keeps_its_epoch_and_partitions_when_the_coordinator_crashes(tm
             client = await three.made.connect(serving(three)[0])
             await member.beat(client)
             assert (member.epoch, member.partitions) == (epoch, [0])
+            assert await three.write(b"x", b"x", b"x") == [0, 0, 0]
             assert rows(await member.commit(client, {0: 1})) == [(0, ErrorCode.NONE)]
+            await eventually(
+                GroupLags(serving(three)[0]).compute, lambda lags: lags.shown == [GroupLag("g", "t", 2)]
+            )
 
     run(scenario())
 
