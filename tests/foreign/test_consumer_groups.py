@@ -5,6 +5,7 @@ import signal
 import subprocess
 import sys
 import time
+from functools import partial
 from itertools import pairwise
 from typing import NamedTuple
 
@@ -13,7 +14,7 @@ from benchmarks import topics
 from benchmarks.cluster_view import await_full
 from benchmarks.steady_load import SteadyLoad
 from benchmarks.systems import strandline_executable
-from confluent_kafka import Consumer, TopicPartition
+from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 from tests.foreign.cluster import run, run_tool
 from tests.foreign.java_programs import LIBRARIES, program_command
@@ -199,9 +200,26 @@ def test_the_pause_of_consumers_that_stay(three_brokers, tmp_path, protocol):
                     assert owned, f"{client} had no partitions after event {index}"
 
 
+def kafka_tool(brokers, main_class, *arguments):
+    return run_tool(main_class, ["--bootstrap-server", brokers.bootstrap, *arguments]).decode()
+
+
+def test_kafkas_tools_consume_by_pattern_then_reset_and_delete_the_group(three_brokers):
+    tool = partial(kafka_tool, three_brokers)
+    topics.create(three_brokers, "matched", 1)
+    producer = Producer({"bootstrap.servers": three_brokers.bootstrap})
+    producer.produce("matched", b"found")
+    assert producer.flush(30) == 0
+    group = ("--group", "console")
+    pattern = ("--include", "match.*", "--command-property", "group.protocol=consumer")
+    assert "found" in tool(CONSUMER, *group, *pattern, "--from-beginning", "--max-messages", "1")
+    reset = tool(CONSUMER_GROUPS, "--reset-offsets", *group, "--all-topics", "--to-earliest", "--execute")
+    assert reset.split()[-4:] == ["console", "matched", "0", "0"]
+    assert "was successful" in tool(CONSUMER_GROUPS, "--delete", *group)
+
+
 def test_a_group_migrates_and_kafkas_tools_show_it(three_brokers, tmp_path):
-    def tool(main_class, *arguments):
-        return run_tool(main_class, ["--bootstrap-server", three_brokers.bootstrap, *arguments]).decode()
+    tool = partial(kafka_tool, three_brokers)
 
     def listed():
         return next(
@@ -219,21 +237,7 @@ def test_a_group_migrates_and_kafkas_tools_show_it(three_brokers, tmp_path):
         assert (members.count("false"), members.count("true")) == (2, 1), "the column UPGRADED"
         assert tool(CONSUMER_GROUPS, "--describe", "--group", "migrating").count("\nmigrating ") == PARTITIONS
         listing = run([strandline_executable(), "groups", "--server", three_brokers.bootstrap]).decode()
-        assert ["migrating", "Stable"] in [line.split()[:2] for line in listing.splitlines()]
+        assert ["migrating", "stable"] in [line.split()[:2] for line in listing.splitlines()]
         modern.process.terminate()
         group.await_shared_by(*classic)
         assert listed() == "Classic"
-    pattern = ("--include", "migr.*", "--group", "console", "--command-property", "group.protocol=consumer")
-    shown = ("--formatter-property", "print.offset=true", "--formatter-property", "print.value=false")
-    assert tool(CONSUMER, *pattern, *shown, "--from-beginning", "--max-messages", "5").count("Offset:") == 5
-    assert "migrating" in tool(
-        CONSUMER_GROUPS,
-        "--reset-offsets",
-        "--group",
-        "console",
-        "--topic",
-        "migrating",
-        "--to-earliest",
-        "--execute",
-    )
-    assert "successful" in tool(CONSUMER_GROUPS, "--delete", "--group", "console")
