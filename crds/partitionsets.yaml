@@ -94,6 +94,27 @@ spec:
                   description: When deleting was set; the grace period counts from here.
                   type: string
                   format: date-time
+                owner:
+                  description: The tenant that owns the topic.
+                  type: object
+                  required: [namespace]
+                  properties:
+                    namespace:
+                      description: The tenant's namespace.
+                      type: string
+                      maxLength: 63
+                    topic:
+                      description: The Topic in that namespace that manages the topic, if there is one.
+                      type: string
+                      maxLength: 253
+                    sharedWith:
+                      description: The tenants that may read the topic.
+                      type: array
+                      maxItems: 100
+                      x-kubernetes-list-type: atomic
+                      items:
+                        type: string
+                        maxLength: 63
                 topicEpoch:
                   description: >-
                     Incremented by every change outside partitions. Writers use it for optimistic concurrency.

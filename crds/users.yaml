@@ -61,9 +61,14 @@ spec:
             spec:
               description: Desired state of the user.
               type: object
-              required: [clusterRef, authentication]
+              required: [clusterRef]
               x-kubernetes-validations:
+                - rule: has(self.authentication) || (has(self.serviceAccountName) && !has(self.username))
+                  fieldPath: .authentication
+                  reason: FieldValueRequired
+                  message: set authentication.type, or set serviceAccountName and no username
                 - rule: >-
+                    !has(self.authentication) ||
                     self.authentication.type == 'tls' || !has(self.username) || !(self.username.contains('=') ||
                     (self.username.startsWith('system:') && !(self.authentication.type == 'oauth' &&
                     self.username.startsWith('system:serviceaccount:'))) || self.username.startsWith('__') || self.username
@@ -72,17 +77,23 @@ spec:
                   message: >-
                     username is reserved: names with "=", system:..., __..., ANONYMOUS and * identify certificates,
                     Kubernetes accounts, brokers, unauthenticated clients and all users
-                - rule: self.authentication.type != 'tls' || (has(self.username) && self.username.contains('='))
+                - rule: >-
+                    !has(self.authentication) ||
+                    self.authentication.type != 'tls' || (has(self.username) && self.username.contains('='))
                   reason: FieldValueInvalid
                   message: >-
                     for authentication by tls, username is the subject of the client's certificate, such as
                     CN=orders,O=Example
-                - rule: (self.authentication.type == 'oauth') == has(self.serviceAccountName) || has(self.username)
+                - rule: >-
+                    !has(self.authentication) ||
+                    (self.authentication.type == 'oauth') == has(self.serviceAccountName) || has(self.username)
                   reason: FieldValueInvalid
                   message: >-
                     authentication by oauth needs serviceAccountName, or the token's subject as username; other types do
                     not accept serviceAccountName
-                - rule: "!has(self.serviceAccountName) || (self.authentication.type == 'oauth' && !has(self.username))"
+                - rule: >-
+                    !has(self.authentication) ||
+                    !has(self.serviceAccountName) || (self.authentication.type == 'oauth' && !has(self.username))
                   reason: FieldValueInvalid
                   message: serviceAccountName is for authentication by oauth, in place of username
               properties:
@@ -102,8 +113,8 @@ spec:
                       maxLength: 63
                     namespace:
                       description: >-
-                        Namespace of the Cluster, if it differs. The Cluster must list the User's namespace in
-                        allowedNamespaces.
+                        Namespace of the Cluster, if it differs. The User's namespace must be one of its tenants, or be
+                        in its allowedNamespaces.
                       type: string
                       minLength: 1
                       maxLength: 63
@@ -117,12 +128,18 @@ spec:
                   maxLength: 255
                 serviceAccountName:
                   description: >-
-                    For type oauth, the ServiceAccount in this namespace whose pods authenticate as this user. It need
-                    not exist yet.
+                    The ServiceAccount in this namespace whose pods authenticate as this user. It implies authentication
+                    by oauth, and need not exist yet.
                   type: string
                   minLength: 1
                   maxLength: 253
                   pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                access:
+                  description: >-
+                    Tenant allows everything on the topics, groups and transactional ids under the tenant's prefix, and
+                    Read on the topics that other tenants share with it. authorization.acls can add Deny rules.
+                  type: string
+                  enum: [Tenant]
                 authentication:
                   description: How clients authenticate as this user.
                   type: object

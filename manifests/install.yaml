@@ -910,6 +910,7 @@ spec:
                     monitoring:
                       description: >-
                         Sources that may reach the HTTP port (health, metrics, reports). The operator is always allowed.
+                        With tenants, an unset value admits only the operator and the brokers.
                       type: array
                       x-kubernetes-list-type: atomic
                       maxItems: 64
@@ -1186,6 +1187,107 @@ spec:
                     minLength: 1
                     maxLength: 63
                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                tenants:
+                  description: >-
+                    Namespaces that may have Topics and Users in this Cluster, each confined to a name prefix. Requires
+                    authorization without allowEveryoneIfNoAclFound. An entry that names a namespace precedes all selectors.
+                  type: array
+                  maxItems: 100
+                  x-kubernetes-list-type: atomic
+                  x-kubernetes-validations:
+                    - rule: >-
+                        self.all(a, !has(a.__namespace__) ||
+                        self.exists_one(b, has(b.__namespace__) && b.__namespace__ == a.__namespace__))
+                      reason: FieldValueInvalid
+                      message: a namespace may have only one entry; merge its entries
+                  items:
+                    description: One namespace, or all namespaces with certain labels.
+                    type: object
+                    x-kubernetes-validations:
+                      - rule: has(self.__namespace__) != has(self.namespaceSelector)
+                        reason: FieldValueInvalid
+                        message: set either namespace or namespaceSelector
+                      - rule: >-
+                          !has(self.namespaceSelector) || !has(self.prefix) || self.prefix == ''
+                          || self.prefix.contains('<namespace>')
+                        reason: FieldValueInvalid
+                        message: each selected namespace needs its own prefix; put <namespace> into the prefix
+                      - rule: "!has(self.namespaceSelector) || !has(self.transferFrom)"
+                        reason: FieldValueInvalid
+                        message: topics are transferred to one namespace; use namespace instead of namespaceSelector
+                    properties:
+                      namespace:
+                        description: Name of the namespace. The tenant gets the topics without an owner under its prefix.
+                        type: string
+                        minLength: 1
+                        maxLength: 63
+                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                      namespaceSelector: *selector
+                      prefix:
+                        description: >-
+                          Start of the tenant's topic, group, transactional id and user names; "<namespace>." if unset.
+                          Prefixes must not overlap. An empty prefix trusts the namespace with all topics that no other
+                          tenant owns, and admits no Users.
+                        type: string
+                        maxLength: 128
+                        pattern: ^(([a-zA-Z0-9]|<namespace>)([a-zA-Z0-9._-]|<namespace>)*)?$
+                      transferFrom:
+                        description: Former tenants whose topics this tenant takes over.
+                        type: array
+                        maxItems: 16
+                        x-kubernetes-list-type: set
+                        items:
+                          type: string
+                          minLength: 1
+                          maxLength: 63
+                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                      limits:
+                        description: What each of the entry's tenants may use. An unset limit does not apply.
+                        type: object
+                        properties:
+                          topics:
+                            description: >-
+                              Number of topics, including those that Kafka clients create.
+                            type: integer
+                            format: int64
+                            minimum: 0
+                          partitions:
+                            description: >-
+                              Number of partitions in all topics.
+                            type: integer
+                            format: int64
+                            minimum: 0
+                          retentionMs:
+                            description: >-
+                              Highest retention.ms of a topic. It replaces a higher default, also on existing topics.
+                            type: integer
+                            format: int64
+                            minimum: 1
+                          retentionBytes:
+                            description: >-
+                              Highest retention.bytes of a partition. It replaces a higher default, also on existing
+                              topics.
+                            type: integer
+                            format: int64
+                            minimum: 1
+                          producerByteRate:
+                            description: >-
+                              Bytes per second that all users together may write to each broker.
+                            type: integer
+                            format: int64
+                            minimum: 1
+                          consumerByteRate:
+                            description: >-
+                              Bytes per second that all users together may read from each broker.
+                            type: integer
+                            format: int64
+                            minimum: 1
+                          users:
+                            description: >-
+                              Number of Users; 100 if unset.
+                            type: integer
+                            format: int64
+                            minimum: 0
                 kafkaAdmin:
                   description: >-
                     Which Topics Kafka clients may change: All, only those that Kafka clients created (CreatedByKafka),
@@ -2062,6 +2164,31 @@ spec:
                   description: Number of topics, excluding internal topics.
                   type: integer
                   format: int32
+                tenants:
+                  description: The namespaces that hold a prefix, with their usage and limits.
+                  type: array
+                  x-kubernetes-list-type: atomic
+                  items:
+                    type: object
+                    properties:
+                      namespace:
+                        description: Name of the namespace.
+                        type: string
+                      prefix:
+                        description: The granted prefix.
+                        type: string
+                      usage:
+                        description: Numbers of topics and partitions.
+                        type: object
+                        additionalProperties:
+                          type: integer
+                          format: int64
+                      limits:
+                        description: The limits from spec.tenants.
+                        type: object
+                        additionalProperties:
+                          type: integer
+                          format: int64
                 internalTopics:
                   description: Number of partitions of each internal topic.
                   type: object
@@ -2344,6 +2471,27 @@ spec:
                   description: When deleting was set; the grace period counts from here.
                   type: string
                   format: date-time
+                owner:
+                  description: The tenant that owns the topic.
+                  type: object
+                  required: [namespace]
+                  properties:
+                    namespace:
+                      description: The tenant's namespace.
+                      type: string
+                      maxLength: 63
+                    topic:
+                      description: The Topic in that namespace that manages the topic, if there is one.
+                      type: string
+                      maxLength: 253
+                    sharedWith:
+                      description: The tenants that may read the topic.
+                      type: array
+                      maxItems: 100
+                      x-kubernetes-list-type: atomic
+                      items:
+                        type: string
+                        maxLength: 63
                 topicEpoch:
                   description: >-
                     Incremented by every change outside partitions. Writers use it for optimistic concurrency.
@@ -2853,9 +3001,17 @@ spec:
                     min.insync.replicas or raise replicas
               properties:
                 clusterRef:
-                  description: The Cluster, in the same namespace, that holds the topic. Immutable.
+                  description: The Cluster that holds the topic. Immutable.
                   type: object
                   required: [name]
+                  x-kubernetes-validations:
+                    - rule: >-
+                        (has(self.__namespace__) ? self.__namespace__ : '')
+                        == (has(oldSelf.__namespace__) ? oldSelf.__namespace__ : '')
+                      reason: FieldValueInvalid
+                      message: >-
+                        clusterRef is immutable, because records do not move between clusters; create a new Topic for
+                        the other cluster
                   properties:
                     name:
                       description: Name of the Cluster object.
@@ -2868,6 +3024,24 @@ spec:
                           message: >-
                             clusterRef is immutable, because records do not move between clusters; create a new Topic
                             for the other cluster
+                    namespace:
+                      description: >-
+                        Namespace of the Cluster, if it differs. The Topic's namespace must be one of its tenants.
+                      type: string
+                      minLength: 1
+                      maxLength: 63
+                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                sharedWith:
+                  description: >-
+                    Namespaces of other tenants that may read this topic. It applies only to the Topic of a tenant.
+                  type: array
+                  maxItems: 100
+                  x-kubernetes-list-type: set
+                  items:
+                    type: string
+                    minLength: 1
+                    maxLength: 63
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                 topicName:
                   description: >-
                     Name that Kafka clients use. Defaults to metadata.name. Use it for names that Kubernetes does not
@@ -3525,9 +3699,14 @@ spec:
             spec:
               description: Desired state of the user.
               type: object
-              required: [clusterRef, authentication]
+              required: [clusterRef]
               x-kubernetes-validations:
+                - rule: has(self.authentication) || (has(self.serviceAccountName) && !has(self.username))
+                  fieldPath: .authentication
+                  reason: FieldValueRequired
+                  message: set authentication.type, or set serviceAccountName and no username
                 - rule: >-
+                    !has(self.authentication) ||
                     self.authentication.type == 'tls' || !has(self.username) || !(self.username.contains('=') ||
                     (self.username.startsWith('system:') && !(self.authentication.type == 'oauth' &&
                     self.username.startsWith('system:serviceaccount:'))) || self.username.startsWith('__') || self.username
@@ -3536,17 +3715,23 @@ spec:
                   message: >-
                     username is reserved: names with "=", system:..., __..., ANONYMOUS and * identify certificates,
                     Kubernetes accounts, brokers, unauthenticated clients and all users
-                - rule: self.authentication.type != 'tls' || (has(self.username) && self.username.contains('='))
+                - rule: >-
+                    !has(self.authentication) ||
+                    self.authentication.type != 'tls' || (has(self.username) && self.username.contains('='))
                   reason: FieldValueInvalid
                   message: >-
                     for authentication by tls, username is the subject of the client's certificate, such as
                     CN=orders,O=Example
-                - rule: (self.authentication.type == 'oauth') == has(self.serviceAccountName) || has(self.username)
+                - rule: >-
+                    !has(self.authentication) ||
+                    (self.authentication.type == 'oauth') == has(self.serviceAccountName) || has(self.username)
                   reason: FieldValueInvalid
                   message: >-
                     authentication by oauth needs serviceAccountName, or the token's subject as username; other types do
                     not accept serviceAccountName
-                - rule: "!has(self.serviceAccountName) || (self.authentication.type == 'oauth' && !has(self.username))"
+                - rule: >-
+                    !has(self.authentication) ||
+                    !has(self.serviceAccountName) || (self.authentication.type == 'oauth' && !has(self.username))
                   reason: FieldValueInvalid
                   message: serviceAccountName is for authentication by oauth, in place of username
               properties:
@@ -3566,8 +3751,8 @@ spec:
                       maxLength: 63
                     namespace:
                       description: >-
-                        Namespace of the Cluster, if it differs. The Cluster must list the User's namespace in
-                        allowedNamespaces.
+                        Namespace of the Cluster, if it differs. The User's namespace must be one of its tenants, or be
+                        in its allowedNamespaces.
                       type: string
                       minLength: 1
                       maxLength: 63
@@ -3581,12 +3766,18 @@ spec:
                   maxLength: 255
                 serviceAccountName:
                   description: >-
-                    For type oauth, the ServiceAccount in this namespace whose pods authenticate as this user. It need
-                    not exist yet.
+                    The ServiceAccount in this namespace whose pods authenticate as this user. It implies authentication
+                    by oauth, and need not exist yet.
                   type: string
                   minLength: 1
                   maxLength: 253
                   pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                access:
+                  description: >-
+                    Tenant allows everything on the topics, groups and transactional ids under the tenant's prefix, and
+                    Read on the topics that other tenants share with it. authorization.acls can add Deny rules.
+                  type: string
+                  enum: [Tenant]
                 authentication:
                   description: How clients authenticate as this user.
                   type: object

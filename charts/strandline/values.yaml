@@ -13,6 +13,9 @@ watchNamespace: ""
 # With watchNamespace: other namespaces whose Users may join its Clusters (spec.allowedNamespaces). The operator gets
 # permissions on Users and Secrets there.
 userNamespaces: []
+# With watchNamespace: lets its Clusters have tenants (spec.tenants). The operator may then list Namespaces, and read Topics
+# and Users and write their status everywhere. Tenants whose Users have passwords must also be in userNamespaces.
+watchTenants: false
 
 # DNS domain of Services in this Kubernetes cluster.
 clusterDomain: cluster.local

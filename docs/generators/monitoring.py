@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
+from types import SimpleNamespace
+from typing import Any, Final
 
 import yaml
 from docs.generators.markdown import ROOT, code, page, table
@@ -42,6 +43,9 @@ def _broker_rows() -> Iterator[tuple[str, str, str, str]]:
 def _operator_rows() -> Iterator[tuple[str, ...]]:
     operator = OperatorMetrics()
     operator.add_cluster("namespace", "name")  # Labels are visible only on existing series.
+    tenant = {"namespace": "tenant", "usage": {"topics": 0}, "limits": {"topics": 0}}
+    controller: Any = SimpleNamespace(view=SimpleNamespace(cluster=None), live=dict, tenant_statuses=[tenant])
+    operator.track_brokers("namespace", "name", controller)
     for family in operator.registry.collect():
         if family.name.startswith("strandline_"):
             labels = ", ".join(code(label) for label in family.samples[0].labels if label != "le")

@@ -1,7 +1,7 @@
 """Every `strandline` command in the guides runs against `strandline dev`, or is listed with the reason why it cannot.
 
 Commands in `console` blocks run in the order of their page. Commands inside a sentence are not run, but their names and
-options must exist. test_tutorial.py runs the README and the tutorial.
+options must exist. test_tutorial.py runs the README and the tutorial, and test_tenants_guide.py its guide.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ PAGES = (
     "CONTRIBUTING.md",
     *sorted(str(page.relative_to(ROOT)) for page in ROOT.glob("docs/**/*.md")),
 )
-TUTORIALS = ("README.md", "docs/getting-started.md")
+TUTORIALS = ("README.md", "docs/getting-started.md", "docs/guides/tenants.md")
 OPTIONS = ("--config", "group.initial.rebalance.delay.ms=0", "--config", "offsets.topic.num.partitions=1")
 
 # The beginning of a command, and why it cannot run here.

@@ -28,6 +28,8 @@ from strandline_tiered.keys import (
 
 MAGIC = b"SLTM"
 VERSION = 1
+OWNER_VERSION = 2
+"""Adds `owner`. Only the manifests of tenants' topics have this version."""
 FINAL = TopicManifestName(MAX_EPOCH, MAX_SEQUENCE)
 """The name of the final tombstone, which is the greatest possible name."""
 
@@ -38,7 +40,8 @@ class TopicManifest:
 
     `name` holds the leader epoch of partition 0 and a sequence. `topic_epoch` and `config` come from the PartitionSet.
     `config` includes the cluster's defaults, so that the topic behaves the same when it is restored elsewhere.
-    `deleted_at_ms` is set only in a tombstone. `written_at_ms` is informational.
+    `deleted_at_ms` is set only in a tombstone. `written_at_ms` is informational. `owner` is the namespace of the
+    tenant that owns the topic, or empty.
     """
 
     topic: str
@@ -50,6 +53,7 @@ class TopicManifest:
     config: Mapping[str, str] = field(default_factory=dict)
     deleted_at_ms: int | None = None
     written_at_ms: int = 0
+    owner: str = ""
 
 
 def encode_topic_manifest(manifest: TopicManifest) -> bytes:
@@ -66,12 +70,14 @@ def encode_topic_manifest(manifest: TopicManifest) -> bytes:
         "topicId": str(manifest.topic_id),
         "writtenAtMs": manifest.written_at_ms,
     }
+    if manifest.owner:
+        return envelope.encode(MAGIC, OWNER_VERSION, {**body, "owner": manifest.owner})
     return envelope.encode(MAGIC, VERSION, body)
 
 
 def decode_topic_manifest(data: bytes) -> TopicManifest:
     """Decode a topic manifest. Raises FormatError or its subclass UnsupportedVersion."""
-    fields = envelope.decode(MAGIC, VERSION, data)
+    fields = envelope.decode(MAGIC, OWNER_VERSION, data)
     manifest = TopicManifest(
         topic=fields.text("topic"),
         topic_id=envelope.uuid(fields.text("topicId"), "SLTM.topicId"),
@@ -82,6 +88,7 @@ def decode_topic_manifest(data: bytes) -> TopicManifest:
         config=fields.mapping("config"),
         deleted_at_ms=fields.optional_number("deletedAtMs"),
         written_at_ms=fields.number("writtenAtMs"),
+        owner=fields.text("owner") if envelope.version_of(data) == OWNER_VERSION else "",
     )
     fields.end()
     if not all(isinstance(value, str) for value in manifest.config.values()):

@@ -33,6 +33,7 @@ from strandline_broker.api.topics import (
     NewTopic,
     check_change,
     check_defaults,
+    check_owner,
     find_topic,
     is_internal,
     new_topic_object,
@@ -109,6 +110,7 @@ _REJECTION_CODES = {
     "NotEnoughBrokers": ErrorCode.INVALID_REPLICATION_FACTOR,
     "NotSupported": ErrorCode.POLICY_VIOLATION,
     "TooManyPartitions": ErrorCode.POLICY_VIOLATION,
+    "TenantLimitExceeded": ErrorCode.POLICY_VIOLATION,
 }
 # Errors which show that the object was modified, deleted or created concurrently.
 _TOPIC_CHANGED = (Conflict, NotFound, AlreadyExists)
@@ -334,6 +336,7 @@ async def write_topic(broker: BrokerApi, topic: TopicView, decide: DecideTopic) 
         operations = decide(current)
         if not operations:
             return Written(current, changed=False)
+        check_owner(topic)
         check_change(broker.view, found)
         if found is None:
             found = await _create_missing_object(broker, topic)
@@ -359,6 +362,7 @@ async def check_topic(broker: BrokerApi, topic: TopicView, decide: DecideTopic) 
     """Run the checks of `write_topic` without writing. Raises KafkaError."""
     found = await _stored_topic(broker, topic)
     if decide(found if found is not None else _unstored_topic(broker, topic)):
+        check_owner(topic)
         check_change(broker.view, found)
 
 
@@ -397,6 +401,7 @@ async def delete_topic(broker: BrokerApi, topic: TopicView, deadline: float) -> 
         raise KafkaError(
             ErrorCode.POLICY_VIOLATION, f"{topic.topic_name} is an internal topic and cannot be deleted"
         )
+    check_owner(topic)
     await _delete_object(broker, topic.topic_name, topic)
     left_s = max(deadline - asyncio.get_running_loop().time(), 0)
     try:

@@ -7,6 +7,9 @@ are exempt.
 Muting alone would not limit a client that reconnects. A fetch that would exceed the quota therefore gets an empty response,
 as in Kafka. For the other limits, a new connection first waits out the pause of the quota that it shares (`holds`).
 
+All users of a tenant also share the tenant's byte rates, which the ClusterState records. A user's own quota cannot raise
+them.
+
 If no quota is set, a request only tests `on_produce`, `on_fetch` or `on_request`. Each connection caches its meters until
 the quotas change.
 """
@@ -20,10 +23,19 @@ from datetime import timedelta
 from math import ceil
 from typing import TYPE_CHECKING, Final
 
-from strandline_broker.cluster.model import ACCESS_RULES, AccessRules
+from strandline_broker.cluster.model import AccessRules, ClusterState
+from strandline_broker.cluster.tenancy import Tenant, Tenants, recorded_tenants, tenant_of_user
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.security.principals import spellings
-from strandline_broker.security.quotas import WHOLE_SECONDS, Entity, Limit, Meter, Quota, QuotaRegistry
+from strandline_broker.security.quotas import (
+    WHOLE_SECONDS,
+    Entity,
+    Limit,
+    Meter,
+    MeterPair,
+    Quota,
+    QuotaRegistry,
+)
 from strandline_broker.wire.apis import ApiKey
 
 if TYPE_CHECKING:
@@ -40,6 +52,23 @@ def quotas_in(view: ClusterCache) -> list[Quota]:
     parts = sorted(view.access_rules() or (), key=lambda part: part.managed_by)
     found = {quota.entity: quota for part in parts for quota in part.quotas}
     return list(found.values())
+
+
+def _quota_source(obj: object) -> object:
+    """Return the part of an object that defines quotas, or None."""
+    if isinstance(obj, AccessRules):
+        return obj.quotas or None
+    return obj.tenants or None if isinstance(obj, ClusterState) else None
+
+
+def _tenant_quota(tenant: Tenant) -> Quota:
+    """Return the byte rates of a tenant. Metrics show its entity as the user `tenant:<namespace>`."""
+    rates = {name: tenant.limits.get(name) or None for name in ("producerByteRate", "consumerByteRate")}
+    return Quota.from_object({**rates, "user": f"tenant:{tenant.namespace}"})
+
+
+def _both(own: Meter | MeterPair | None, shared: Meter | None) -> Meter | MeterPair | None:
+    return MeterPair(own, shared) if isinstance(own, Meter) and shared is not None else own or shared
 
 
 class _Metered:
@@ -65,12 +94,18 @@ class _Metered:
         client_id = connection.client_id or ""
         if connection.listener.internal:
             registry = _NO_QUOTAS
-        self.produce = registry.meter(Limit.PRODUCE, user, client_id, aliases)
-        self.fetch = registry.meter(Limit.FETCH, user, client_id, aliases)
+        self.produce: Meter | MeterPair | None = registry.meter(Limit.PRODUCE, user, client_id, aliases)
+        self.fetch: Meter | MeterPair | None = registry.meter(Limit.FETCH, user, client_id, aliases)
         self.request = registry.meter(Limit.REQUEST, user, client_id, aliases)
         self.mutation = registry.bucket(user, client_id, aliases)
         self.pause_s = 0.0
         self.waited: set[Limit] = set()
+
+    def share(self, registry: QuotaRegistry, tenant: Tenant) -> None:
+        """Add the meters that the connection shares with the other users of its tenant."""
+        name = _tenant_quota(tenant).entity.user or ""
+        self.produce = _both(self.produce, registry.meter(Limit.PRODUCE, name, ""))
+        self.fetch = _both(self.fetch, registry.meter(Limit.FETCH, name, ""))
 
 
 _NO_QUOTAS = QuotaRegistry()
@@ -83,6 +118,8 @@ class ClientQuotas:
         self._view = view
         self._now = now
         self._registry = QuotaRegistry()
+        self._tenant_registry = QuotaRegistry()
+        self._tenants: Tenants = {}
         # None until first use, because the view has not loaded the broker's saved state yet.
         self._generation: object | None = None
         self.on_produce = self.on_fetch = self.on_request = True
@@ -92,21 +129,20 @@ class ClientQuotas:
         view.on_change(self._on_change)
 
     def _on_change(self, change: Change) -> None:
-        if change.kind != ACCESS_RULES:
-            return
-        old, new = (one.quotas if isinstance(one, AccessRules) else () for one in (change.old, change.new))
-        if old != new:
+        if _quota_source(change.old) != _quota_source(change.new):
             self._reload()
 
     def _reload(self) -> None:
-        registry = self._registry
+        registry, shared = self._registry, self._tenant_registry
+        self._tenants = recorded_tenants(self._view.state)
         registry.replace(quotas_in(self._view))
+        shared.replace(map(_tenant_quota, self._tenants.values()))
         self._generation = object()
-        self.on_produce = bool(registry.limits(Limit.PRODUCE))
-        self.on_fetch = bool(registry.limits(Limit.FETCH))
+        self.on_produce = bool(registry.limits(Limit.PRODUCE) or shared.limits(Limit.PRODUCE))
+        self.on_fetch = bool(registry.limits(Limit.FETCH) or shared.limits(Limit.FETCH))
         self.on_request = bool(registry.limits(Limit.REQUEST))
         for limit, entity in [*self.delays]:
-            if entity not in registry.limits(limit):
+            if entity not in registry.limits(limit) and entity not in shared.limits(limit):
                 del self.delays[limit, entity]
 
     def _metered(self, connection: Connection) -> _Metered:
@@ -120,9 +156,12 @@ class ClientQuotas:
             or known.client_id is not connection.client_id
         ):
             known = connection.quotas = _Metered(self._registry, self._generation, connection)
+            tenant = tenant_of_user(self._tenants, connection.principal.partition(":")[2])
+            if tenant is not None and not connection.listener.internal:
+                known.share(self._tenant_registry, tenant)
         return known
 
-    def _delay_s(self, limit: Limit, meter: Meter | None, amount: float) -> float:
+    def _delay_s(self, limit: Limit, meter: Meter | MeterPair | None, amount: float) -> float:
         if meter is None:
             return 0.0
         delay_s = meter.use(amount, self._now())

@@ -302,6 +302,8 @@ async def alter_topic(broker: BrokerApi, change: ConfigChange, *, validate_only:
         names = sorted(
             name for name in found.config.keys() | new.keys() if found.config.get(name) != new.get(name)
         )
+        changed = {name: new[name] for name in names if name in new}
+        topics.check_tenant_limits(broker.view, topic.topic_name, config=changed)
         touched.clear()
         touched.update((name, new.get(name)) for name in names)
         return _operations(found.config, new, names)

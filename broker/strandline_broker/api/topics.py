@@ -7,6 +7,7 @@ in Kafka's order. The checks cover:
 - Valid and reserved topic names.
 - The `Cluster.spec.kafkaAdmin` policy, which lets Git remain the source of truth for topics. Changes that affect every
   topic or client require `All`. With `None`, clients can only produce, consume, and commit or delete offsets.
+- The owners and limits of tenants (`cluster.tenancy`). The operator enforces them again, which covers concurrent requests.
 - New topics (`plan_topic`).
 - Partition count increases (`check_partition_count`).
 
@@ -26,7 +27,7 @@ from typing import Any
 
 from strandline_broker.api.brokers import is_live
 from strandline_broker.api.context import BrokerSettings
-from strandline_broker.cluster import topic_config
+from strandline_broker.cluster import tenancy, topic_config
 from strandline_broker.cluster.cluster_settings import PartitionCapacity, config_defaults, has_tiering
 from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS
 from strandline_broker.cluster.json_patch import pointer
@@ -139,6 +140,39 @@ def check_change(view: ClusterCache, topic: Topic | None) -> None:
     raise KafkaError(
         ErrorCode.POLICY_VIOLATION, f"{why} (kafkaAdmin: {policy}); change its Topic resource instead"
     )
+
+
+def check_owner(topic: TopicView) -> None:
+    """Raise KafkaError(POLICY_VIOLATION) if a tenant's Topic object manages the topic. Brokers cannot write there."""
+    owner = topic.slices[0].owner
+    if owner is not None and owner.topic:
+        raise KafkaError(
+            ErrorCode.POLICY_VIOLATION,
+            f"Topic '{topic.topic_name}' is managed by the Topic {owner.topic} in namespace {owner.namespace}; "
+            "change that resource instead",
+        )
+
+
+def check_tenant_limits(
+    view: ClusterCache, name: str, *, partitions: int = 0, config: Mapping[str, str] | None = None
+) -> None:
+    """Raise KafkaError(POLICY_VIOLATION) if more partitions or new settings of a topic exceed its tenant's limits."""
+    topic = view.topic_by_name(name)
+    owner = topic.slices[0].owner if topic is not None else None
+    tenant = tenancy.tenant_of_topic(tenancy.recorded_tenants(view.state), name, owner)
+    if tenant is None:
+        return
+    sizes = [
+        one.partition_count
+        for one in view.topics.values()
+        if (found := one.slices[0].owner) is not None and found.namespace == tenant.namespace
+    ]
+    used, more = tenancy.Usage(len(sizes), sum(sizes)), tenancy.Usage(int(topic is None), partitions)
+    reason = tenancy.size_rejection(tenant, used, more) or tenancy.retention_rejection(
+        tenant, config or {}, allow_unlimited=topic is None
+    )
+    if reason:
+        raise KafkaError(ErrorCode.POLICY_VIOLATION, reason)
 
 
 def check_admin(view: ClusterCache, what: str) -> None:
@@ -319,6 +353,7 @@ def plan_topic(
         assignments or {},
     )
     _check_size(plan, len(live))
+    check_tenant_limits(view, name, partitions=plan.partitions, config=config)
     return plan
 
 
@@ -480,6 +515,8 @@ def check_partition_count(
         )
     if assignments is not None:
         _check_new_assignments(view, topic, count - current, assignments)
+    check_owner(topic)
+    check_tenant_limits(view, name, partitions=count - current)
     return topic
 
 

@@ -26,7 +26,7 @@ import orjson
 from yarl import URL
 
 from strandline_broker.cluster.kubernetes_access import Access, AccessError
-from strandline_broker.cluster.model import KINDS, LABEL_CLUSTER, LEASE, Object
+from strandline_broker.cluster.model import KINDS, LABEL_CLUSTER, LEASE, NAMESPACE, Object
 from strandline_broker.cluster.store import (
     Event,
     EventType,
@@ -355,6 +355,8 @@ def collection_path(kind: str, namespace: str) -> str:
     """Return the path of all objects of a kind in a namespace."""
     info = KINDS[kind]
     root = "/api" if info.api_version == "v1" else "/apis"
+    if kind == NAMESPACE:
+        return f"{root}/{info.api_version}/{info.plural}"
     return f"{root}/{info.api_version}/namespaces/{quote(namespace, safe='')}/{info.plural}"
 
 

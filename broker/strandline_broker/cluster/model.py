@@ -62,6 +62,7 @@ REBALANCE: Final = "Rebalance"
 ACCESS_RULES: Final = "AccessRules"
 USER: Final = "User"
 SECRET: Final = "Secret"  # noqa: S105 - the name of a kind
+NAMESPACE: Final = "Namespace"
 LABEL_CLUSTER: Final = f"{GROUP}/cluster"
 LABEL_TOPIC: Final = f"{GROUP}/topic"
 LABEL_CREATED_BY: Final = f"{GROUP}/created-by"
@@ -80,6 +81,8 @@ ALL_BROKERS: Final = "default"
 ANNOTATION_AUTO_CREATE_TOPICS = "strandline.io/auto-create-topics"
 ANNOTATION_USERS_VERSION: Final = f"{GROUP}/users-version"
 ANNOTATION_FLUSH_STATE: Final = f"{GROUP}/flush-state"
+ANNOTATION_TENANTS: Final = f"{GROUP}/tenants"
+ANNOTATION_RESTORED_FROM: Final = f"{GROUP}/restored-from"
 ANNOTATION_USES_TRANSACTIONS: Final = f"{GROUP}/uses-transactions"
 
 # Measured: patching a PartitionSet of 100 partitions costs an API server 14 to 30 ms, one of 1,000 over 100 ms.
@@ -151,6 +154,8 @@ KINDS: Final[dict[str, KindInfo]] = {
     ACCESS_RULES: KindInfo(API_VERSION, "accessrules", generation=True, status=False),
     # Accessed by name only. No component has permission to list or watch Secrets.
     SECRET: KindInfo("v1", "secrets", generation=False, status=False),
+    # The only kind outside namespaces. The operator watches it for a Cluster that selects tenants by label.
+    NAMESPACE: KindInfo("v1", "namespaces", generation=False, status=False),
 }
 
 
@@ -208,6 +213,20 @@ class Resource:
     def resource_version(self) -> str:
         """The object's resourceVersion."""
         return self.meta.resource_version
+
+
+class Namespace(NamedTuple):
+    """The name and labels of a Namespace. It belongs to no Cluster, so a view of the Cluster "" holds it."""
+
+    name: str
+    labels: dict[str, str]
+    cluster: str = ""
+    resource_version: str = ""
+
+    @classmethod
+    def from_object(cls, obj: Object) -> Namespace:
+        """Read a Namespace. Raises `MALFORMED`."""
+        return cls(obj["metadata"]["name"], dict(obj["metadata"].get("labels") or {}))
 
 
 def new_object(
@@ -432,6 +451,7 @@ class User(DeclaredObject):
     acls: tuple[dict[str, Any], ...]
     quotas: dict[str, Any]
     status: dict[str, Any]
+    access: str = ""
 
     @property
     def has_password(self) -> bool:
@@ -442,8 +462,9 @@ class User(DeclaredObject):
     def from_object(cls, obj: Object) -> User:
         """Read a User. Raises `MALFORMED`."""
         meta, spec = ObjectMeta.from_object(obj), obj["spec"]
-        username = spec.get("username") or meta.name
+        username, authentication = spec.get("username") or meta.name, spec.get("authentication")
         if spec.get("serviceAccountName"):
+            authentication = authentication or {"type": "oauth"}
             # The user name that the API server reports for the service account's tokens.
             username = f"system:serviceaccount:{meta.namespace}:{spec['serviceAccountName']}"
         return cls(
@@ -451,9 +472,10 @@ class User(DeclaredObject):
             cluster=spec["clusterRef"]["name"],
             cluster_namespace=spec["clusterRef"].get("namespace") or meta.namespace,
             username=username,
-            authentication=spec["authentication"]["type"],
+            authentication=authentication["type"],
             acls=tuple((spec.get("authorization") or {}).get("acls") or ()),
             quotas=dict(spec.get("quotas") or {}),
+            access=spec.get("access") or "",
             status=obj.get("status") or {},
         )
 
@@ -464,6 +486,9 @@ class Topic(DeclaredObject):
 
     `topic_name` is the name that Kafka clients use; `config` holds only what the user set, as the user wrote it.
     Without `declares_replicas` an existing topic keeps its replication factor, and `replicas` is the one in the status.
+
+    `cluster` is `<namespace>/<name>` if the Cluster is in another namespace, so that a Cluster of the same name beside the
+    Topic never mistakes the Topic for its own.
     """
 
     cluster: str
@@ -475,6 +500,23 @@ class Topic(DeclaredObject):
     deletion_grace_period: str
     status: dict[str, Any]
     declares_replicas: bool = True
+    shared_with: tuple[str, ...] = ()
+
+    @property
+    def is_foreign(self) -> bool:
+        """Whether the Topic is outside its Cluster's namespace."""
+        return "/" in self.cluster
+
+    @property
+    def address(self) -> str:
+        """The name, preceded by `<namespace>/` if the Topic is outside its Cluster's namespace."""
+        return f"{self.meta.namespace}/{self.name}" if self.is_foreign else self.name
+
+    @property
+    def is_generated(self) -> bool:
+        """Whether a broker or a restore wrote the object, and not an author of manifests."""
+        is_restored = ANNOTATION_RESTORED_FROM in self.meta.annotations
+        return not self.is_foreign and (self.created_by_kafka_admin or is_restored)
 
     @property
     def deleting(self) -> bool:
@@ -490,9 +532,12 @@ class Topic(DeclaredObject):
     def from_object(cls, obj: Object) -> Topic:
         """Read a Topic. Raises `MALFORMED`."""
         meta, spec = ObjectMeta.from_object(obj), obj["spec"]
+        cluster, namespace = spec["clusterRef"]["name"], spec["clusterRef"].get("namespace")
+        is_foreign = namespace and meta.namespace and namespace != meta.namespace
         return cls(
             meta=meta,
-            cluster=spec["clusterRef"]["name"],
+            cluster=f"{namespace}/{cluster}" if is_foreign else cluster,
+            shared_with=tuple(sorted(spec.get("sharedWith") or ())),
             topic_name=spec.get("topicName") or meta.name,
             partitions=spec.get("partitions", 1),
             replicas=spec.get("replicas", (obj.get("status") or {}).get("replicas") or 1),
@@ -680,6 +725,24 @@ def _ref_object(ref: ReplicaRef) -> dict[str, int]:
     return {"broker": ref.broker_id, "generation": ref.generation}
 
 
+class TopicOwner(NamedTuple):
+    """The tenant that owns a topic, the name of its Topic object if it has declared one, and the tenants that may read."""
+
+    namespace: str
+    topic: str = ""
+    shared_with: tuple[str, ...] = ()
+
+    @classmethod
+    def from_object(cls, obj: dict[str, Any]) -> TopicOwner:
+        """Read `spec.owner`. Raises `MALFORMED`."""
+        return cls(obj["namespace"], obj.get("topic", ""), tuple(obj.get("sharedWith", ())))
+
+    def to_object(self) -> dict[str, Any]:
+        """Return the JSON shape of `spec.owner`."""
+        fields = {"namespace": self.namespace, "topic": self.topic, "sharedWith": list(self.shared_with)}
+        return {key: value for key, value in fields.items() if value}
+
+
 @dataclass(frozen=True, slots=True)
 class PartitionSet:
     """A slice of at most `SLICE_SIZE` partitions. Element i is partition `slice_index * SLICE_SIZE + i`.
@@ -703,6 +766,8 @@ class PartitionSet:
     # When `deleting` was set and the grace period began (RFC 3339), or None.
     deleting_since: str | None = None
     creation_timestamp: str = ""
+    # Only the operator writes the owner, with a test of its previous value. `topic_epoch` does not guard it.
+    owner: TopicOwner | None = None
     _groups: tuple[tuple[PartitionState, int], ...] = field(default=(), init=False, compare=False, repr=False)
 
     @property
@@ -782,6 +847,7 @@ class PartitionSet:
             deleting=bool(spec.get("deleting", False)),
             deleting_since=spec.get("deletingSince"),
             topic_epoch=spec["topicEpoch"],
+            owner=TopicOwner.from_object(spec["owner"]) if "owner" in spec else None,
             partitions=tuple(map(_shared_state, map(orjson.dumps, spec["partitions"]))),
             creation_timestamp=metadata.get("creationTimestamp") or "",
         )
@@ -799,6 +865,8 @@ class PartitionSet:
         }
         if self.deleting_since is not None:
             spec["deletingSince"] = self.deleting_since
+        if self.owner is not None:
+            spec["owner"] = self.owner.to_object()
         return spec
 
     def to_object(self) -> Object:
@@ -824,6 +892,7 @@ def new_partition_set(
     slice_index: int,
     config: dict[str, str],
     partitions: tuple[PartitionState, ...],
+    owner: TopicOwner | None = None,
 ) -> PartitionSet:
     """Return a PartitionSet that is not stored yet, under its canonical name.
 
@@ -843,6 +912,7 @@ def new_partition_set(
         deleting=False,
         topic_epoch=0,
         partitions=partitions,
+        owner=owner,
     )
 
 
@@ -1234,6 +1304,8 @@ class ClusterState:
     credentials do (`cluster.user_credentials`). `uses_transactions` is set once a producer needs `__transaction_state`.
     `flush` is the state of the newest flush (`cluster.flush`).
 
+    `tenants` records the prefixes that the operator has granted (`cluster.tenancy`), also as an annotation.
+
     `leaving` holds the brokers that are being emptied for removal, by id. `spread_over` holds the brokers over which
     partitions were last spread, so any other broker is new. It is None if an older version ran the cluster.
 
@@ -1252,6 +1324,8 @@ class ClusterState:
     spread_over: frozenset[int] | None = None
     users_version: str = ""
     uses_transactions: bool = False
+    tenants: str = ""
+    has_annotations: bool = field(default=False, compare=False)
     flush: str = ""
     restore: RestoreStatus | None = None
     restored_at_ms: int = 0
@@ -1290,6 +1364,8 @@ class ClusterState:
             spread_over=frozenset(spec["spreadOver"]) if spec.get("spreadOver") is not None else None,
             users_version=annotations.get(ANNOTATION_USERS_VERSION, ""),
             flush=annotations.get(ANNOTATION_FLUSH_STATE, ""),
+            tenants=annotations.get(ANNOTATION_TENANTS, ""),
+            has_annotations="annotations" in metadata,
             uses_transactions=annotations.get(ANNOTATION_USES_TRANSACTIONS) == "true",
             restore=RestoreStatus(annotations[ANNOTATION_RESTORE])
             if ANNOTATION_RESTORE in annotations
@@ -1323,6 +1399,8 @@ class ClusterState:
             annotations[ANNOTATION_USERS_VERSION] = self.users_version
         if self.flush:
             annotations[ANNOTATION_FLUSH_STATE] = self.flush
+        if self.tenants:
+            annotations[ANNOTATION_TENANTS] = self.tenants
         if self.uses_transactions:
             annotations[ANNOTATION_USES_TRANSACTIONS] = "true"
         if self.restore is not None:

@@ -505,6 +505,21 @@ class SqliteStore:
         self._seen_data_version = -1
         self._idle_polls = 0
         self._closed = False
+        self._namespaces: dict[str, SqliteStore] = {}
+
+    def in_namespace(self, name: str) -> SqliteStore:
+        """Return the store of another namespace, which is a file beside this one and is closed with this store."""
+        if name not in self._namespaces:
+            path = self._namespace_file(name) if self._shared else self._path
+            self._namespaces[name] = SqliteStore(path, durable=self._durable, **self._engine_options)
+        return self._namespaces[name]
+
+    def has_namespace(self, name: str) -> bool:
+        """Return whether the store of a namespace has been used."""
+        return name in self._namespaces or (self._shared and self._namespace_file(name).exists())
+
+    def _namespace_file(self, name: str) -> Path:
+        return Path(self._path).with_name(f"namespace-{name}.db")
 
     async def cluster_name(self, wanted: str) -> str:
         """Return the name of the only cluster in this store, or `wanted` if there are none or several."""
@@ -586,6 +601,8 @@ class SqliteStore:
             self._poll_connection.close()
         for watcher in self._watchers:
             watcher.wake.set()
+        for other in self._namespaces.values():
+            await other.close()
         await self._writer.close()
         if self._reader is not self._writer:
             await self._reader.close()

@@ -34,6 +34,7 @@ from strandline_broker.cluster.model import (
     KINDS,
     LEASE,
     MALFORMED,
+    NAMESPACE,
     PARTITION_SET,
     REBALANCE,
     SLICE_SIZE,
@@ -43,6 +44,7 @@ from strandline_broker.cluster.model import (
     BrokerLease,
     Cluster,
     ClusterState,
+    Namespace,
     Object,
     PartitionSet,
     PartitionState,
@@ -71,7 +73,16 @@ def _read_access_rules(obj: Object) -> AccessRules:
 
 
 Typed = (
-    Cluster | ClusterState | Topic | PartitionSet | BrokerLease | Rebalance | AccessRules | User | Resource
+    Cluster
+    | ClusterState
+    | Topic
+    | PartitionSet
+    | BrokerLease
+    | Rebalance
+    | AccessRules
+    | User
+    | Resource
+    | Namespace
 )
 _PARSERS: Final[dict[str, Any]] = {
     CLUSTER: Cluster.from_object,
@@ -82,6 +93,7 @@ _PARSERS: Final[dict[str, Any]] = {
     REBALANCE: Rebalance.from_object,
     ACCESS_RULES: _read_access_rules,
     USER: User.from_object,
+    NAMESPACE: Namespace.from_object,
 }
 # The kinds that a broker needs to keep serving, which are saved on disk. Topics are needed only for admin requests.
 _SAVED_KINDS: Final = (CLUSTER, CLUSTER_STATE, PARTITION_SET, LEASE, ACCESS_RULES)
@@ -609,6 +621,10 @@ class ClusterView(ClusterCache):
         """Register `callback` for all future changes, and return a function that unregisters it."""
         self._callbacks.append(callback)
         return lambda: self._callbacks.remove(callback)
+
+    def relay(self, change: Change) -> None:
+        """Pass a change from another namespace to this view's callbacks and waiters, without storing it."""
+        self._deliver([change])
 
     async def wait_until(
         self, predicate: Callable[[ClusterView], bool], timeout_s: float | None = None

@@ -135,12 +135,17 @@ class Meter:
         An amount that exceeds a whole window is admitted when the window is empty. Otherwise a consumer could never get
         past a large batch.
         """
+        wait_s = self.wait_s(amount, now)
+        return (False, wait_s) if wait_s else (True, self.use(amount, now))
+
+    def wait_s(self, amount: float, now: float) -> float:
+        """Return the pause before `admit` may count `amount`, or 0."""
         if now < self.paused_until:
-            return False, self.paused_until - now
+            return self.paused_until - now
         excess_s = self._excess_s(amount, now)
         if excess_s and self._past + self._now:
-            return False, min(excess_s, self._used_second + WHOLE_SECONDS + 1 - now)
-        return True, self.use(amount, now)
+            return min(excess_s, self._used_second + WHOLE_SECONDS + 1 - now)
+        return 0.0
 
     def _excess_s(self, amount: float, now: float) -> float:
         """Advance the window to `now`, and return the pause that using `amount` would cause."""
@@ -157,6 +162,42 @@ class Meter:
         for empty in range(max(self._second + 1, second - WHOLE_SECONDS), second):
             samples[empty % WHOLE_SECONDS] = 0.0
         self._past, self._now, self._second = sum(samples), 0.0, second
+
+
+class MeterPair:
+    """A client's own meter and its tenant's. Both count all usage, and the longer pause applies."""
+
+    __slots__ = ("_own", "_shared", "entity")
+
+    def __init__(self, own: Meter, shared: Meter) -> None:
+        self._own = own
+        self._shared = shared
+        self.entity = own.entity
+        """The quota that caused the last pause."""
+
+    @property
+    def limit(self) -> float:
+        """The lower limit."""
+        return min(self._own.limit, self._shared.limit)
+
+    @property
+    def paused_until(self) -> float:
+        """The end of the longer pause."""
+        return max(self._own.paused_until, self._shared.paused_until)
+
+    def use(self, amount: float, now: float) -> float:
+        """See `Meter.use`."""
+        own_s, shared_s = self._own.use(amount, now), self._shared.use(amount, now)
+        self.entity = (self._shared if shared_s > own_s else self._own).entity
+        return max(own_s, shared_s)
+
+    def admit(self, amount: float, now: float) -> tuple[bool, float]:
+        """See `Meter.admit`."""
+        for meter in (self._own, self._shared):
+            if wait_s := meter.wait_s(amount, now):
+                self.entity = meter.entity
+                return False, wait_s
+        return True, self.use(amount, now)
 
 
 class Bucket:

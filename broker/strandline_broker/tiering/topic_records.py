@@ -200,6 +200,7 @@ def topics_to_record(
                 replicas=max(len(target_of(first)), 1),
                 config=dict(head.config),
                 deleted_at_ms=_deleted_at_ms(head),
+                owner=head.owner.namespace if head.owner is not None else "",
             )
     return found
 
@@ -222,7 +223,7 @@ def _recorded_facts(part: object) -> object:
         return count
     first = part.partitions[0]
     leader = first.leader, first.leader_epoch, first.leader_incarnation
-    return count, leader, target_of(first), part.config, part.deleting, part.deleting_since
+    return count, leader, target_of(first), part.config, part.deleting, part.deleting_since, part.owner
 
 
 def _deleted_at_ms(head: PartitionSet) -> int | None:

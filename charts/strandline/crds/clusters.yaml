@@ -751,6 +751,7 @@ spec:
                     monitoring:
                       description: >-
                         Sources that may reach the HTTP port (health, metrics, reports). The operator is always allowed.
+                        With tenants, an unset value admits only the operator and the brokers.
                       type: array
                       x-kubernetes-list-type: atomic
                       maxItems: 64
@@ -1027,6 +1028,107 @@ spec:
                     minLength: 1
                     maxLength: 63
                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                tenants:
+                  description: >-
+                    Namespaces that may have Topics and Users in this Cluster, each confined to a name prefix. Requires
+                    authorization without allowEveryoneIfNoAclFound. An entry that names a namespace precedes all selectors.
+                  type: array
+                  maxItems: 100
+                  x-kubernetes-list-type: atomic
+                  x-kubernetes-validations:
+                    - rule: >-
+                        self.all(a, !has(a.__namespace__) ||
+                        self.exists_one(b, has(b.__namespace__) && b.__namespace__ == a.__namespace__))
+                      reason: FieldValueInvalid
+                      message: a namespace may have only one entry; merge its entries
+                  items:
+                    description: One namespace, or all namespaces with certain labels.
+                    type: object
+                    x-kubernetes-validations:
+                      - rule: has(self.__namespace__) != has(self.namespaceSelector)
+                        reason: FieldValueInvalid
+                        message: set either namespace or namespaceSelector
+                      - rule: >-
+                          !has(self.namespaceSelector) || !has(self.prefix) || self.prefix == ''
+                          || self.prefix.contains('<namespace>')
+                        reason: FieldValueInvalid
+                        message: each selected namespace needs its own prefix; put <namespace> into the prefix
+                      - rule: "!has(self.namespaceSelector) || !has(self.transferFrom)"
+                        reason: FieldValueInvalid
+                        message: topics are transferred to one namespace; use namespace instead of namespaceSelector
+                    properties:
+                      namespace:
+                        description: Name of the namespace. The tenant gets the topics without an owner under its prefix.
+                        type: string
+                        minLength: 1
+                        maxLength: 63
+                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                      namespaceSelector: *selector
+                      prefix:
+                        description: >-
+                          Start of the tenant's topic, group, transactional id and user names; "<namespace>." if unset.
+                          Prefixes must not overlap. An empty prefix trusts the namespace with all topics that no other
+                          tenant owns, and admits no Users.
+                        type: string
+                        maxLength: 128
+                        pattern: ^(([a-zA-Z0-9]|<namespace>)([a-zA-Z0-9._-]|<namespace>)*)?$
+                      transferFrom:
+                        description: Former tenants whose topics this tenant takes over.
+                        type: array
+                        maxItems: 16
+                        x-kubernetes-list-type: set
+                        items:
+                          type: string
+                          minLength: 1
+                          maxLength: 63
+                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                      limits:
+                        description: What each of the entry's tenants may use. An unset limit does not apply.
+                        type: object
+                        properties:
+                          topics:
+                            description: >-
+                              Number of topics, including those that Kafka clients create.
+                            type: integer
+                            format: int64
+                            minimum: 0
+                          partitions:
+                            description: >-
+                              Number of partitions in all topics.
+                            type: integer
+                            format: int64
+                            minimum: 0
+                          retentionMs:
+                            description: >-
+                              Highest retention.ms of a topic. It replaces a higher default, also on existing topics.
+                            type: integer
+                            format: int64
+                            minimum: 1
+                          retentionBytes:
+                            description: >-
+                              Highest retention.bytes of a partition. It replaces a higher default, also on existing
+                              topics.
+                            type: integer
+                            format: int64
+                            minimum: 1
+                          producerByteRate:
+                            description: >-
+                              Bytes per second that all users together may write to each broker.
+                            type: integer
+                            format: int64
+                            minimum: 1
+                          consumerByteRate:
+                            description: >-
+                              Bytes per second that all users together may read from each broker.
+                            type: integer
+                            format: int64
+                            minimum: 1
+                          users:
+                            description: >-
+                              Number of Users; 100 if unset.
+                            type: integer
+                            format: int64
+                            minimum: 0
                 kafkaAdmin:
                   description: >-
                     Which Topics Kafka clients may change: All, only those that Kafka clients created (CreatedByKafka),
@@ -1903,6 +2005,31 @@ spec:
                   description: Number of topics, excluding internal topics.
                   type: integer
                   format: int32
+                tenants:
+                  description: The namespaces that hold a prefix, with their usage and limits.
+                  type: array
+                  x-kubernetes-list-type: atomic
+                  items:
+                    type: object
+                    properties:
+                      namespace:
+                        description: Name of the namespace.
+                        type: string
+                      prefix:
+                        description: The granted prefix.
+                        type: string
+                      usage:
+                        description: Numbers of topics and partitions.
+                        type: object
+                        additionalProperties:
+                          type: integer
+                          format: int64
+                      limits:
+                        description: The limits from spec.tenants.
+                        type: object
+                        additionalProperties:
+                          type: integer
+                          format: int64
                 internalTopics:
                   description: Number of partitions of each internal topic.
                   type: object

@@ -116,9 +116,17 @@ spec:
                     min.insync.replicas or raise replicas
               properties:
                 clusterRef:
-                  description: The Cluster, in the same namespace, that holds the topic. Immutable.
+                  description: The Cluster that holds the topic. Immutable.
                   type: object
                   required: [name]
+                  x-kubernetes-validations:
+                    - rule: >-
+                        (has(self.__namespace__) ? self.__namespace__ : '')
+                        == (has(oldSelf.__namespace__) ? oldSelf.__namespace__ : '')
+                      reason: FieldValueInvalid
+                      message: >-
+                        clusterRef is immutable, because records do not move between clusters; create a new Topic for
+                        the other cluster
                   properties:
                     name:
                       description: Name of the Cluster object.
@@ -131,6 +139,24 @@ spec:
                           message: >-
                             clusterRef is immutable, because records do not move between clusters; create a new Topic
                             for the other cluster
+                    namespace:
+                      description: >-
+                        Namespace of the Cluster, if it differs. The Topic's namespace must be one of its tenants.
+                      type: string
+                      minLength: 1
+                      maxLength: 63
+                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                sharedWith:
+                  description: >-
+                    Namespaces of other tenants that may read this topic. It applies only to the Topic of a tenant.
+                  type: array
+                  maxItems: 100
+                  x-kubernetes-list-type: set
+                  items:
+                    type: string
+                    minLength: 1
+                    maxLength: 63
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                 topicName:
                   description: >-
                     Name that Kafka clients use. Defaults to metadata.name. Use it for names that Kubernetes does not

@@ -75,6 +75,24 @@ rules:
 - apiGroups: [storage.k8s.io]
   resources: [storageclasses]
   verbs: [get]
+{{- if and .Values.watchNamespace .Values.watchTenants }}
+{{- /* A Role would be deleted with a tenant's namespace, before the operator has revoked its Users and removed its finalizers. */}}
+- apiGroups: [""]
+  resources: [namespaces]
+  verbs: [list, watch]
+- apiGroups: [strandline.io]
+  resources: [topics]
+  verbs: [get, list, watch, patch]
+- apiGroups: [strandline.io]
+  resources: [users]
+  verbs: [list, watch]
+- apiGroups: [strandline.io]
+  resources: [topics/status, users/status]
+  verbs: [get, patch]
+- apiGroups: [""]
+  resources: [events]
+  verbs: [create]
+{{- end }}
 {{- if not .Values.watchNamespace }}
 - apiGroups: [""]
   resources: [namespaces]

@@ -34,6 +34,7 @@ from strandline_broker.cluster.store import (
 )
 from strandline_operator.cli.apply_plan import ANNOTATION_SOURCE, Applied, ApplyPlanner, ObjectChange
 from strandline_operator.cli.layout import DEFAULT_DATA_DIR, open_store
+from strandline_operator.cli.namespaces import put_namespace, store_in
 from strandline_operator.cli.output import safe
 from strandline_operator.cli.words import files
 from strandline_operator.validation.manifests import (
@@ -105,8 +106,8 @@ def _manifest_options(command: Callable[..., None]) -> Callable[..., None]:
 )
 def apply(names: Sequence[str], data_dir: Path, others: Sequence[str], dry_run: str, force: bool) -> None:
     """Create or update objects from manifests. Nothing is applied if any manifest is invalid."""
-    documents = _documents(names, others)
-    asyncio.run(_apply_all(data_dir, documents, dry_run=dry_run != "none", force=force))
+    content = _load_all(names, others)
+    asyncio.run(_apply_all(data_dir, content, dry_run=dry_run != "none", force=force))
 
 
 @click.command()
@@ -117,14 +118,14 @@ def diff(names: Sequence[str], data_dir: Path, others: Sequence[str], force: boo
     The exit code is 0 if there are no changes, 1 if there are changes, and 2 on an error.
     """
     try:
-        changed = asyncio.run(_show_changes(data_dir, _documents(names, others), force=force))
+        changed = asyncio.run(_show_changes(data_dir, _load_all(names, others).documents, force=force))
     except click.ClickException as error:
         error.exit_code = 2  # type: ignore[misc]
         raise
     sys.exit(1 if changed else 0)
 
 
-def _documents(names: Sequence[str], others: Sequence[str]) -> list[Document]:
+def _load_all(names: Sequence[str], others: Sequence[str]) -> FolderContent:
     """Load the manifests of files and directories. Raises ClickException if any is invalid or there are none."""
     if others or not names:
         wanted = " ".join(f"-f {name}" for name in (*names, *others)[:3]) or "-f FILE"
@@ -135,9 +136,9 @@ def _documents(names: Sequence[str], others: Sequence[str]) -> list[Document]:
         raise click.ClickException("\n".join(map(str, content.problems)))
     for line in content.skipped():
         click.echo(line, err=True)
-    if not content.documents:
+    if not content.documents and not any(content.namespaces.values()):
         raise click.ClickException(f"{', '.join(names)}: no strandline.io manifests")
-    return content.documents
+    return content
 
 
 def _load(name: str) -> FolderContent:
@@ -167,7 +168,8 @@ async def _show_changes(data_dir: Path, documents: Sequence[Document], *, force:
     return bool(changes)
 
 
-async def _apply_all(data_dir: Path, documents: Sequence[Document], *, dry_run: bool, force: bool) -> None:
+async def _apply_all(data_dir: Path, content: FolderContent, *, dry_run: bool, force: bool) -> None:
+    documents = content.documents
     async with open_store(data_dir) as store:
         planner = await ApplyPlanner.read(store, documents, force=force)
         planned, rejections = await _plan_checked(planner, documents)
@@ -179,12 +181,13 @@ async def _apply_all(data_dir: Path, documents: Sequence[Document], *, dry_run: 
             for document, change in planned:
                 click.echo(f"{_label(document)} {change.outcome} (dry run)")
             return
+        await _label_namespaces(store, content)
         async for document, written in _write_each(planner, planned):
             if isinstance(written, Exception):
                 rejections.append(str(written))
                 continue
             click.echo(f"{_label(document)} {written.outcome}")
-            if written.outcome is Applied.CONFIGURED and (source := await _watched_file(store, document)):
+            if written.outcome is Applied.CONFIGURED and (source := _watched_file(written, document)):
                 click.echo(
                     f"warning: {source} in the --manifests directory declares {document.key[1]} too, and takes effect "
                     "at the next start: change it there",
@@ -250,13 +253,16 @@ def _print_warnings(document: Document, change: ObjectChange) -> None:
         click.echo(safe(f"warning: {_label(document)}: {warning}"), err=True)
 
 
-async def _watched_file(store: SqliteStore, document: Document) -> str:
+async def _label_namespaces(store: SqliteStore, content: FolderContent) -> None:
+    for name, labels in content.namespaces.items():
+        await put_namespace(store, name, labels)
+
+
+def _watched_file(change: ObjectChange, document: Document) -> str:
     """Return the file of `strandline dev --manifests` that also declares a Topic, unless it is this one."""
-    kind, name = document.key
-    if kind != TOPIC:
+    if document.key[0] != TOPIC:
         return ""
-    found = await store.get(kind, name)
-    source: str = (found["metadata"].get("annotations") or {}).get(ANNOTATION_SOURCE, "")
+    source: str = (change.new["metadata"].get("annotations") or {}).get(ANNOTATION_SOURCE, "")
     return "" if source and document.file.endswith(source) else source
 
 
@@ -287,6 +293,8 @@ class FolderSync:
         self._poll_duration_s = 0.0
         # The last applied version of each object, for detecting changes.
         self._applied: dict[Key, Document] = {}
+        # The namespace of each applied object; an empty string is the Cluster's.
+        self._namespaces: dict[Key, str] = {}
         self._missing: dict[Key, int] = {}
         self._reported: set[str] = set()
 
@@ -301,7 +309,7 @@ class FolderSync:
                 self._signature = None  # Forces a full sync on the next poll.
 
     async def sync(self) -> list[str]:
-        """Poll once. Returns the names of the Topics that are declared in the directory and exist in the store."""
+        """Poll once. Returns the names of the directory's Topics that exist in the Cluster's namespace."""
         started_s = time.monotonic()
         signature = await asyncio.to_thread(_signature_of, self._path)
         self._poll_duration_s = time.monotonic() - started_s
@@ -326,10 +334,13 @@ class FolderSync:
             self._report_once(
                 f"{file} contains no manifest now; its objects are kept until the file is removed"
             )
+        await _label_namespaces(self._store, content)
         present = await self._apply(content)
         await self._prune(content)
         if self._signature is None:
-            await self._report_leftovers({document.key for document in content.documents})
+            await self._report_leftovers(
+                {(kind, name.rpartition("/")[2]) for kind, name in (one.key for one in content.documents)}
+            )
         self._signature = signature
         return present
 
@@ -342,11 +353,12 @@ class FolderSync:
         marked = [self._with_overrides(document) for document in due.values()]
         async for document, change in self._write(marked):
             self._applied[document.key] = due.pop(document.key)
+            self._namespaces[document.key] = change.namespace
             if change.outcome is not Applied.UNCHANGED:
                 self._report(f"{_label(document)} {change.outcome}")
         present = {document.key: document for document in content.documents if document.key not in due}
         self._applied |= present
-        return [name for kind, name in present if kind == TOPIC]
+        return [key[1].rpartition("/")[2] for key in present if key[0] == TOPIC and not self._namespaces[key]]
 
     async def _write(self, documents: Sequence[Document]) -> AsyncIterator[Planned]:
         """Apply documents and yield those that were accepted. Raises StoreError."""
@@ -403,11 +415,12 @@ class FolderSync:
             del self._missing[key]
             del self._applied[key]
             kind, name = key
+            store = store_in(self._store, self._namespaces.pop(key))
             if kind == CLUSTER:
                 self._report(
                     f"{kind.lower()}/{name} is no longer in {self._path}; the running cluster is unchanged"
                 )
-            elif await _delete(self._store, kind, name, still_declared=topic_names):
+            elif await _delete(store, kind, name.rpartition("/")[2], still_declared=topic_names):
                 self._report(f"{kind.lower()}/{name} deleted: its manifest was removed")
 
     async def _report_leftovers(self, declared: set[Key]) -> None:

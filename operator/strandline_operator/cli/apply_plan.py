@@ -11,6 +11,7 @@ from __future__ import annotations
 import contextlib
 import copy
 import json
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
@@ -22,10 +23,20 @@ from strandline_broker.cluster.cluster_settings import has_tiering
 from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS
 from strandline_broker.cluster.json_patch import apply as apply_patch
 from strandline_broker.cluster.json_patch import pointer
-from strandline_broker.cluster.model import CLUSTER, TOPIC, Cluster, Object, Topic
+from strandline_broker.cluster.model import (
+    ANNOTATION_RESTORED_FROM,
+    CLUSTER,
+    TOPIC,
+    USER,
+    Cluster,
+    Object,
+    Topic,
+)
 from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_broker.cluster.store import AlreadyExists, Conflict, NotFound, Operation, retry_on_conflict
-from strandline_operator.cli.layout import ANNOTATION_RESTORED_FROM, CLUSTER_NAME
+from strandline_broker.cluster.tenancy import DEFAULT_NAMESPACE
+from strandline_operator.cli.layout import CLUSTER_NAME
+from strandline_operator.cli.namespaces import is_namespace_name, put_namespace, store_in
 from strandline_operator.cli.output import escape_json
 from strandline_operator.cli.scale_check import scale_down_problem, scale_down_warning
 from strandline_operator.cli.stored_cluster import read_world
@@ -59,9 +70,12 @@ class Applied(StrEnum):
     UNCHANGED = "unchanged"
 
 
-def localize(manifest: Object, cluster: str) -> Object:
-    """Return the manifest without a namespace, and with the name of the store's only Cluster."""
+def localize(manifest: Object, cluster: str, namespace: str = "") -> Object:
+    """Return the manifest with the name of the store's only Cluster, and without a namespace unless one is given."""
     local = copy.deepcopy(manifest)
+    if namespace:
+        local["spec"]["clusterRef"] = {"name": cluster, "namespace": DEFAULT_NAMESPACE}
+        return local
     local["metadata"].pop("namespace", None)
     if local["kind"] == CLUSTER:
         local["metadata"]["name"] = cluster
@@ -89,9 +103,16 @@ class ObjectChange:
             return Applied.CREATED
         return Applied.CONFIGURED if self.operations else Applied.UNCHANGED
 
+    @property
+    def namespace(self) -> str:
+        """The object's namespace, or an empty string for the Cluster's."""
+        return str(self.new["metadata"].get("namespace", ""))
+
     def lines(self) -> list[str]:
         """Return a diff with the old and new value of each changed field."""
-        name = f"{self.new['kind'].lower()}/{self.new['metadata']['name']}"
+        name = "/".join(
+            filter(None, (self.new["kind"].lower(), self.namespace, self.new["metadata"]["name"]))
+        )
         before, after = _fields(self.old or {}), _fields(self.new)
         lines = ["--- /dev/null" if self.old is None else f"--- {name}", f"+++ {name}"]
         for path in sorted({*before, *after}):
@@ -143,10 +164,12 @@ class ApplyPlanner:
 
         Raises ManifestError when the change is rejected (a partition decrease, for example), and StoreError.
         """
-        wanted = localize(document.object, self._world.cluster_name)
+        namespace = self._namespace_of(document)
+        wanted = localize(document.object, self._world.cluster_name, namespace)
         kind, name = wanted["kind"], wanted["metadata"]["name"]
         with contextlib.suppress(NotFound):
-            old = old or await self._store.get(kind, name)
+            if not namespace or self._store.has_namespace(namespace):
+                old = old or await store_in(self._store, namespace).get(kind, name)
         if old is not None and old["metadata"].get("deletionTimestamp"):
             raise _rejection(document, "is being deleted; apply it again when it is gone")
         try:
@@ -163,20 +186,72 @@ class ApplyPlanner:
         async def attempt() -> ObjectChange:
             change = unused.pop() if unused else await self.plan(document)
             kind, old = change.new["kind"], change.old
+            store = self._store.in_namespace(change.namespace) if change.namespace else self._store
             if old is None:
-                await self._store.create(kind, change.new)
+                if change.namespace:
+                    await put_namespace(self._store, change.namespace)
+                await store.create(kind, change.new)
             elif change.operations:
                 name = old["metadata"]["name"]
                 # The plan for a second Cluster manifest may start from an object that was not stored yet.
                 uid = old["metadata"].get("uid", "")
                 tests = [("/spec", old["spec"]), ("/metadata/deletionTimestamp", None)]
-                await self._store.patch_if(kind, name, uid=uid, tests=tests, operations=change.operations)
+                await store.patch_if(kind, name, uid=uid, tests=tests, operations=change.operations)
             return change
 
         try:
             return await retry_on_conflict(attempt, changed=_CHANGED)
         except _CHANGED:
             raise _rejection(document, "is being modified concurrently; try again") from None
+
+    def _namespace_of(self, document: Document) -> str:
+        """Return the namespace of a tenant's object, or an empty string. Raises ManifestError."""
+        kind, metadata = document.key[0], document.object["metadata"]
+        namespace = metadata.get("namespace") or DEFAULT_NAMESPACE
+        if kind == CLUSTER or namespace in self._own_namespaces:
+            is_separate = False
+        else:
+            is_separate = self._has_tenants or (
+                is_namespace_name(namespace) and self._store.has_namespace(namespace)
+            )
+        if not is_separate:
+            if self._names[kind, metadata["name"]] > 1 and "/" in document.key[1]:
+                raise _rejection(
+                    document, "is declared in another namespace too, and the Cluster has no tenants"
+                )
+            return ""
+        if not is_namespace_name(namespace):
+            raise _rejection(document, f'metadata.namespace "{namespace}" is not a valid name of a namespace')
+        if "/" not in document.key[1]:
+            advice = (
+                f"set spec.clusterRef.namespace to {DEFAULT_NAMESPACE}"
+                if kind in (TOPIC, USER)
+                else "remove it"
+            )
+            raise _rejection(
+                document, f"has metadata.namespace {namespace}, where there is no Cluster; {advice}"
+            )
+        return str(namespace)
+
+    @cached_property
+    def _clusters(self) -> list[Object]:
+        return [one.object for one in self._documents if one.key[0] == CLUSTER]
+
+    @cached_property
+    def _own_namespaces(self) -> set[str]:
+        return {
+            DEFAULT_NAMESPACE,
+            *(one["metadata"].get("namespace") or DEFAULT_NAMESPACE for one in self._clusters),
+        }
+
+    @cached_property
+    def _has_tenants(self) -> bool:
+        stored = [self._world.cluster.spec] if self._world.cluster is not None else []
+        return any(spec.get("tenants") for spec in (*stored, *(one["spec"] for one in self._clusters)))
+
+    @cached_property
+    def _names(self) -> Counter[tuple[str, str]]:
+        return Counter((one.key[0], one.object["metadata"]["name"]) for one in self._documents)
 
     def scale_down_problem(self, change: ObjectChange) -> str:
         """Return why the brokers that a change removes cannot be emptied; an empty string if they can."""
@@ -233,6 +308,8 @@ class ApplyPlanner:
     def _plan_topic(self, document: Document, old: Object | None, wanted: Object) -> ObjectChange:
         topic = Topic.from_object(wanted)
         existing = self._world.live_sets(topic.topic_name) or undelete_target(self._world, topic)
+        if topic.is_foreign and old is None:
+            return _change(None, wanted)  # The controller decides whether the tenant may adopt a topic.
         if old is not None:
             _keep_undeclared(old, wanted, document.given)
         elif existing is not None:

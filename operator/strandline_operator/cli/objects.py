@@ -29,6 +29,7 @@ from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_broker.cluster.store import Conflict, NotFound
 from strandline_broker.cluster.user_credentials import entries_of, read_credentials
 from strandline_operator.cli.layout import CLUSTER_NAME, DEFAULT_DATA_DIR, DataDir, open_store
+from strandline_operator.cli.namespaces import namespace_option, store_in
 from strandline_operator.cli.output import WIDE, listed, output_option, print_object, printable
 from strandline_operator.cli.words import Kinds
 
@@ -40,8 +41,10 @@ _BUILT_IN = {
 }
 _DELETION_WARNINGS = {
     CLUSTER: "the brokers keep their records, but Topics and Users are not reconciled until you apply a Cluster again",
+    TOPIC: "with deletionPolicy Delete, its records are purged after the grace period",
     USER: "its password and its ACLs, including Deny rules, are deleted with it",
 }
+_IN_NAMESPACE = "strandline.in_namespace"
 _data_dir = click.option(
     "--data-dir", type=click.Path(path_type=Path), default=DEFAULT_DATA_DIR, show_default=True
 )
@@ -66,6 +69,8 @@ class _AllKinds(Kinds):
 
     def load(self, ctx: click.Context, name: str) -> click.Command | None:
         kind, own = _kinds().get(name), super().load(ctx, name)
+        if kind in (TOPIC, USER) and ctx.meta.get(_IN_NAMESPACE):
+            own = None  # The other commands know only the Cluster's namespace.
         if kind is None or (own is not None and kind != USER):
             return own
         generic = {"get": _get, "describe": _describe, "delete": _delete}[str(self.name)](kind)
@@ -73,6 +78,7 @@ class _AllKinds(Kinds):
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Treat the only name in `describe users` as a topic's if there may be such a topic."""
+        ctx.meta[_IN_NAMESPACE] = any(word.partition("=")[0] in ("-n", "--namespace") for word in args)
         if self._default and not ctx.resilient_parsing and not set(args) & set(ctx.help_option_names):
             params = self._default_params(ctx, args)
             words: Sequence[str] = params["words"] or []
@@ -120,13 +126,15 @@ def _get(kind: str) -> click.Command:
     @click.argument("names", nargs=-1, metavar="[NAME]...")
     @output_option
     @_data_dir
-    def command(names: Sequence[str], output: str, data_dir: Path) -> None:
+    @namespace_option
+    def command(names: Sequence[str], output: str, data_dir: Path, namespace: str) -> None:
         from strandline_operator.cli import summary
 
         async def show() -> None:
             async with open_store(data_dir) as store:
-                found = {obj["metadata"]["name"]: obj for obj in await _find(store, kind, names)}
-                logins = await _logins(store) if kind == USER and not names else set()
+                place = store_in(store, namespace)
+                found = {obj["metadata"]["name"]: obj for obj in await _find(place, kind, names)}
+                logins = await _logins(place) if kind == USER and not names else set()
             shown = listed(list(found.values()), one=len(names) == 1)
             if print_object(output, shown, (f"{kind.lower()}/{name}" for name in found)):
                 return
@@ -149,11 +157,12 @@ def _describe(kind: str) -> click.Command:
     @click.argument("names", nargs=-1, metavar="[NAME]...")
     @output_option
     @_data_dir
-    def command(names: Sequence[str], output: str, data_dir: Path) -> None:
+    @namespace_option
+    def command(names: Sequence[str], output: str, data_dir: Path, namespace: str) -> None:
         from strandline_operator.cli.inspect import describe_objects, with_store
 
         async def show(store: SqliteStore) -> None:
-            found = await _find(store, kind, names)
+            found = await _find(store_in(store, namespace), kind, names)
             if not found:
                 click.echo(f"there are no {kind} objects", err=True)
             describe_objects([(obj, []) for obj in found], output)
@@ -167,15 +176,17 @@ def _delete(kind: str) -> click.Command:
     @click.command("delete", help=f"Delete {kind} objects.")
     @click.argument("names", nargs=-1, required=True, metavar="NAME...")
     @_data_dir
-    def command(names: Sequence[str], data_dir: Path) -> None:
+    @namespace_option
+    def command(names: Sequence[str], data_dir: Path, namespace: str) -> None:
         async def remove() -> None:
             async with open_store(data_dir) as store:
-                for obj in await _find(store, kind, names):
+                place = store_in(store, namespace)
+                for obj in await _find(place, kind, names):
                     name = obj["metadata"]["name"]
                     if kind in _DELETION_WARNINGS:
                         click.echo(f"warning: {kind.lower()}/{name}: {_DELETION_WARNINGS[kind]}", err=True)
                     with contextlib.suppress(NotFound, Conflict):  # The object was deleted concurrently.
-                        await store.delete_if(kind, name, uid=obj["metadata"]["uid"])
+                        await place.delete_if(kind, name, uid=obj["metadata"]["uid"])
                     click.echo(f"{kind.lower()}/{name} deleted")
 
         asyncio.run(remove())

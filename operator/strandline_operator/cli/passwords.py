@@ -34,7 +34,9 @@ class FolderPasswords:
         return str(self._file(user))
 
     def _file(self, user: User) -> Path:
-        return self._folder / f"{user.name}{_SUFFIX}"
+        # No Kubernetes name has an underscore, so the names of different namespaces cannot collide.
+        is_foreign = user.meta.namespace not in ("", user.cluster_namespace)
+        return self._folder / f"{f'{user.meta.namespace}_' if is_foreign else ''}{user.name}{_SUFFIX}"
 
     async def look(self, user: User) -> Kept | None:
         """See `Passwords.look`."""
@@ -70,7 +72,7 @@ class FolderPasswords:
 
     async def keep_only(self, users: Iterable[User]) -> None:
         """See `Passwords.keep_only`."""
-        names = {f"{user.name}{_SUFFIX}" for user in users}
+        names = {self._file(user).name for user in users}
         for file in self._folder.glob(f"*{_SUFFIX}"):
             if file.name not in names:
                 file.unlink(missing_ok=True)

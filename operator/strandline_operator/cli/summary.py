@@ -116,7 +116,9 @@ def reason(status: Mapping[str, Any]) -> str:
 def retained_topics(slices: Iterable[PartitionSet], topic_names: Iterable[str]) -> Iterator[Object]:
     """Yield stand-in Topic objects for the topics that have none."""
     parts = list(slices)
-    for name in without_topic_object(parts, topic_names):
+    tenants = _declaring_tenants(parts)
+    for name in sorted({*without_topic_object(parts, topic_names), *tenants}):
+        message = f"its Topic is in namespace {tenants[name]}" if name in tenants else RETAINED
         states = [
             state
             for part in parts
@@ -128,7 +130,7 @@ def retained_topics(slices: Iterable[PartitionSet], topic_names: Iterable[str]) 
             "partitions": len(states),
             "underReplicated": sum(len(one.isr) < len(one.replicas) - len(one.adding) for one in states),
             "offline": offline,
-            "conditions": [{"type": "Ready", "status": str(not offline), "message": RETAINED}],
+            "conditions": [{"type": "Ready", "status": str(not offline), "message": message}],
         }
         yield {"metadata": {"name": name}, "status": status}
 
@@ -275,8 +277,15 @@ def brokers_text(broker_ids: Iterable[int]) -> str:
 
 def without_topic_object(slices: Iterable[PartitionSet], topic_names: Iterable[str]) -> list[str]:
     """Return the topics that have no Topic object, except internal topics."""
-    served = {slice_.topic_name for slice_ in slices if not slice_.deleting}
-    return sorted(served.difference(topic_names, INTERNAL_TOPICS))
+    parts = [slice_ for slice_ in slices if not slice_.deleting]
+    served = {slice_.topic_name for slice_ in parts}
+    return sorted(served.difference(topic_names, INTERNAL_TOPICS, _declaring_tenants(parts)))
+
+
+def _declaring_tenants(slices: Iterable[PartitionSet]) -> dict[str, str]:
+    """Return the namespace of each visible topic whose Topic object is a tenant's."""
+    heads = (one for one in slices if one.slice_index == 0 and not one.deleting)
+    return {one.topic_name: one.owner.namespace for one in heads if one.owner is not None and one.owner.topic}
 
 
 def partitions(slices: Iterable[PartitionSet]) -> Iterator[tuple[PartitionSet, int, PartitionState]]:

@@ -31,6 +31,7 @@ import orjson
 from strandline_broker.cluster import internal_topics, placement
 from strandline_broker.cluster.internal_topics import partition_for
 from strandline_broker.cluster.model import (
+    ANNOTATION_RESTORED_FROM,
     CLUSTER,
     CLUSTER_STATE,
     LABEL_CLUSTER,
@@ -46,6 +47,7 @@ from strandline_broker.cluster.model import (
     PartitionSet,
     PartitionState,
     Topic,
+    TopicOwner,
     cluster_state_name,
     new_object,
     new_partition_set,
@@ -58,7 +60,7 @@ from strandline_broker.cluster.topic_config import InvalidTopicConfig
 from strandline_operator.cli.batch_check import BatchCheck
 from strandline_operator.cli.bootstrap.access import RestoredAccess, first_producer_id_block, restore_access
 from strandline_operator.cli.dev.bucket import record_bucket
-from strandline_operator.cli.layout import ANNOTATION_RESTORED_FROM, CLUSTER_NAME, DataDir, LayoutError
+from strandline_operator.cli.layout import CLUSTER_NAME, DataDir, LayoutError
 from strandline_operator.cli.stored_cluster import read_world
 from strandline_operator.cli.summary import format_table
 from strandline_operator.cli.tier_bucket import BucketChoice, opened
@@ -678,7 +680,12 @@ def make_objects(
     sets: list[Object] = []
 
     def make(
-        name: str, topic_id: UUID, config: Mapping[str, str], factor: int, epochs: Sequence[int]
+        name: str,
+        topic_id: UUID,
+        config: Mapping[str, str],
+        factor: int,
+        epochs: Sequence[int],
+        owner: str = "",
     ) -> None:
         replicas = placement.assign_replicas(
             len(epochs), min(factor, brokers), [BrokerIdentity(b, 0, "") for b in range(brokers)], load=load
@@ -689,7 +696,7 @@ def make_objects(
             PartitionState(replicas=chosen, isr=(), leader_epoch=epoch, recovering=True)
             for chosen, epoch in zip(replicas, epochs, strict=True)
         ]
-        sets.extend(_slices(name, topic_id, dict(config), states, cluster, source))
+        sets.extend(_slices(name, topic_id, dict(config), states, cluster, source, owner))
 
     if offsets.keys is not None:
         internal = internal_topics.consumer_offsets(cluster_config or {}, brokers=brokers)
@@ -699,7 +706,14 @@ def make_objects(
         if topic.partitions:
             manifest = topic.manifest
             epochs = [partition.leader_epoch for partition in topic.partitions]
-            make(manifest.topic, manifest.topic_id, _config_of(topic), manifest.replicas, epochs)
+            make(
+                manifest.topic,
+                manifest.topic_id,
+                _config_of(topic),
+                manifest.replicas,
+                epochs,
+                manifest.owner,
+            )
     return RestoredObjects(
         tuple(sets), tuple(_topic_object(topic, cluster=cluster, source=source) for topic in topics)
     )
@@ -720,6 +734,7 @@ def _slices(
     states: Sequence[PartitionState],
     cluster: str,
     source: UUID,
+    owner: str,
 ) -> Iterator[Object]:
     """Yield a topic's PartitionSets. Slice 0 makes the topic visible, so it comes last."""
     for first in reversed(range(0, len(states), SLICE_SIZE)):
@@ -730,6 +745,7 @@ def _slices(
             slice_index=first // SLICE_SIZE,
             config=config,
             partitions=tuple(states[first : first + SLICE_SIZE]),
+            owner=TopicOwner(owner) if owner else None,
         )
         obj = made.to_object()
         obj["metadata"]["annotations"] = {ANNOTATION_RESTORED_FROM: str(source)}

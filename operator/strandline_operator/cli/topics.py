@@ -70,7 +70,8 @@ def list_topics(names: Sequence[str], output: str, target: Target) -> None:
     async def show(store: SqliteStore) -> None:
         objects, _ = await store.list(TOPIC)
         slices = await inspect.read_slices(store)
-        retained = summary.without_topic_object(slices, map(summary.topic_name, objects))
+        stand_ins = summary.retained_topics(slices, map(summary.topic_name, objects))
+        retained = [obj["metadata"]["name"] for obj in stand_ins]
         if names:
             objects, retained = _chosen(names, objects, retained)
             slices = [one for one in slices if one.topic_name in retained]

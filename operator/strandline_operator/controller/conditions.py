@@ -36,6 +36,11 @@ class Reason(StrEnum):
     NO_LISTENER = "NoListener"
     CLUSTER_NOT_FOUND = "ClusterNotFound"
     NAMESPACE_NOT_ALLOWED = "NamespaceNotAllowed"
+    OUTSIDE_TENANT = "OutsideTenant"
+    TENANT_LIMIT_EXCEEDED = "TenantLimitExceeded"
+    TENANCY_SUSPENDED = "TenancySuspended"
+    TENANTS_REJECTED = "TenantsRejected"
+    TENANTS_UNREADABLE = "TenantsUnreadable"
     SCALE_DOWN_REFUSED = "ScaleDownRefused"
     APPLYING = "Applying"
     PODS_NOT_RUNNING = "PodsNotRunning"
@@ -111,6 +116,11 @@ def name_brokers(ids: Iterable[int], limit: int = 5) -> str:
 def is_namespace_terminating(response: str) -> bool:
     """Return whether an error of the API server says that the namespace is being deleted."""
     return "because it is being terminated" in response
+
+
+def is_rejected_as_outsider(status: Mapping[str, Any]) -> bool:
+    """Return whether a status says that the Cluster does not accept the object's namespace."""
+    return any(one.get("type") == Reason.NAMESPACE_NOT_ALLOWED for one in status.get("conditions") or ())
 
 
 def rejection(what: str, response: str, *, ready: bool = False) -> Problem:

@@ -19,8 +19,9 @@ from uuid import UUID
 from strandline_broker.cluster import cluster_settings
 from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS
 from strandline_broker.cluster.model import CLUSTER, CLUSTER_STATE, TOPIC, ClusterState, Rebalance, Topic
+from strandline_broker.cluster.tenancy import Usage
 from strandline_broker.cluster.topic_config import InvalidTopicConfig
-from strandline_operator.controller import restore
+from strandline_operator.controller import restore, tenants
 from strandline_operator.controller.actions import Action, Create, Patch, StatusWrite
 from strandline_operator.controller.conditions import Problem, Reason, flipped, internal_error, rejection
 from strandline_operator.controller.elections import Elections, decide_urgent, has_non_preferred_leader
@@ -41,7 +42,7 @@ from strandline_operator.controller.status import (
 )
 from strandline_operator.controller.topics import Outcome, decide_purges, decide_topic
 from strandline_operator.controller.work_queue import Key
-from strandline_operator.controller.world import ANNOTATION_PAUSED, TopicSets, World, is_paused
+from strandline_operator.controller.world import ANNOTATION_PAUSED, FINALIZER, TopicSets, World, is_paused
 
 logger = logging.getLogger(__name__)
 
@@ -54,6 +55,8 @@ _STABLE = {
     Reason.NOT_SUPPORTED,
     Reason.NOT_UNDELETED,
     Reason.PAUSED,
+    Reason.OUTSIDE_TENANT,
+    Reason.TENANCY_SUSPENDED,
     Reason.RESTORING,
 }
 
@@ -67,6 +70,9 @@ class DecisionCache:
     # Topics to examine again even if nothing changes, and topics whose statuses were deferred.
     pending: set[str] = field(default_factory=set)
     deferred: set[str] = field(default_factory=set)
+    # Topics above a tenant's limit. They are examined again when the usage of a tenant falls below `usage`.
+    over_limit: set[str] = field(default_factory=set)
+    usage: dict[str, Usage] = field(default_factory=dict)
     # Topics with a partition that is not led by its preferred replica.
     imbalanced: set[str] = field(default_factory=set)
     # The replication factors that topics are moving to, by topic id, and those ids by name.
@@ -106,6 +112,7 @@ def decide(world: World, previous: DecisionCache | None = None) -> Decision:
         cache.pending = names
         return Decision(actions=[*urgent], quiet=False, cache=cache)
     decision, placer = Decision(_decide_state(world), cache=cache), Placer(world)
+    decision.actions += tenants.record_grants(world)
     _decide_topics(world, names, placer, decision)
     internal = InternalOutcome() if restore.is_restoring(world) else decide_internal(world, placer)
     decision.later += internal.actions
@@ -123,7 +130,9 @@ def decide(world: World, previous: DecisionCache | None = None) -> Decision:
     decision.actions += purges
     cache.pending |= {sets.topic_name for sets in examined if sets.topic_id in world.purged}
     times = [
-        sets.purge_at_ms for sets in world.inventory.deleted.values() if sets.topic_id not in world.purged
+        sets.purge_at_ms
+        for sets in world.inventory.deleted.values()
+        if sets.topic_id not in world.purged and not world.may_be_undeleted(sets)
     ]
     times += [scaling.wake_at_ms] if scaling.wake_at_ms is not None else []
     decision.wake_at_ms = min(times, default=None)
@@ -132,13 +141,14 @@ def decide(world: World, previous: DecisionCache | None = None) -> Decision:
         cache.tally.put(name, [count(sets, world, decision.factors.get(sets.topic_id)) for sets in served])
         cache.tally.bucket.put(name, [world.tiers.get(sets.topic_id) for sets in served])
     _decide_cluster_status(world, decision, (*internal.problems, *scaling.problems), internal)
-    decision.quiet &= not decision.actions and world.settled
+    decision.quiet &= not decision.actions and world.settled and not tenants.unlisted(world)
     return decision
 
 
 def _select_topics(world: World, previous: DecisionCache) -> tuple[set[str], DecisionCache]:
     """Return the names of the topics to examine, and the cache for this decision to update."""
     cache, before = DecisionCache(world, _shared_inputs(world)), previous.world
+    cache.usage = dict(world.inventory.usage)
     if before is None or cache.shared_inputs != previous.shared_inputs:
         names = world.inventory.names
     else:
@@ -150,11 +160,19 @@ def _select_topics(world: World, previous: DecisionCache) -> tuple[set[str], Dec
         ids |= before.purged ^ world.purged if before.state is not world.state else set()
         names = {sets.topic_name for one in ids if (sets := world.inventory.by_id.get(one)) is not None}
         names.update(world.inventory.changed, previous.pending, _differences(before.unopened, world.unopened))
+        if _has_fallen(previous.usage, cache.usage):
+            names |= previous.over_limit
+        cache.over_limit = previous.over_limit - names
     if world.defer_topic_statuses:
         cache.deferred = previous.deferred | names
     else:
         names |= previous.deferred
     return names, cache
+
+
+def _has_fallen(before: Mapping[str, Usage], after: Mapping[str, Usage]) -> bool:
+    pairs = (zip(used, after.get(name, Usage()), strict=True) for name, used in before.items())
+    return any(new < old for pair in pairs for old, new in pair)
 
 
 def _decide_topics(world: World, names: set[str], placer: Placer, decision: Decision) -> None:
@@ -163,6 +181,9 @@ def _decide_topics(world: World, names: set[str], placer: Placer, decision: Deci
         if name in cache.ids:
             del cache.factors[cache.ids.pop(name)]
         cache.unwritten.pop(name, None)
+        if owners := [*tenants.record_owners(world, name)]:
+            decision.actions += owners
+            cache.pending.add(name)
         for topic in world.inventory.topics_named.get(name, ()):
             if not _reconcile_topic(world, topic, placer, decision):
                 cache.pending.add(name)
@@ -175,11 +196,13 @@ def _reconcile_topic(world: World, topic: Topic, placer: Placer, decision: Decis
     """Add a Topic's actions and status to the decision. Return whether the Topic needs nothing until an input changes."""
     key, cache = Key(TOPIC, topic.meta.namespace, topic.name), decision.cache
     outcome = _decide_guarded(world, topic, placer)
+    outcome.actions = [tenants.qualify(action, topic) for action in outcome.actions]
     outcome.problems += _rejections(world, outcome.actions)
     decision.actions += (replace(action, owner=key) for action in outcome.actions)
     decision.quiet &= not any(problem.reason in _TRANSIENT for problem in outcome.problems)
     if topic.deleting:
-        return False  # A status write would only delay the deletion.
+        # A status write would only delay the deletion. Other finalizers may hold the object indefinitely.
+        return topic.is_foreign and FINALIZER not in topic.meta.finalizers
     is_owner = world.owner(topic.topic_name) is topic and not restore.is_restoring(world)
     sets = world.live_sets(topic.topic_name) if is_owner else None
     if sets is not None and outcome.factor is not None and not outcome.actions:
@@ -187,6 +210,10 @@ def _reconcile_topic(world: World, topic: Topic, placer: Placer, decision: Decis
         cache.ids[topic.topic_name] = sets.topic_id
     # A topic that is to grow competes with other topics for the partition limit.
     stable = _STABLE if sets is None or topic.partitions <= sets.partition_count else set()
+    if any(problem.reason is Reason.TENANT_LIMIT_EXCEEDED for problem in outcome.problems):
+        cache.over_limit.add(topic.topic_name)
+        if not placer.tenant_usage:  # Otherwise the verdict may rest on a creation that never happens.
+            stable = {*stable, Reason.TENANT_LIMIT_EXCEEDED}
     is_idle = not outcome.actions and all(problem.reason in stable for problem in outcome.problems)
     if world.defer_topic_statuses:
         return is_idle
@@ -197,7 +224,9 @@ def _reconcile_topic(world: World, topic: Topic, placer: Placer, decision: Decis
         status = {**topic.status, **topic_status(world, topic, None, [internal_error(error)], None)}
     if status == topic.status:
         return is_idle
-    patch = replace(status_patch(TOPIC, topic.meta, status), owner=key._replace(task="status"))
+    patch = replace(
+        status_patch(TOPIC, topic.meta, status), name=topic.address, owner=key._replace(task="status")
+    )
     write = StatusWrite(patch, flipped(topic.status, status))
     cache.unwritten.setdefault(topic.topic_name, []).append(write)
     # A flipped condition contains the current time, so it cannot be cached.
@@ -235,6 +264,7 @@ def _shared_inputs(world: World) -> object:
         world.settled,
         world.known_brokers,
         world.format_version,
+        (world.tenancy.tenants, world.tenancy.obstacle, world.listed_tenants),
         restore.is_restoring(world),
     )
 
@@ -279,7 +309,7 @@ def _rejections(world: World, actions: Iterable[Action]) -> list[Problem]:
 
 def _decide_guarded(world: World, topic: Topic, placer: Placer) -> Outcome:
     """Decide about one Topic. An exception becomes a condition of that Topic and affects no other."""
-    if is_paused(topic.meta) and not topic.deleting:
+    if is_paused(topic.meta) and not topic.deleting and tenants.admission_problem(world, topic) is None:
         exists = world.live_sets(topic.topic_name) is not None
         message = (
             f"changes to this Topic are not applied; remove the annotation {ANNOTATION_PAUSED} to resume"
@@ -302,7 +332,9 @@ def _decide_cluster_status(
         return
     refusals = _rejections(world, (*decision.actions, *decision.later))
     problems = [*_cluster_problems(world), *world.outside, *restore.problems(world), *found, *refusals]
-    status = cluster_status(world, tally, problems)
+    status = cluster_status(world, tally, [*problems, *tenants.cluster_problems(world)])
+    if world.tenancy.tenants:
+        status["tenants"] = tenants.tenant_statuses(world)
     # Internal topics are left out of the totals, but their problems are reported.
     for sets in _served(world, (s for name in INTERNAL_TOPICS for s in world.inventory.sets_named(name))):
         status["topics"] -= 1

@@ -24,7 +24,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from strandline_broker.cluster import cluster_settings
+from strandline_broker.cluster import cluster_settings, tenancy
 from strandline_broker.cluster.model import (
     CLUSTER,
     PARTITION_SET,
@@ -39,7 +39,7 @@ from strandline_broker.cluster.model import (
 from strandline_broker.cluster.store import ClusterStore, NotFound, StoreError, Unavailable
 from strandline_broker.cluster.view import CONTROLLER_KINDS, Change, ClusterView
 from strandline_operator.controller.actions import Action, Notice, Priority
-from strandline_operator.controller.conditions import Problem, Reason
+from strandline_operator.controller.conditions import Problem, Reason, is_rejected_as_outsider
 from strandline_operator.controller.decisions import Decision, DecisionCache, decide
 from strandline_operator.controller.elections import (
     ELECTION_BATCH_SIZE,
@@ -50,6 +50,8 @@ from strandline_operator.controller.elections import (
 from strandline_operator.controller.lease_monitor import LeaseMonitor, Observation
 from strandline_operator.controller.rebalances import make_plan
 from strandline_operator.controller.restore import is_restored
+from strandline_operator.controller.tenant_watches import TenantWatches
+from strandline_operator.controller.tenants import confinements, tenant_statuses
 from strandline_operator.controller.topic_sizes import TopicProblems, TopicSizes
 from strandline_operator.controller.work_queue import Key, Result, WorkQueue
 from strandline_operator.controller.world import (
@@ -119,12 +121,18 @@ class Controller:
         placement_wait_s: float = PLACEMENT_WAIT_S,
         auto_create_topics: bool = True,
         check_interval_s: float = 300.0,
+        open_store: Callable[[str], ClusterStore] | None = None,
+        dismiss: Callable[[str], None] = lambda _: None,
+        confine: Callable[[Mapping[str, tenancy.Confinement]], None] = lambda _: None,
     ) -> None:
         """`monotonic` times Leases and the queue. `now_ms` is the wall clock for timestamps and grace periods.
 
         `notify` must not block. `observed` is what this process saw of the Leases as a standby. `on_pass` receives the
         duration of each pass and whether it failed. `auto_create_topics` is the default for a new cluster. Every
         `check_interval_s`, an incremental decision is compared with a full one.
+
+        `open_store` gives access to a tenant's namespace, and `dismiss` is called with a namespace that is no longer a
+        tenant. `confine` receives the limits of the tenants' Users in every pass.
         """
         self.view = ClusterView(store, cluster_name, kinds=CONTROLLER_KINDS, rng=rng)
         # Set while there is nothing to do or to wait for.
@@ -141,7 +149,14 @@ class Controller:
         self._has_listed_restore = False
         self._queue = WorkQueue(monotonic, rng, priority_of=_priority_of, first_retry_s=MIN_RETRY_S)
         self._plans = WorkQueue(monotonic, rng)
-        self._writer = Writer(store, self.view, notify, lambda: self._queue.is_ready(_ELECT))
+        self._confine = confine
+        self._dismiss = dismiss
+        self._tenants = TenantWatches(store, open_store, rng, on_topic=self.view.relay, wake=self._enqueue)
+        self.tenant_statuses: list[dict[str, Any]] = []
+        """The usage and limits of each tenant as of the last pass, in the form of `Cluster.status.tenants`."""
+        self._writer = Writer(
+            store, self.view, notify, lambda: self._queue.is_ready(_ELECT), self._tenants.store_of
+        )
         self._leases = LeaseMonitor(self.view, monotonic, lambda: self._enqueue(_ELECT), observed)
         self.liveness = self._leases.liveness
         self._balance = LeaderBalance()
@@ -213,6 +228,10 @@ class Controller:
         """Return the stored topics as of the last pass."""
         return self._inventory.sets
 
+    def topic_objects(self) -> tuple[Topic, ...]:
+        """Return the Topics of all namespaces."""
+        return (*self.view.topic_objects(), *self._tenants.topics())
+
     def holds(self, broker_id: int) -> bool:
         """Return whether a broker holds its Lease, in any phase."""
         return self.liveness.holds(broker_id)
@@ -232,6 +251,7 @@ class Controller:
                 group.create_task(self._plans.run(self._plan), name="controller-plans")
         finally:
             stop_listening()
+            await self._tenants.close()
 
     def _enqueue(self, key: Key = _PASS) -> None:
         self.quiet.clear()
@@ -241,7 +261,7 @@ class Controller:
     def _on_change(self, change: Change) -> None:
         old, new = change.old, change.new
         if isinstance(topic := new or old, Topic):
-            key = Key(TOPIC, topic.meta.namespace, change.name)
+            key = Key(TOPIC, topic.meta.namespace, topic.name)
             self._changed[key] = topic if new is not None else None
             for task in (key, key._replace(task="status")):
                 if change.substantial and self._queue.is_failing(task):  # The new spec may be accepted.
@@ -254,7 +274,11 @@ class Controller:
             old.leaving if isinstance(old, ClusterState) else {}
         ):
             self._present = None
-        if change.substantial:
+        if isinstance(old, ClusterState) and isinstance(new, ClusterState):
+            for namespace in tenancy.recorded_tenants(old).keys() - tenancy.recorded_tenants(new).keys():
+                self._dismiss(namespace)
+        # A late rejection by `outsiders` changes only the status.
+        if change.substantial or (isinstance(new, Topic) and is_rejected_as_outsider(new.status)):
             self._enqueue()
 
     async def _run_passes(self) -> None:
@@ -293,7 +317,7 @@ class Controller:
                 raise Unavailable("the restored PartitionSets cannot be listed")
             self._has_listed_restore = True
             await self._update_inventory()
-        world = self._observe()
+        world = await self._observe_with_tenants()
         decision = self._decide(world)
         self._start_timers(world, decision)
         self._writer.begin_pass([*decision.actions, *decision.later])
@@ -364,7 +388,7 @@ class Controller:
         if self._monotonic() >= self._checked_at + self._check_interval_s:
             self._checked_at = self._monotonic()
             sets = group_sets(self.view.partition_sets(), self._grace_periods_ms)
-            whole = dataclasses.replace(world, topics=tuple(self.view.topic_objects()), sets=sets, kept=None)
+            whole = dataclasses.replace(world, topics=self.topic_objects(), sets=sets, kept=None)
             if (full := decide(whole)) != decision:
                 message = "using a full decision, because the incremental one differs; please report this: %s, not %s"
                 logger.error(message, _summary(decision), _summary(full))
@@ -391,6 +415,20 @@ class Controller:
         is_rejected = has_failed or (REBALANCE, key.name) in self._writer.rejections
         return Result(requeue_after_s=REPLAN_S if is_rejected else REPLAN_AFTER_WRITE_S)
 
+    async def _observe_with_tenants(self) -> World:
+        """Return the world, after adjusting the watches to its tenants."""
+        cluster = self.view.cluster
+        self._tenants.follow_namespaces(is_needed=tenancy.uses_selectors(cluster))
+        world = self._observe()
+        while world.cluster is not None and self._tenants.follow_tenants(
+            f"{tenancy.own_namespace(world.cluster)}/{world.cluster_name}", world.tenancy.tenants
+        ):
+            await self._update_inventory()  # This removes the Topics of former tenants.
+            world = self._observe()
+        self._confine(confinements(world))
+        self.tenant_statuses = tenant_statuses(world)
+        return world
+
     def _observe(self) -> World:
         self._leases.check_clock()
         now, leases, cluster = self._monotonic(), self.view.leases, self.view.cluster
@@ -415,6 +453,8 @@ class Controller:
             topics=self._inventory.topics,
             sets=self._inventory.sets,
             kept=self._inventory,
+            namespaces=self._tenants.labels(),
+            listed_tenants=self._tenants.listed,
             state=self.view.state,
             live=live,
             known_brokers=sum(lease.held for lease in leases.values()),

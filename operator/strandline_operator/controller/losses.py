@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Mapping
 
 from strandline_broker.cluster import topic_config
@@ -38,6 +39,16 @@ def config_losses(old: Mapping[str, str], new: Mapping[str, str]) -> Iterator[st
         yield change(unclean, "an election may lose acknowledged records")
 
 
+def _tenant_limits(cluster: Cluster, name: str) -> dict[str, float]:
+    """Return one limit of each entry of `spec.tenants`, by the entry's namespace or selector."""
+    return {
+        str(entry.get("namespace") or entry.get("namespaceSelector")): (entry.get("limits") or {}).get(
+            name, math.inf
+        )
+        for entry in cluster.spec.get("tenants") or ()
+    }
+
+
 def cluster_losses(old: Cluster, new: Cluster) -> Iterator[str]:
     """Yield a sentence for each change of a Cluster that removes brokers or access control."""
     if new.replicas < old.replicas:
@@ -50,5 +61,9 @@ def cluster_losses(old: Cluster, new: Cluster) -> Iterator[str]:
             yield "allowEveryoneIfNoAclFound is enabled, so resources without an ACL become public"
         if added := sorted(after.super_users - before.super_users):
             yield f"spec.authorization.superUsers gains {', '.join(added)}, to which no ACL applies"
+    for name in ("retentionMs", "retentionBytes"):
+        was, now = (_tenant_limits(cluster, name) for cluster in (old, new))
+        for tenant in (one for one in was if one in now and now[one] < was[one]):
+            yield f"limits.{name} of tenant {tenant} falls to {now[tenant]}, so records beyond it may be deleted"
     if _KAFKA_ADMIN.index(new.kafka_admin) > _KAFKA_ADMIN.index(old.kafka_admin):
         yield f"spec.kafkaAdmin changes from {old.kafka_admin} to {new.kafka_admin}, so clients may change more topics"

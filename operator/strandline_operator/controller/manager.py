@@ -42,16 +42,6 @@ class Environment(NamedTuple):
 def build_controllers(cluster: str, env: Environment) -> tuple[Controller, Tasks]:
     """Return the Cluster's controller, and the tasks to run by name. Each task runs until it is cancelled."""
     store, rng, now_ms = env.store, random.SystemRandom(), lambda: time.time_ns() // 1_000_000
-    controller = Controller(
-        store,
-        cluster,
-        monotonic=env.monotonic,
-        now_ms=now_ms,
-        notify=env.notify,
-        auto_create_topics=env.auto_create_topics,
-        observed=env.observed,
-        on_pass=env.on_pass,
-    )
     users = UserController(
         store,
         cluster,
@@ -61,6 +51,19 @@ def build_controllers(cluster: str, env: Environment) -> tuple[Controller, Tasks
         rng=rng,
         open_store=env.open_store,
         dismiss=env.dismiss,
+    )
+    controller = Controller(
+        store,
+        cluster,
+        monotonic=env.monotonic,
+        now_ms=now_ms,
+        notify=env.notify,
+        auto_create_topics=env.auto_create_topics,
+        observed=env.observed,
+        on_pass=env.on_pass,
+        open_store=env.open_store,
+        dismiss=env.dismiss,
+        confine=users.confine,
     )
     poller = tier_poller.TierPoller(controller, env.http_endpoint, interval_s=env.poll_interval_s, rng=rng)
     tasks: Tasks = {"controller": controller.run, "tiers": poller.run, "users": users.run}

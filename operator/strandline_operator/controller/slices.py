@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 from uuid import UUID
 
-from strandline_broker.cluster import placement, transitions
+from strandline_broker.cluster import placement, tenancy, transitions
 from strandline_broker.cluster.cluster_settings import PartitionCapacity
 from strandline_broker.cluster.model import (
     PARTITION_SET,
@@ -14,9 +14,11 @@ from strandline_broker.cluster.model import (
     PartitionSet,
     PartitionState,
     Topic,
+    TopicOwner,
     new_partition_set,
 )
 from strandline_broker.cluster.patches import patch_topic_epoch
+from strandline_broker.cluster.tenancy import Tenant, Usage
 from strandline_operator.controller.actions import Action, Create, Notice, Patch
 from strandline_operator.controller.world import World
 
@@ -28,6 +30,8 @@ class Placer:
         self._world = world
         self._load: placement.Load | None = None
         self._room: PartitionCapacity | None = None
+        self.tenant_usage: dict[str, Usage] = {}
+        """The usage, including this pass's grants, of the tenants that got more in this pass."""
 
     @property
     def load(self) -> placement.Load:
@@ -44,6 +48,18 @@ class Placer:
             self._room = PartitionCapacity(self._world.cluster, self._world.known_brokers)
             self._room.add(inventory.partitions, inventory.replicas)
         return self._room
+
+    def tenant_rejection(self, tenant: Tenant, more: Usage) -> str:
+        """Return why a tenant may not have more topics or partitions, or an empty string."""
+        return tenancy.size_rejection(tenant, self._usage_of(tenant), more)
+
+    def count_for(self, tenant: Tenant, more: Usage) -> None:
+        """Count topics and partitions that a tenant gets in this pass."""
+        self.tenant_usage[tenant.namespace] = self._usage_of(tenant).plus(*more)
+
+    def _usage_of(self, tenant: Tenant) -> Usage:
+        stored = self._world.inventory.usage.get(tenant.namespace, Usage())
+        return self.tenant_usage.get(tenant.namespace, stored)
 
     def place(self, partition_count: int, factor: int) -> list[PartitionState]:
         """Return the initial states of new partitions. Raises NotEnoughBrokers."""
@@ -114,6 +130,9 @@ def place(
     """
     there = max((slice_.first_partition + len(slice_.partitions) for slice_ in present.values()), default=0)
     wanted = max(topic.partitions, there)
+    # Every slice starts with the owner, so that the topic counts for its tenant before slice 0 exists.
+    recorded = world.recorded_owner(topic.topic_name)
+    owner = tenancy.next_owner(world.tenancy, topic.topic_name, recorded, topic, world.listed_tenants)
     actions: list[Action] = []
     for slice_index in reversed(range(-(-wanted // SLICE_SIZE))):
         size = min(SLICE_SIZE, wanted - slice_index * SLICE_SIZE)
@@ -126,7 +145,9 @@ def place(
         numbers = range(first, slice_index * SLICE_SIZE + size)
         states = placer.place_chosen(numbers, factor, chosen)
         if existing is None:
-            actions.append(create_slice(world, topic.topic_name, topic_id, slice_index, config, states))
+            actions.append(
+                create_slice(world, topic.topic_name, topic_id, slice_index, config, states, owner)
+            )
         else:
             actions.append(patch_slice(existing, transitions.add_partitions(existing, states)))
     yield from actions
@@ -139,6 +160,7 @@ def create_slice(
     slice_index: int,
     config: dict[str, str],
     states: Sequence[PartitionState],
+    owner: TopicOwner | None = None,
 ) -> Create:
     """Return the creation of one slice.
 
@@ -152,6 +174,7 @@ def create_slice(
         slice_index=slice_index,
         config=config,
         partitions=tuple(states),
+        owner=owner,
     )
     return Create(PARTITION_SET, new.to_object(), needs_fresh_list=slice_index == 0)
 

@@ -23,7 +23,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 from uuid import UUID
 
-from strandline_broker.cluster import cluster_settings, internal_topics, topic_config, transitions
+from strandline_broker.cluster import cluster_settings, internal_topics, tenancy, topic_config, transitions
 from strandline_broker.cluster.model import (
     CLUSTER,
     CLUSTER_STATE,
@@ -35,11 +35,13 @@ from strandline_broker.cluster.model import (
     derive_topic_id,
 )
 from strandline_broker.cluster.placement import ANNOTATION_REPLICA_ASSIGNMENT, parse_assignment
+from strandline_broker.cluster.tenancy import Tenant, Usage
 from strandline_operator.controller.actions import Action, Delete, Notice, Patch, Priority
 from strandline_operator.controller.adoption import adoption_patch, current_replicas
 from strandline_operator.controller.conditions import Problem, Reason, plural
 from strandline_operator.controller.losses import config_losses
 from strandline_operator.controller.slices import Placer, patch_slice, place, replication_factor
+from strandline_operator.controller.tenants import admission_problem, remove_superseded
 from strandline_operator.controller.world import (
     ANNOTATION_GRACE_PERIOD,
     ANNOTATION_UNDELETE,
@@ -75,6 +77,9 @@ def decide_topic(world: World, topic: Topic, placer: Placer) -> Outcome:
     if topic.topic_name in internal_topics.INTERNAL_TOPICS:
         _reject_internal(topic, outcome)
         return outcome
+    if (problem := admission_problem(world, topic)) is not None:
+        # A rejected Topic has no say about any records, so it must not block the deletion of its namespace either.
+        return Outcome([*release_only(topic)] or [*remove_superseded(topic)], [problem])
     owner = world.owner(topic.topic_name)
     if topic.deleting:
         outcome.actions += decide_deletion(world, topic, is_owner=owner is topic)
@@ -84,8 +89,7 @@ def decide_topic(world: World, topic: Topic, placer: Placer) -> Outcome:
         outcome.problems.append(
             Problem(
                 Reason.RESOURCE_CONFLICT,
-                f"the topic {topic.topic_name} belongs to the older Topic {owner.name}; delete this Topic, which leaves "
-                f"the records alone, and make changes in {owner.name}",
+                _conflict_message(topic, owner),
                 stalled=True,
             )
         )
@@ -110,6 +114,27 @@ def decide_topic(world: World, topic: Topic, placer: Placer) -> Outcome:
         if not topic.declares_replicas:
             outcome.factor = None
     return outcome
+
+
+def _conflict_message(topic: Topic, owner: Topic) -> str:
+    if topic.meta.namespace != owner.meta.namespace:
+        place = f"namespace {owner.meta.namespace}" if owner.is_foreign else "the Cluster's namespace"
+        return (
+            f"the topic {topic.topic_name} is managed by a Topic in {place}; this Topic adopts it when that one is "
+            "deleted with deletionPolicy Retain"
+        )
+    return (
+        f"the topic {topic.topic_name} belongs to the older Topic {owner.name}; delete this Topic, which leaves "
+        f"the records alone, and make changes in {owner.name}"
+    )
+
+
+def _tenant_of(world: World, topic: Topic) -> Tenant | None:
+    """Return the tenant whose limits apply to an admitted Topic."""
+    tenants, name = world.tenancy.tenants, topic.topic_name
+    if topic.is_foreign:
+        return tenants[topic.meta.namespace]
+    return tenancy.tenant_of_topic(tenants, name, world.recorded_owner(name))
 
 
 def _prepare(world: World, topic: Topic, served: TopicSets | None) -> Patch | None:
@@ -181,8 +206,12 @@ def _update(
     else:
         outcome.factor = topic.replicas
     factor = outcome.factor if outcome.factor is not None else replication_factor(sets.head)
-    if grow and complete:  # Growth that has started is finished regardless of the limit.
-        grow = _has_room(placer, wanted - sets.partition_count, factor, outcome.problems)
+    if grow:
+        # Growth that has started is finished regardless of the cluster's limit.
+        more = Usage(0, wanted - sets.partition_count)
+        grow = _has_room(
+            placer, _tenant_of(world, topic), more, factor if complete else None, outcome.problems
+        )
     if grow and _enough_brokers(world, factor, outcome.problems):
         present = {slice_.slice_index: slice_ for slice_ in sets.slices}
         chosen = config if config is not None else dict(sets.head.config)
@@ -240,6 +269,10 @@ def _create_or_undelete(
 ) -> None:
     waiting = undelete_target(world, topic)
     if waiting is not None:
+        if not _has_room(
+            placer, _tenant_of(world, topic), Usage(1, waiting.partition_count), None, outcome.problems
+        ):
+            return
         notice = Notice(
             TOPIC, topic.name, "Undeleted", f"topic {topic.topic_name} is back with its id and records"
         )
@@ -268,7 +301,10 @@ def _create_or_undelete(
         outcome.problems.append(lost)
         return
     where = _chosen_replicas(topic, outcome.problems)
-    if where is None or not _has_room(placer, topic.partitions, topic.replicas, outcome.problems):
+    more = Usage(1, topic.partitions)
+    if where is None or not _has_room(
+        placer, _tenant_of(world, topic), more, topic.replicas, outcome.problems
+    ):
         return
     outcome.actions += place(world, topic, topic_id, {}, config, topic.replicas, placer, where)
     outcome.problems.append(_creating())
@@ -307,7 +343,12 @@ def _effective_config(
             )
         )
         return None
-    return {**defaults, **own}
+    if (tenant := _tenant_of(world, topic)) is None:
+        return {**defaults, **own}
+    if rejection := tenancy.retention_rejection(tenant, own, allow_unlimited=topic.is_generated):
+        problems.append(Problem(Reason.TENANT_LIMIT_EXCEEDED, f"spec.config: {rejection}", stalled=True))
+        return None
+    return tenancy.cap_retention(tenant, {**defaults, **own})
 
 
 def _chosen_replicas(topic: Topic, problems: list[Problem]) -> dict[int, tuple[int, ...]] | None:
@@ -336,11 +377,19 @@ def _enough_brokers(world: World, factor: int, problems: list[Problem]) -> bool:
     return False
 
 
-def _has_room(placer: Placer, partitions: int, factor: int, problems: list[Problem]) -> bool:
-    rejection = placer.room.take(partitions, factor)
-    if rejection:
+def _has_room(
+    placer: Placer, tenant: Tenant | None, more: Usage, factor: int | None, problems: list[Problem]
+) -> bool:
+    """Reserve capacity within the tenant's limits and, if `factor` is given, within the cluster's."""
+    if tenant is not None and (rejection := placer.tenant_rejection(tenant, more)):
+        problems.append(Problem(Reason.TENANT_LIMIT_EXCEEDED, rejection, stalled=True))
+        return False
+    if factor is not None and (rejection := placer.room.take(more.partitions, factor)):
         problems.append(Problem(Reason.TOO_MANY_PARTITIONS, rejection, stalled=True))
-    return not rejection
+        return False
+    if tenant is not None:
+        placer.count_for(tenant, more)
+    return True
 
 
 def _has_room_for_replicas(placer: Placer, sets: TopicSets, factor: int, problems: list[Problem]) -> bool:
@@ -449,11 +498,20 @@ def undelete_target(world: World, topic: Topic) -> TopicSets | None:
     request = _undelete_request(topic)
     if request is None:
         return None
-    deleted = world.deleted_sets(topic.topic_name)
+    deleted = _deleted_for(world, topic)
     if request in _YES:
         return next(iter(deleted), None)
     wanted = parse_topic_id(request)
     return next((sets for sets in deleted if sets.topic_id == wanted), None)
+
+
+def _deleted_for(world: World, topic: Topic) -> tuple[TopicSets, ...]:
+    """Return the deleted topics that a Topic may undelete, the most recently deleted first."""
+    deleted = world.deleted_sets(topic.topic_name)
+    if not topic.is_foreign:
+        return deleted
+    tenant = world.tenancy.tenants.get(topic.meta.namespace)
+    return tuple(sets for sets in deleted if tenant is not None and tenant.may_own(sets.head.owner))
 
 
 def undelete_problems(world: World, topic: Topic, served: TopicSets | None) -> list[Problem]:
@@ -461,7 +519,7 @@ def undelete_problems(world: World, topic: Topic, served: TopicSets | None) -> l
     request = _undelete_request(topic)
     if request is None:
         return []
-    deleted = world.deleted_sets(topic.topic_name)
+    deleted = _deleted_for(world, topic)
     offer = describe_deleted(deleted)
     if served is None:
         if request in _YES:
@@ -537,6 +595,7 @@ def decide_purges(world: World, examined: Iterable[TopicSets]) -> tuple[list[Act
         for sets in world.inventory.deleted.values()
         if sets.topic_id not in world.purged
         and sets.purge_at_ms <= world.now_ms
+        and not world.may_be_undeleted(sets)
         and not _is_being_undeleted(world, sets)
     )
     early = _longest_deleted(world) if world.full_brokers and not due and world.state is not None else None
@@ -558,6 +617,13 @@ def _is_being_undeleted(world: World, sets: TopicSets) -> bool:
     topic = world.owner(sets.topic_name)
     if topic is None or topic.deleting or is_paused(topic.meta) or world.cluster is None:
         return False
+    if (tenant := _tenant_of(world, topic)) is not None:
+        # A tenant must not keep a deleted topic forever with a request that cannot be fulfilled.
+        used = world.inventory.usage.get(tenant.namespace, Usage())
+        if admission_problem(world, topic) or tenancy.size_rejection(
+            tenant, used, Usage(1, sets.partition_count)
+        ):
+            return False
     return world.live_sets(sets.topic_name) is None and undelete_target(world, topic) is sets
 
 

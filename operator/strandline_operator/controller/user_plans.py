@@ -9,6 +9,8 @@ Both carry the User's UID, so a User that is deleted and created again inherits 
     deleted               is removed               are removed
     unknown               stays                    stay              (its namespace or its object cannot be read)
 
+Whatever stays of a tenant's User is still cut down to what the tenant may have now (`_confine`).
+
 Users are stored one by one, and any write can fail. `next_rules` therefore removes an Allow rule at once, but delays a
 change that would grant access in combination with a write that is still missing (design section 3.6).
 
@@ -18,12 +20,16 @@ A *key* identifies a User throughout: it is the key of the User's entry in the c
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Iterable, Mapping
+import itertools
+from collections import Counter
+from collections.abc import Callable, Container, Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
+from strandline_broker.cluster import tenancy
 from strandline_broker.cluster.model import GROUP, MALFORMED, MAX_RULES, USER, AccessRules, Object, User
 from strandline_broker.cluster.store import Invalid, StoreError, Unavailable
+from strandline_broker.cluster.tenancy import Confinement
 from strandline_broker.cluster.user_credentials import USER_KEY_PREFIX, UserEntry, client_key
 from strandline_broker.security import acl
 from strandline_broker.security.acl import AclRule, PatternType, Permission
@@ -43,12 +49,13 @@ class Declared(NamedTuple):
     """The Users of a Cluster by owner: the User's name, or `<namespace>/<name>` outside the Cluster's namespace.
 
     `malformed` holds the UIDs, by key, of Users that cannot be parsed. `is_unlisted` returns whether the Users of a
-    namespace (the empty string for the Cluster's) are unknown.
+    namespace (the empty string for the Cluster's) are unknown. `confinements` has an entry for each tenant's namespace.
     """
 
     users: Mapping[str, User]
     malformed: Mapping[str, str]
     is_unlisted: Callable[[str], bool]
+    confinements: Mapping[str, Confinement] = {}
 
 
 class StoredRules(NamedTuple):
@@ -76,10 +83,14 @@ class StoredRules(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Stored:
-    """What the store holds, by key. None means that the read failed."""
+    """What the store holds, by key. None means that the read failed.
+
+    `privileged` holds the principals that have Allow rules from Kafka clients.
+    """
 
     credentials: Mapping[str, UserEntry] | None
     rules: Mapping[str, StoredRules] | None
+    privileged: Container[str] = frozenset()
 
     def credential_of(self, key: str, uid: str) -> UserEntry | None:
         """Return the credential that was written for this User. Older operators did not record a UID."""
@@ -99,6 +110,7 @@ class Plan:
     """What one User should have. `user` is None for a deleted User.
 
     `login` is the username that may have a credential. `rules` is None if the stored ACLs and quota must stay.
+    `narrows` is the stored state that `rules` are a remainder of, if the spec cannot be applied or read.
     """
 
     owner: str
@@ -107,6 +119,7 @@ class Plan:
     rules: tuple[AclRule, ...] | None = ()
     quotas: tuple[Quota, ...] = ()
     problem: Problem | None = None
+    narrows: StoredRules | None = None
 
 
 class Pending(NamedTuple):
@@ -194,11 +207,21 @@ def quotas(user: User) -> tuple[Quota, ...]:
     return (quota,) if quota.limits else ()
 
 
-def _plan_from_spec(owner: str, user: User) -> Plan:
+def _plan_from_spec(owner: str, user: User, confinement: Confinement | None) -> Plan:
     try:
         if user.has_password:
             check_new_name(user.username)
         rules = access_rules(user)
+        if user.access and (confinement is None or user.access != tenancy.ACCESS_TENANT):
+            raise ValueError("access: Tenant is for Users in a tenant's namespace; use authorization.acls")
+        if confinement is not None:
+            if (problem := _tenant_problem(confinement, user.username, rules)) is not None:
+                return Plan(owner, user, problem=problem)
+            if user.access:
+                # Shared topics come last and may be cut, so that no other tenant can make this User invalid.
+                added = tenancy.tenant_rules(confinement, user.username)
+                room = max(MAX_RULES - len(rules), tenancy.PREFIX_RULES)
+                rules = tuple(dict.fromkeys([*rules, *itertools.islice(added, room)]))
         if len(rules) > MAX_RULES:
             raise ValueError(
                 f"acls make {len(rules)} rules, and {MAX_RULES} is the limit: name topics by a prefix"
@@ -208,14 +231,29 @@ def _plan_from_spec(owner: str, user: User) -> Plan:
         return Plan(owner, user, problem=Problem(Reason.INVALID_CONFIG, str(error), stalled=True))
 
 
-def plan_user(owner: str, user: User, stored: Stored) -> Plan:
+def _tenant_problem(confinement: Confinement, username: str, rules: Iterable[AclRule]) -> Problem | None:
+    if confinement.obstacle:
+        return Problem(Reason.TENANCY_SUSPENDED, confinement.obstacle, stalled=True)
+    rejections = (tenancy.rule_rejection(confinement, rule) for rule in rules)
+    message = tenancy.identity_rejection(confinement, username) or next(filter(None, rejections), "")
+    return Problem(Reason.OUTSIDE_TENANT, message, stalled=True) if message else None
+
+
+def plan_user(owner: str, user: User, stored: Stored, confinement: Confinement | None = None) -> Plan:
     """Return the plan of one User, without regard to other Users of the same username."""
-    plan = _plan_from_spec(owner, user)
+    plan = _plan_from_spec(owner, user, confinement)
     if plan.problem is not None:
         return _keep_last_valid(owner, user, stored, plan.problem)
     credential = stored.credential_of(key_of(owner), user.uid)
     owns_login = credential is not None and credential.name == user.username
-    if user.has_password and not owns_login and client_key(user.username) in (stored.credentials or {}):
+    is_new_login = user.has_password and not owns_login
+    if confinement is not None and is_new_login and f"User:{user.username}" in stored.privileged:
+        message = (
+            f"a Kafka client has created ACLs for {user.username}, which a tenant must not acquire with a new password; "
+            "choose another username, or ask the Cluster's author to remove these ACLs"
+        )
+        return _keep_last_valid(owner, user, stored, Problem(Reason.OUTSIDE_TENANT, message, stalled=True))
+    if is_new_login and client_key(user.username) in (stored.credentials or {}):
         message = (
             f"a Kafka client created the user {user.username}, whose password stays valid: choose another username, or "
             "delete that user's SCRAM credentials with kafka-configs first"
@@ -246,7 +284,7 @@ def plan_users(declared: Declared, stored: Stored, *, revoke_only: bool = False)
     plans = {
         key_of(owner): _keep_last_valid(owner, user, stored, None)
         if revoke_only
-        else plan_user(owner, user, stored)
+        else plan_user(owner, user, stored, declared.confinements.get(owner.rpartition("/")[0]))
         for owner, user in declared.users.items()
     }
     usernames = {
@@ -257,11 +295,67 @@ def plan_users(declared: Declared, stored: Stored, *, revoke_only: bool = False)
     usernames |= {key: rules.username or "" for key, rules in (stored.rules or {}).items()}
     unknown = {key for key in usernames if key not in plans and _may_exist(key, declared, stored)}
     if not revoke_only:
+        _limit_users(plans, stored, declared.confinements)
         _resolve_conflicts(plans, stored, {usernames[key] for key in unknown})
     for key in sorted(usernames.keys() - plans.keys() - unknown):
         rules = (stored.rules or {}).get(key)
         plans[key] = Plan(rules.enforced.managed_by.removeprefix(MANAGED_BY) if rules is not None else key)
+    for key in sorted(usernames):
+        confinement = declared.confinements.get(owner_namespace(key))
+        if confinement is not None and (confined := _confine(key, plans.get(key), stored, confinement)):
+            plans[key] = confined
     return plans
+
+
+def _limit_users(plans: dict[str, Plan], stored: Stored, confinements: Mapping[str, Confinement]) -> None:
+    """Reject the Users above each tenant's limit. Users that are in effect come first, and then the oldest."""
+    users = {
+        key: plan.user for key, plan in plans.items() if plan.user and owner_namespace(key) in confinements
+    }
+    is_new = {key: not any(_stored_usernames(key, user, stored)) for key, user in users.items()}
+    counts: Counter[str] = Counter()
+    for key in sorted(users, key=lambda key: (is_new[key], users[key].meta.creation_timestamp, key)):
+        if is_new[key] and plans[key].problem is not None:
+            continue
+        tenant = confinements[owner_namespace(key)].tenant
+        limit = tenant.limits.get("users", tenancy.DEFAULT_MAX_USERS)
+        counts[tenant.namespace] += 1
+        if is_new[key] and counts[tenant.namespace] > limit:
+            message = (
+                f"tenant {tenant.namespace} may have {limit} Users; delete one, or ask the Cluster's author to raise "
+                "limits.users"
+            )
+            problem = Problem(Reason.TENANT_LIMIT_EXCEEDED, message, stalled=True)
+            plans[key] = Plan(plans[key].owner, users[key], problem=problem)
+
+
+def _confine(key: str, plan: Plan | None, stored: Stored, confinement: Confinement) -> Plan | None:
+    """Return the plan that revokes the stored state which a tenant may no longer have, or None if there is none.
+
+    The last valid state of an invalid or unreadable User must not outlive a share, a prefix or a former trust. `plan` is
+    None for an unreadable User.
+    """
+    credential, old = (stored.credentials or {}).get(key), (stored.rules or {}).get(key)
+    if plan is not None and plan.rules is not None:
+        is_allowed = plan.login is None or not tenancy.identity_rejection(confinement, plan.login)
+        return None if is_allowed else replace(plan, login=None)
+    if plan is None:
+        owner = old.enforced.managed_by.removeprefix(MANAGED_BY) if old is not None else key
+        plan = Plan(owner, login=credential.name if credential is not None else None, rules=None)
+    names = (plan.login, old.username if old is not None else None)
+    if any(name and tenancy.identity_rejection(confinement, name) for name in names):
+        return replace(plan, login=None, rules=())
+    if old is None:
+        return None
+    # Deny rules stay. They concern only the tenant's own principal, and dropping one could grant access.
+    rules = tuple(
+        rule
+        for rule in old.enforced.rules
+        if rule.permission is Permission.DENY or not tenancy.rule_rejection(confinement, rule)
+    )
+    if rules == old.enforced.rules:
+        return None
+    return replace(plan, rules=rules, quotas=old.enforced.quotas, narrows=old)
 
 
 def _may_exist(key: str, declared: Declared, stored: Stored) -> bool:
@@ -330,7 +424,7 @@ def revoked_credentials(plans: Mapping[str, Plan], stored: Stored) -> dict[str, 
     revoked = {}
     for key, entry in credentials.items():
         plan = plans.get(key)
-        if plan is None:
+        if plan is None or (plan.user is None and plan.narrows is not None):
             continue
         if plan.user is None or plan.login != entry.name or stored.credential_of(key, plan.user.uid) is None:
             revoked[key] = entry
@@ -359,6 +453,8 @@ def next_rules(plan: Plan, key: str, stored: StoredRules | None, pending: Pendin
     - A placeholder keeps a resource closed until another User's rule for that resource is stored.
     """
     assert plan.rules is not None, "the stored rules are to change"
+    if plan.narrows is not None:
+        return plan.rules
     old = stored.enforced.rules if stored is not None else ()
     granted = (
         set(old)

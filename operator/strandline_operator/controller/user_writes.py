@@ -25,7 +25,7 @@ from strandline_broker.cluster.user_credentials import (
     entries_of,
     read_credentials,
 )
-from strandline_broker.security.acl import AclRule
+from strandline_broker.security.acl import AclRule, Permission
 from strandline_operator.controller.conditions import Problem, Reason
 from strandline_operator.controller.user_plans import (
     ANNOTATION_USER_UID,
@@ -104,6 +104,7 @@ class Enforcement:
         self._rules: dict[str, StoredRules] | None = None
         self._revoked_logins: frozenset[str] | None = None
         self._credentials_denied = False
+        self._privileged: set[str] = set()
         self.plans: dict[str, Plan] = {}
         self.problems: dict[str, Problem] = {}
         self.needs_retry = False
@@ -111,7 +112,7 @@ class Enforcement:
     @property
     def stored(self) -> Stored:
         """What the store holds after the writes so far."""
-        return Stored(self._credentials, self._rules)
+        return Stored(self._credentials, self._rules, self._privileged)
 
     async def run(self, declared: Declared, *, revoke_only: bool = False) -> None:
         """Remove revoked credentials and write ACLs. With `revoke_only`, change nothing of Users that exist."""
@@ -132,7 +133,11 @@ class Enforcement:
             else:
                 self.needs_retry = True
         for key, plan in self.plans.items():
-            waits_for_login = plan.login is not None and not may_issue_credential(plan, key, self.stored)
+            waits_for_login = (
+                plan.user is not None
+                and plan.login is not None
+                and not may_issue_credential(plan, key, self.stored)
+            )
             if waits_for_login or (plan.rules is not None and not self._is_stored(key, plan.rules)):
                 self.problems.setdefault(key, _WAITING)
 
@@ -245,6 +250,10 @@ class Enforcement:
             enforced = AccessRules.fail_closed(obj)
             if enforced.cluster == self._cluster and enforced.managed_by.startswith(MANAGED_BY):
                 self._rules[key_of(enforced.managed_by.removeprefix(MANAGED_BY))] = StoredRules(obj, enforced)
+            elif enforced.cluster == self._cluster:
+                self._privileged.update(
+                    one.principal for one in enforced.rules if one.permission is Permission.ALLOW
+                )
         return None
 
     async def _write_all_rules(self) -> dict[str, Problem]:
@@ -274,6 +283,9 @@ class Enforcement:
     def _object(self, key: str, rules: tuple[AclRule, ...]) -> Object:
         plan = self.plans[key]
         obj = AccessRules(self._cluster, f"{MANAGED_BY}{plan.owner}", rules, quotas=plan.quotas).to_object()
+        if plan.narrows is not None:
+            obj["metadata"]["annotations"] = dict(plan.narrows.annotations)
+            return obj
         # Rules that remain of a deleted User belong to no UID, so a later User of that name does not inherit them.
         user = plan.user if plan.problem is None else None
         obj["metadata"]["annotations"] = {

@@ -6,8 +6,8 @@
 Passwords and statuses take one request per User. A change that arrives during those requests is enforced at once, so that a
 revocation never waits for them.
 
-Users of the namespaces in `allowedNamespaces` may belong to the Cluster, too. Their passwords and statuses stay in their
-namespaces, and what brokers need is stored in the Cluster's namespace.
+Users of tenants and of the namespaces in `allowedNamespaces` may belong to the Cluster, too. Their passwords and statuses
+stay in their namespaces, and what brokers need is stored in the Cluster's namespace.
 """
 
 from __future__ import annotations
@@ -17,13 +17,21 @@ import contextlib
 import dataclasses
 import logging
 import random
+from collections import Counter
 from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
 from typing import Any, Final, NamedTuple, TypeVar
 
 from strandline_broker.cluster.model import CLUSTER, MALFORMED, USER, Cluster, User, is_object_name
 from strandline_broker.cluster.store import ClusterStore, Conflict, NotFound, Operation, StoreError
+from strandline_broker.cluster.tenancy import Confinement
 from strandline_broker.cluster.view import Change, ClusterCache, ClusterView
-from strandline_operator.controller.conditions import Problem, Reason, conditions, internal_error
+from strandline_operator.controller.conditions import (
+    Problem,
+    Reason,
+    conditions,
+    internal_error,
+    is_rejected_as_outsider,
+)
 from strandline_operator.controller.user_passwords import Connection, Login, Passwords, sync_password
 from strandline_operator.controller.user_plans import (
     Declared,
@@ -40,6 +48,8 @@ RESYNC_S: Final = 60.0
 _MAX_RETRY_S: Final = 15.0
 # How long a pass waits for the first list of Users in newly allowed namespaces.
 _FIRST_LOOK_S: Final = 2.0
+# The rejected Users of one namespace that get a new status in one pass. More would delay other tenants' passwords.
+_REJECTIONS_PER_PASS: Final = 50
 _Result = TypeVar("_Result")
 
 
@@ -74,6 +84,10 @@ class UserController:
         self._open_store = open_store
         self._dismiss = dismiss
         self._others: dict[str, _Other] = {}
+        self._knows_all_users = False
+        self._trusted: frozenset[str] = frozenset()
+        # None until the Cluster's controller has reported the tenants.
+        self._confinements: Mapping[str, Confinement] | None = None
         self._store = store
         self._cluster = cluster
         self._passwords = passwords
@@ -93,12 +107,24 @@ class UserController:
         self._wake.set()
         self._queue.add(Key(USER, "", self._cluster))
 
+    def confine(self, confinements: Mapping[str, Confinement]) -> None:
+        """Set the tenants whose Users belong to the Cluster, by namespace."""
+        if confinements != self._confinements:
+            self._confinements = confinements
+            self.look_again()
+
     def _on_change(self, change: Change) -> None:
         old, new = change.old, change.new
-        if change.substantial or (
-            isinstance(old, Cluster)
-            and isinstance(new, Cluster)
-            and self._connection_of(old) != self._connection_of(new)
+        # A late rejection by `outsiders` changes only the status.
+        is_rejected = isinstance(new, User) and is_rejected_as_outsider(new.status)
+        if (
+            change.substantial
+            or is_rejected
+            or (
+                isinstance(old, Cluster)
+                and isinstance(new, Cluster)
+                and self._connection_of(old) != self._connection_of(new)
+            )
         ):
             self.look_again()
 
@@ -140,13 +166,17 @@ class UserController:
                 if key in current and may_issue_credential(current[key], key, latest.stored)
             }
         )
-        await self._passwords.keep_only(_password_holders(latest.plans.values()))
+        if self._knows_all_users:
+            await self._passwords.keep_only(_password_holders(latest.plans.values()))
         problems = {key: login.problem for key, login in logins.items() if login.problem is not None}
         needs_retry = any(problem.reason is Reason.APPLYING for problem in problems.values())
         problems = first.problems | problems | latest.problems
+        due = _due_reports(current)
         reported = await self._while_enforcing(
-            for_each(current, lambda key: self._report(current[key], problems.get(key)))
+            for_each(due, lambda key: self._report(current[key], problems.get(key)))
         )
+        if len(due) < len(current) and all(reported.values()):
+            self.look_again()
         return needs_retry or latest.needs_retry or not all(reported.values())
 
     async def _enforce(self) -> Cluster | None:
@@ -154,12 +184,22 @@ class UserController:
         self._wake.clear()
         cluster = self.view.cluster
         allowed = _allowed_namespaces(cluster)
+        confinements = self._confinements
         if allowed is not None:
-            await self._follow_others(allowed)
+            self._trusted = allowed
+        is_complete = allowed is not None
+        if cluster is not None and not cluster.spec.get("tenants"):
+            confinements = {}
+        elif confinements is None:
+            confinements, is_complete = {}, False
+        await self._follow_others(self._trusted | confinements.keys())
         views = {"": self.view} | {namespace: other.view for namespace, other in self._others.items()}
+        self._knows_all_users = is_complete and all(view.knows(USER) for view in views.values())
         last = self.view.last_cluster
-        namespace = last.meta.namespace if last is not None and self._open_store is not None else None
-        declared = declared_users(views, namespace, all_namespaces=allowed is not None)
+        namespace = last.meta.namespace or None if last is not None and self._open_store is not None else None
+        declared = declared_users(views, namespace, all_namespaces=is_complete)._replace(
+            confinements=confinements
+        )
         if cluster is not None and cluster.meta.deletion_timestamp is not None:
             cluster = None
         self._latest = Enforcement(self._store, self._cluster, self._wake)
@@ -185,11 +225,18 @@ class UserController:
             store = self._open_store(namespace)
             view = ClusterView(store, self._cluster, kinds=(USER,), rng=self._rng)
             view.on_change(self._on_change)
-            self._others[namespace] = _Other(store, view, asyncio.create_task(view.run()))
+            self._others[namespace] = _Other(store, view, asyncio.create_task(self._follow(view)))
+        # Tenants are not awaited, because one that cannot be listed must not delay the revocations of others.
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_FIRST_LOOK_S):
-                for namespace in added:
+                for namespace in self._trusted.intersection(added):
                     await self._others[namespace].view.wait_until(lambda view: view.knows(USER))
+
+    async def _follow(self, view: ClusterView) -> None:
+        async with in_background(view.run()) as running:
+            await view.wait_fresh()
+            self.look_again()  # An empty list causes no change, but shows that stored Users were deleted.
+            await running
 
     def _connection_of(self, cluster: Cluster) -> Connection | Problem:
         """Return how clients with a password connect, or why they cannot."""
@@ -296,6 +343,20 @@ def _is_unchanged(before: Plan | None, now: Plan) -> bool:
         now.user.meta.generation,
         now.login,
     )
+
+
+def _due_reports(plans: Mapping[str, Plan]) -> list[str]:
+    """Return the keys of the Users whose status may be written in this pass."""
+    rejections: Counter[str] = Counter()
+    due = []
+    for key, plan in plans.items():
+        user = plan.user
+        if user and plan.problem and user.status.get("observedGeneration") != user.meta.generation:
+            rejections[user.meta.namespace] += 1
+            if rejections[user.meta.namespace] > _REJECTIONS_PER_PASS:
+                continue
+        due.append(key)
+    return due
 
 
 def _password_holders(plans: Iterable[Plan]) -> list[User]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
@@ -22,10 +22,19 @@ from strandline_broker.cluster.model import (
     Rebalance,
     StorageReport,
     Topic,
+    TopicOwner,
     lowest_format_version,
     parse_partitions,
 )
 from strandline_broker.cluster.placement import Load
+from strandline_broker.cluster.tenancy import (
+    Labels,
+    Tenancy,
+    Usage,
+    managing_topic,
+    recorded_tenants,
+    resolve,
+)
 from strandline_broker.cluster.topic_config import is_compacted
 from strandline_operator.controller.planner import Sizes
 from strandline_operator.validation.quantity import parse_duration_ms, parse_time_ms
@@ -96,6 +105,10 @@ class Inventory:
         """The load that visible topics put on each broker."""
         self.partitions = self.replicas = 0
         """The totals of visible topics."""
+        self.usage: dict[str, Usage] = {}
+        """The visible topics of each owning namespace."""
+        self.shared: dict[UUID, TopicSets] = {}
+        """Visible topics that their owners share."""
         self._objects: dict[tuple[str, str], Topic] = {}
         self._slices: dict[str, PartitionSet] = {}
         self._served: dict[str, tuple[TopicSets, ...]] = {}
@@ -188,6 +201,17 @@ class Inventory:
         )
         self.replicas += sum(map(count_replicas, after)) - sum(map(count_replicas, before))
         self.load.replace(before, after)
+        for sets, sign in ((old, -1), (new, 1)):
+            if sets is not None and not sets.deleting and sets.head.owner is not None:
+                self._count_for(sets.head.owner, sets, sign)
+
+    def _count_for(self, owner: TopicOwner, sets: TopicSets, sign: int) -> None:
+        used = self.usage.pop(owner.namespace, Usage()).plus(sign, sign * sets.partition_count)
+        if used.topics:
+            self.usage[owner.namespace] = used
+        self.shared.pop(sets.topic_id, None)
+        if sign > 0 and owner.shared_with:
+            self.shared[sets.topic_id] = sets
 
 
 def _sort_key(sets: TopicSets) -> tuple[str, UUID]:
@@ -257,6 +281,10 @@ class World:
     tier_problems: TopicProblems = field(default_factory=dict)
     # Topic statuses are computed later, because brokers and the store are busy with elections.
     defer_topic_statuses: bool = False
+    # The labels of all Namespaces. None if they are unknown, or if no selector needs them.
+    namespaces: Mapping[str, Labels] | None = None
+    # The tenants whose Topics are all in `topics`.
+    listed_tenants: frozenset[str] = frozenset()
     # An existing index of `topics` and `sets`, if the caller maintains one.
     kept: Inventory | None = field(default=None, compare=False, repr=False)
 
@@ -274,6 +302,20 @@ class World:
     def format_version(self) -> int:
         """The highest format version that every broker supports, including brokers that are down."""
         return lowest_format_version(self.leases.values())
+
+    @cached_property
+    def tenancy(self) -> Tenancy:
+        """The Cluster's tenants."""
+        recorded = recorded_tenants(self.state)
+        return resolve(self.cluster, recorded, self.namespaces, self._topic_owners, self.format_version)
+
+    def _topic_owners(self) -> Iterator[tuple[str, TopicOwner | None]]:
+        for sets in self.sets:
+            if sets.topic_id not in self.purged:
+                yield sets.topic_name, sets.head.owner
+        for topic in self.topics:
+            if not topic.is_foreign and self.live_sets(topic.topic_name) is None:
+                yield topic.topic_name, None
 
     @cached_property
     def live_by_id(self) -> Mapping[int, BrokerIdentity]:
@@ -345,8 +387,19 @@ class World:
         )
 
     def owner(self, topic_name: str) -> Topic | None:
-        """Return the Topic object that manages a Kafka name. It is the oldest, and the others get ResourceConflict."""
-        return next(iter(self.inventory.topics_named.get(topic_name, ())), None)
+        """Return the Topic object that manages a Kafka name. The others get a condition."""
+        topics = self.inventory.topics_named.get(topic_name, ())
+        return managing_topic(self.tenancy.tenants, topics, self.recorded_owner(topic_name))
+
+    def recorded_owner(self, topic_name: str) -> TopicOwner | None:
+        """Return the owner of the topic that serves this name now, if it has one."""
+        sets = self.live_sets(topic_name)
+        return sets.head.owner if sets is not None else None
+
+    def may_be_undeleted(self, sets: TopicSets) -> bool:
+        """Return whether a deleted topic belongs to a tenant whose Topics are unknown, so that one may request it."""
+        owner = sets.head.owner
+        return owner is not None and owner.namespace in self.tenancy.tenants.keys() - self.listed_tenants
 
 
 def is_paused(meta: ObjectMeta) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import dataclasses
 import logging
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
@@ -81,6 +82,14 @@ async def write(store: ClusterStore, action: Action) -> str:
     return "" if is_gone else str(obj["metadata"]["resourceVersion"])
 
 
+def _retry(action: Action, applied: Applied) -> None:
+    """Arrange another attempt. A failure in a tenant's namespace delays only that Topic, and any other the whole pass."""
+    if "/" in action.name and action.owner is not None:
+        applied.rejected.add(action.owner)
+    else:
+        applied.clean = False
+
+
 class Writer:
     """The writes of one controller. Writes that have an owner are postponed while `is_preempted` returns True."""
 
@@ -90,7 +99,10 @@ class Writer:
         view: ClusterView,
         notify: Callable[[Notice], None],
         is_preempted: Callable[[], bool],
+        tenant_store: Callable[[str], ClusterStore],
     ) -> None:
+        """`tenant_store` returns the store for an object whose name is given as `<namespace>/<name>`."""
+        self._tenant_store = tenant_store
         self._store = store
         self._view = view
         self._notify = notify
@@ -150,10 +162,10 @@ class Writer:
                 applied.postponed.add(owner)
                 return
             try:
-                applied.written.add((kind, name, await write(self._store, action)))
+                applied.written.add((kind, name, await self._send(action)))
             except (Conflict, NotFound, AlreadyExists) as error:
                 logger.debug("%s %s changed concurrently; deciding again: %s", kind, name, error)
-                applied.clean = False
+                _retry(action, applied)
             except (Invalid, Denied) as error:
                 logger.error("the cluster store rejected %s %s: %s", kind, name, error)
                 if len(self.rejections) < MAX_REJECTIONS:
@@ -163,11 +175,19 @@ class Writer:
                 applied.rejected.update([owner] if owner is not None else [])
             except Unavailable as error:
                 logger.warning("the cluster store is unavailable; retrying: %s", error)
-                applied.clean, applied.failed = False, True
+                applied.failed = True
+                _retry(action, applied)
             else:
                 self.rejections.pop((kind, name), None)
                 for notice in action.notices:
                     self._notify(notice)
+
+    async def _send(self, action: Action) -> str:
+        namespace, _, name = action.name.rpartition("/")
+        if not namespace:
+            return await write(self._store, action)
+        assert isinstance(action, Patch), "the operator creates and deletes nothing in a tenant's namespace"
+        return await write(self._tenant_store(namespace), dataclasses.replace(action, name=name))
 
     async def _confirm(self, actions: list[Action]) -> list[Action]:
         """Drop the actions that rely on the absence of an object that the store has and the informer still lacks."""

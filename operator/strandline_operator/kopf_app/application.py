@@ -14,6 +14,7 @@ import random
 import signal
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
+from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
 from typing import Any, Final
@@ -23,6 +24,7 @@ from strandline_broker.cluster.kubernetes_access import Access
 from strandline_broker.cluster.kubernetes_api import ApiLimits, KubernetesApi
 from strandline_broker.cluster.kubernetes_store import KubernetesStore
 from strandline_broker.cluster.model import CLUSTER, TOPIC, Object
+from strandline_broker.cluster.tenancy import MAX_TENANTS
 from strandline_operator.controller.actions import Notice
 from strandline_operator.controller.lease_monitor import Observation
 from strandline_operator.controller.loop import Controller
@@ -45,8 +47,8 @@ logger = logging.getLogger(__name__)
 _FIRST_RETRY_S: Final = 0.5
 # The longest delay. It must be shorter than a broker's Lease, or failures would be detected late.
 _LAST_RETRY_S: Final = 5.0
-# The watches of one Cluster. `allowedNamespaces` has at most 100 entries.
-_WATCHES: Final = 132
+# The watches of one Cluster: its own, one for each of 100 `allowedNamespaces`, and two for each tenant.
+_WATCHES: Final = 132 + 2 * MAX_TENANTS
 
 
 class Application:
@@ -146,10 +148,10 @@ class Application:
         await delete_cluster(self._client, store, cluster, self.events)
         self._deleted.add(cluster["metadata"]["uid"])
 
-    def gone(self, namespace: str, name: str, uid: str, allowed_namespaces: Iterable[str]) -> None:
+    def gone(self, namespace: str, name: str, uid: str, other_namespaces: Iterable[str]) -> None:
         """Hand the Topics and Users of a deleted Cluster to `Orphans`."""
         self._deleted.discard(uid)
-        for place in {namespace, *allowed_namespaces}:
+        for place in {namespace, *other_namespaces}:
             self.orphans.look_at(place, namespace, name)
 
     def member_seen(self, namespace: str, cluster_namespace: str, cluster_name: str) -> None:
@@ -225,7 +227,9 @@ class ClusterOperation:
         record_pass = partial(self._metrics.record_pass, self._namespace, self._name)
 
         def notify(notice: Notice) -> None:
-            self._events.post(self._namespace, notice, _uid_of_subject(controller, notice))
+            namespace, _, name = notice.name.rpartition("/")
+            uid = _uid_of_subject(controller, notice)
+            self._events.post(namespace or self._namespace, replace(notice, name=name), uid)
 
         environment = Environment(
             KubernetesStore(self._api, self._namespace),
@@ -264,7 +268,7 @@ def _uid_of_subject(controller: Controller, notice: Notice) -> str:
     if notice.kind == CLUSTER and cluster is not None and cluster.name == notice.name:
         return cluster.uid
     if notice.kind == TOPIC:
-        return next((one.uid for one in controller.view.topic_objects() if one.name == notice.name), "")
+        return next((one.uid for one in controller.topic_objects() if one.address == notice.name), "")
     return ""
 
 

@@ -130,7 +130,10 @@ def cluster_event(
     """Report deleted Clusters to the application."""
     if event["type"] == "DELETED":
         application: Application = memo.application
-        application.gone(str(namespace), name, str(uid), body.spec.get("allowedNamespaces") or ())
+        tenants = [tenant["namespace"] for tenant in body.status.get("tenants") or ()]
+        application.gone(
+            str(namespace), name, str(uid), [*(body.spec.get("allowedNamespaces") or ()), *tenants]
+        )
 
 
 @kopf.on.event(GROUP, VERSION, "users")

@@ -6,6 +6,8 @@ from collections.abc import Iterator
 from typing import Final
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, ProcessCollector
+from prometheus_client.core import GaugeMetricFamily
+from prometheus_client.registry import Collector
 
 from strandline_operator.controller.loop import Controller
 
@@ -19,12 +21,39 @@ RESOURCE_LOOP: Final = "resources"
 _BUCKETS_S: Final = (0.001, 0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0)
 
 
+class _TenantCollector(Collector):
+    """Reads the usage and limits of tenants from the controllers at every scrape."""
+
+    def __init__(self) -> None:
+        self.controllers: dict[tuple[str, str], Controller] = {}
+
+    def collect(self) -> Iterator[GaugeMetricFamily]:
+        """Yield one family for usage and one for limits."""
+        labels = (*_CLUSTER_LABELS, "tenant", "resource")
+        for field, name, text in (
+            ("usage", "strandline_operator_tenant_usage", "Topics and partitions that a tenant has."),
+            (
+                "limits",
+                "strandline_operator_tenant_limit",
+                "A tenant's limits, by their names in spec.tenants.",
+            ),
+        ):
+            family = GaugeMetricFamily(name, text, labels=labels)
+            for cluster, controller in list(self.controllers.items()):
+                for tenant in controller.tenant_statuses:
+                    for resource, value in tenant[field].items():
+                        family.add_metric((*cluster, tenant["namespace"], resource), value)
+            yield family
+
+
 class OperatorMetrics:
     """The metrics of one process. Only the active operator has series for Clusters."""
 
     def __init__(self) -> None:
         self.registry = registry = CollectorRegistry()
         ProcessCollector(registry=registry)
+        self._tenants = _TenantCollector()
+        registry.register(self._tenants)
         self.leader = Gauge(
             "strandline_operator_leader", "1 in the active operator, 0 in a standby.", registry=registry
         )
@@ -60,7 +89,8 @@ class OperatorMetrics:
         self._errors.labels(namespace, name, loop).inc(int(failed))
 
     def track_brokers(self, namespace: str, name: str, controller: Controller) -> None:
-        """Read the Cluster's numbers of brokers from this controller at every scrape."""
+        """Read the Cluster's numbers of brokers and its tenants from this controller at every scrape."""
+        self._tenants.controllers[namespace, name] = controller
         view = controller.view
         self._desired_brokers.labels(namespace, name).set_function(
             lambda: view.cluster.replicas if view.cluster is not None else 0
@@ -74,6 +104,7 @@ class OperatorMetrics:
 
     def remove_cluster(self, namespace: str, name: str) -> None:
         """Remove a Cluster's series, so that a deleted Cluster raises no alert."""
+        self._tenants.controllers.pop((namespace, name), None)
         for metric, labels in self._series(namespace, name):
             metric.remove(*labels)
 

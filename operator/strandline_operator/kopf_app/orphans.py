@@ -6,21 +6,31 @@ releases it with an Event. Deleted Users lose their credentials and ACLs. All ot
 
 from __future__ import annotations
 
-import contextlib
 import logging
 import random
 import time
 from collections.abc import Callable
 
 from strandline_broker.cluster.kubernetes_api import ApiRejection
-from strandline_broker.cluster.model import CLUSTER, MALFORMED, TOPIC, USER, Cluster, Topic, User
+from strandline_broker.cluster.model import (
+    CLUSTER,
+    CLUSTER_STATE,
+    MALFORMED,
+    TOPIC,
+    USER,
+    Cluster,
+    ClusterState,
+    Topic,
+    cluster_state_name,
+)
 from strandline_broker.cluster.store import ClusterStore, StoreError
 from strandline_broker.cluster.view import ClusterCache
 from strandline_operator.controller.actions import Patch
 from strandline_operator.controller.conditions import Problem, Reason
 from strandline_operator.controller.decisions import decide
+from strandline_operator.controller.outsiders import reject_outsiders, report_to_users
 from strandline_operator.controller.user_writes import Enforcement
-from strandline_operator.controller.users import declared_users, write_status
+from strandline_operator.controller.users import declared_users
 from strandline_operator.controller.work_queue import Key, Result, WorkQueue
 from strandline_operator.controller.world import World
 from strandline_operator.controller.writer import write
@@ -86,7 +96,9 @@ class Orphans:
         message = f"there is no Cluster {cluster_name} in this namespace; create it, or recreate this User"
         problem = Problem(Reason.CLUSTER_NOT_FOUND, message, stalled=True)
         clean = await self._revoke_deleted_users(namespace, (namespace, cluster_name))
-        await _report_to_users(store, namespace, (namespace, cluster_name), problem)
+        await report_to_users(
+            store, namespace, (namespace, cluster_name), problem, time.time_ns() // 1_000_000
+        )
         uids = {topic.name: topic.uid for topic in topics}
         for action in (*decision.actions, *(status.patch for status in decision.statuses)):
             assert isinstance(action, Patch), "without a Cluster nothing is made or deleted"
@@ -94,18 +106,19 @@ class Orphans:
         return clean
 
     async def _reconcile_foreign(self, namespace: str, key: ClusterKey) -> bool:
-        """Reconcile the Users that refer to a Cluster in another namespace. Return whether all revocations succeeded."""
+        """Reconcile the objects that refer to a Cluster in another namespace. Return whether all writes succeeded."""
         found = await self._client.get(CLUSTER, *key)
         clean = found is not None or await self._revoke_deleted_users(namespace, key)
-        if found is None or namespace not in Cluster.from_object(found).allowed_namespaces:
-            # The message does not reveal whether the Cluster exists.
-            message = (
-                f"namespace {key[0]} has no Cluster {key[1]} that takes Users of this one: there, add {namespace} to "
-                "spec.allowedNamespaces"
-            )
-            problem = Problem(Reason.NAMESPACE_NOT_ALLOWED, message, stalled=True)
-            await _report_to_users(self._open_store(namespace), namespace, key, problem)
-        return clean
+        state = await self._client.get(CLUSTER_STATE, key[0], cluster_state_name(key[1])) if found else None
+        is_done = await reject_outsiders(
+            self._open_store(namespace),
+            namespace,
+            key,
+            Cluster.from_object(found) if found is not None else None,
+            ClusterState.from_object(state) if state is not None else None,
+            time.time_ns() // 1_000_000,
+        )
+        return clean and is_done
 
     async def _revoke_deleted_users(self, namespace: str, cluster: ClusterKey) -> bool:
         """Revoke the deleted Users of a namespace, because brokers may outlive their Cluster. Return whether it is done."""
@@ -127,15 +140,3 @@ class Orphans:
         for notice in patch.notices:
             self._events.post(namespace, notice, uid)
         return True
-
-
-async def _report_to_users(
-    store: ClusterStore, namespace: str, cluster: ClusterKey, problem: Problem
-) -> None:
-    """Write a problem into the status of the Users in `namespace` that refer to a Cluster."""
-    for obj in (await store.list(USER))[0]:
-        with contextlib.suppress(*MALFORMED):
-            user = User.from_object(obj)
-            belongs = (user.cluster_namespace or namespace, user.cluster) == cluster
-            if belongs and user.meta.deletion_timestamp is None:
-                await write_status(store, user, problem, now_ms=time.time_ns() // 1_000_000)

@@ -20,7 +20,7 @@ from strandline_broker.cluster.kubernetes_api import (
     LineSplitter,
     error_in_stream,
 )
-from strandline_broker.cluster.model import KINDS, Object
+from strandline_broker.cluster.model import KINDS, NAMESPACE, Object
 from strandline_broker.cluster.store import Unavailable
 from strandline_operator.kubernetes.blueprint import FIELD_MANAGER
 
@@ -45,7 +45,7 @@ class Resource(NamedTuple):
 
 
 RESOURCES: Final[dict[str, Resource]] = {
-    **{kind: Resource(info.api_version, info.plural) for kind, info in KINDS.items()},
+    **{kind: Resource(info.api_version, info.plural, kind != NAMESPACE) for kind, info in KINDS.items()},
     "ConfigMap": Resource("v1", "configmaps"),
     "Event": Resource("v1", "events"),
     "NetworkPolicy": Resource("networking.k8s.io/v1", "networkpolicies"),

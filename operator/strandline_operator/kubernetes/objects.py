@@ -305,6 +305,8 @@ def network_policy(blueprint: Blueprint) -> Object:
     allowed = blueprint.cluster.spec.get("networkPolicy") or {}
     clients, monitoring = allowed.get("clients"), allowed.get("monitoring")
     brokers = {"podSelector": {"matchLabels": blueprint.selector()}}
+    if monitoring is None and blueprint.cluster.spec.get("tenants"):
+        monitoring = []  # The HTTP port shows the names of all tenants' topics and groups.
     if monitoring is not None:
         operator = {
             "namespaceSelector": {

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 
-from strandline_broker.cluster.model import API_VERSION, GROUP, is_object_name
+from strandline_broker.cluster.model import API_VERSION, GROUP, NAMESPACE, is_object_name
 from strandline_broker.yaml_text import TextError, decode, load_documents
 from strandline_operator.validation.config_rules import config_problems
 from strandline_operator.validation.schema import (
@@ -64,8 +64,11 @@ class Document:
 
     @property
     def key(self) -> tuple[str, str]:
-        """Kind and name."""
-        return self.object["kind"], self.object["metadata"]["name"]
+        """Kind and name. The name of an object outside its Cluster's namespace begins with `<namespace>/`."""
+        metadata, reference = self.object["metadata"], self.object["spec"].get("clusterRef") or {}
+        namespace = metadata.get("namespace")
+        is_foreign = namespace and reference.get("namespace", namespace) != namespace
+        return self.object["kind"], f"{namespace}/{metadata['name']}" if is_foreign else metadata["name"]
 
 
 @dataclass(slots=True)
@@ -77,6 +80,8 @@ class FolderContent:
     foreign: list[str] = field(default_factory=list)
     unclear: set[str] = field(default_factory=set)
     """Files without any Kubernetes object. An editor may be in the middle of writing them."""
+    namespaces: dict[str, dict[str, str]] = field(default_factory=dict)
+    """The labels of Namespace manifests, by name."""
     _declared: dict[tuple[str, str], Document] = field(default_factory=dict)
 
     @property
@@ -100,6 +105,7 @@ class FolderContent:
             self.documents.append(document)
         self.problems += other.problems
         self.foreign += other.foreign
+        self.namespaces |= other.namespaces
         self.unclear |= other.unclear
 
     def skipped(self, most: int = 20) -> Iterator[str]:
@@ -241,7 +247,7 @@ def load_text(data: str | bytes, file: str, *, in_folder: bool = False) -> Folde
                 _load_one(item, file, content, line_finder, (number, f"items[{index}]"), in_folder=in_folder)
         elif manifest is not None:
             _load_one(manifest, file, content, line_finder, (number, ""), in_folder=in_folder)
-    if not (content.documents or content.problems or content.foreign):
+    if not (content.documents or content.problems or content.foreign or content.namespaces):
         content.unclear.add(file)
     return content
 
@@ -261,6 +267,12 @@ def _load_one(
         content.foreign.append(f"{file}: not a Kubernetes object")
         content.unclear.add(file)
         return
+    if (version, kind) == ("v1", NAMESPACE) and not any(
+        _metadata_problems(manifest.get("metadata"), NAMESPACE)
+    ):
+        labels = content.namespaces[manifest["metadata"]["name"]] = manifest["metadata"].get("labels") or {}
+        if labels:  # They select tenants.
+            return
     if version and not _is_our_group(version, kind):
         content.foreign.append(f"{file}: {kind} ({version}) is not a {GROUP} object")
         return

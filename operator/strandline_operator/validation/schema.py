@@ -383,7 +383,8 @@ def _compiled(expression: str) -> Any:
     # The import takes 0.2 s, and only manifest validation needs it.
     import cel
 
-    return cel.compile(expression)
+    # Kubernetes escapes field names that are reserved words of CEL. This library accepts them as they are.
+    return cel.compile(expression.replace(".__namespace__", ".namespace"))
 
 
 def _quantity(text: str) -> str:

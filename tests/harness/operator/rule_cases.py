@@ -34,6 +34,10 @@ class Case:
         return result
 
 
+def _tenants(*entries: Object) -> Change:
+    return lambda cluster: cluster["spec"].update(tenants=list(entries))
+
+
 def _manifest(kind: str, name: str, spec: Object) -> Object:
     return {"apiVersion": "strandline.io/v1alpha1", "kind": kind, "metadata": {"name": name}, "spec": spec}
 
@@ -55,6 +59,8 @@ PLAIN = _manifest("Cluster", "demo", {"storage": {"size": "10Gi"}})
 USER = _manifest(
     "User", "alice", {"clusterRef": {"name": "demo"}, "authentication": {"type": "scram-sha-512"}}
 )
+_ANONYMOUS_USER = _manifest("User", "app", {"clusterRef": {"name": "demo"}})
+_SELECTED: Object = {"namespaceSelector": {"matchLabels": {"kafka": "yes"}}}
 STORED_INVALID_USER = _manifest(
     "User",
     "alice",
@@ -291,5 +297,14 @@ CASES = [
         "need the same issuer",
     ),
     Case("listeners in another order", CLUSTER, lambda c: c["spec"]["listeners"].reverse(), None, True),
+    Case("tenants", CLUSTER, _tenants({"namespace": "a", "prefix": ""}, {**_SELECTED, "prefix": "t-<namespace>."})),
+    Case("a tenant twice", CLUSTER, _tenants({"namespace": "a"}, _SELECTED, {"namespace": "a"}), "only one entry"),
+    Case("a tenant without a namespace", CLUSTER, _tenants({"prefix": "a."}), "either namespace or"),
+    Case("one prefix for a selector", CLUSTER, _tenants({**_SELECTED, "prefix": "a."}), "its own prefix"),
+    Case("a transfer to a selector", CLUSTER, _tenants({**_SELECTED, "transferFrom": ["a"]}), "to one namespace"),
+    Case("a Cluster elsewhere", TOPIC, lambda t: t["spec"]["clusterRef"].update(namespace="kafka")),
+    Case("a Cluster elsewhere, later", TOPIC, lambda t: t["spec"]["clusterRef"].update(namespace="a"), "immutable", True),
+    Case("only a ServiceAccount", _ANONYMOUS_USER, lambda u: u["spec"].update(serviceAccountName="app", access="Tenant")),
+    Case("no authentication", _ANONYMOUS_USER, lambda _: None, "set authentication.type"),
     Case("more brokers", CLUSTER, lambda c: c["spec"].update(replicas=5), None, True),
 ]  # fmt: skip

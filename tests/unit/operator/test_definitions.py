@@ -18,6 +18,7 @@ from strandline_broker.cluster.model import (
     KINDS,
     LEASE,
     MAX_RULES,
+    NAMESPACE,
     SECRET,
     AccessRules,
     ClusterState,
@@ -72,7 +73,7 @@ def crds() -> dict[str, Any]:
 
 
 def test_every_custom_kind_of_the_contract_has_a_definition() -> None:
-    assert set(definitions()) == set(KINDS) - {LEASE, SECRET}
+    assert set(definitions()) == set(KINDS) - {LEASE, NAMESPACE, SECRET}
     for name, definition in definitions().items():
         assert (definition.plural, definition.has_status) == (KINDS[name].plural, KINDS[name].status)
 

@@ -80,7 +80,7 @@ def test_a_null_with_a_default_becomes_the_default() -> None:
         (lambda t: t["spec"].update(partitons=4), 'spec.partitons: unknown field (did you mean "partitions"?)'),
         (lambda t: t["spec"].update(xyz=4), "spec.xyz: unknown field; known fields: clusterRef, config"),
         (lambda t: t.update(sepc={}), 'sepc: unknown field (did you mean "spec"?)'),
-        (lambda t: t["spec"]["clusterRef"].update(namespace="x"), "spec.clusterRef.namespace: unknown field"),
+        (lambda t: t["spec"]["clusterRef"].update(region="x"), "spec.clusterRef.region: unknown field"),
         (lambda t: t["spec"].update(partitions="4"), "spec.partitions: must be a whole number; remove the quotes: 4"),
         (lambda t: t["spec"].update(partitions=0), "spec.partitions: 0 is too small; use 1 or more"),
         (lambda t: t["spec"].update(partitions=10_001), "spec.partitions: 10001 is too large; use 10000 or less"),

@@ -43,6 +43,7 @@ MANIFESTS = st.builds(
     config=st.dictionaries(st.text(max_size=10), st.text(max_size=10), max_size=4),
     deleted_at_ms=st.none() | st.integers(0, 1 << 50),
     written_at_ms=st.integers(0, 1 << 50),
+    owner=st.sampled_from(["", "shop"]),
 )
 
 
@@ -106,7 +107,7 @@ def test_bodies_that_are_no_objects_are_refused(body: bytes) -> None:
 
 def test_a_later_version_is_refused() -> None:
     with pytest.raises(UnsupportedVersion, match="SLTM of version 2"):
-        decode_topic_manifest(seal(MAGIC, 2, b"{}"))
+        decode_topic_manifest(seal(MAGIC, 3, b"{}"))
 
 
 def test_what_changes_from_writer_to_writer_is_no_change_of_the_topic() -> None:

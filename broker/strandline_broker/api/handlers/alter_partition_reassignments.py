@@ -181,6 +181,7 @@ async def _prepare_factor(broker: BrokerApi, topic: TopicView, items: ReplicaTar
             ErrorCode.POLICY_VIOLATION,
             f"The number of replicas of {topic.topic_name} is the Cluster's (offsets.topic.replication.factor).",
         )
+    topics.check_owner(topic)
     more = sum(new - old for number, (old, new) in resized.items() if items[number] is not None)
     if more > 0:
         topics.reserve_replica_capacity(await find_capacity(broker, topic.partition_count), more)

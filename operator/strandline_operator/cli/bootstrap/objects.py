@@ -6,6 +6,7 @@ import contextlib
 from collections.abc import Collection, Sequence
 
 from strandline_broker.cluster.model import (
+    ANNOTATION_RESTORED_FROM,
     CREATED_BY_KAFKA_ADMIN,
     LABEL_CLUSTER,
     LABEL_CREATED_BY,
@@ -19,7 +20,6 @@ from strandline_broker.cluster.model import (
 )
 from strandline_broker.cluster.store import AlreadyExists, ClusterStore
 from strandline_operator.cli.bootstrap.source import StalledError
-from strandline_operator.cli.layout import ANNOTATION_RESTORED_FROM
 
 
 async def unstarted_partition_sets(store: ClusterStore, cluster: str) -> list[Object]:

@@ -18,6 +18,7 @@ from uuid import UUID
 from strandline_broker.cluster.json_patch import pointer
 from strandline_broker.cluster.model import (
     ALL_BROKERS,
+    ANNOTATION_RESTORED_FROM,
     CLUSTER,
     CLUSTER_STATE,
     Cluster,
@@ -52,7 +53,6 @@ from strandline_operator.cli.bootstrap.source import (
     nothing_found,
     passed_over,
 )
-from strandline_operator.cli.layout import ANNOTATION_RESTORED_FROM
 from strandline_operator.cli.tier_restore import RestoredObjects, make_objects
 from strandline_operator.validation.quantity import format_time, size
 from strandline_operator.validation.schema import ManifestError

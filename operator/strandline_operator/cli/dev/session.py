@@ -45,6 +45,7 @@ from strandline_operator.cli.dev.processes import (
     topic_defaults,
 )
 from strandline_operator.cli.layout import INTERNAL_LISTENER, LayoutError
+from strandline_operator.cli.namespaces import keep_rejecting_outsiders
 from strandline_operator.cli.output import printable
 from strandline_operator.cli.passwords import FolderPasswords, login_connection
 from strandline_operator.controller.actions import Notice
@@ -108,6 +109,7 @@ class DevSession:
             lambda lease: http_endpoint(lease, INTERNAL_LISTENER),
             auto_create_topics=True,
             poll_interval_s=TIERS_INTERVAL_S,
+            open_store=self.store.in_namespace,
         )
         self.controller, self._controller_tasks = build_controllers(options.cluster, environment)
         self.supervisor = Supervisor(processes, self._loop, self._broker_ended, self._broker_gone)
@@ -127,6 +129,7 @@ class DevSession:
             for run in self._controller_tasks.values():
                 self._background.keep(run)
             self._background.keep(self._follow_replicas)
+            self._background.keep(self._reject_outsiders)
             tasks.append(asyncio.create_task(self._get_ready(applied), name="get-ready"))
             tasks[0].add_done_callback(self._task_ended)
             await self._end.wait()
@@ -144,6 +147,9 @@ class DevSession:
             click.echo(f"Error: {self._failure}", err=True)
             return 1
         return 0
+
+    async def _reject_outsiders(self) -> None:
+        await keep_rejecting_outsiders(self.store, self.controller.view)
 
     async def _stop_brokers(self) -> None:
         killed = await self.supervisor.stop(STOP_DEADLINE_S)

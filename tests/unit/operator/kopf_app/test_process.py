@@ -268,7 +268,7 @@ def test_users_of_a_namespace_that_is_not_allowed_learn_which_line_is_missing() 
             assert ready["reason"] == "NamespaceNotAllowed"
             assert ready["message"] == (
                 f"namespace shop has no Cluster {cluster} that takes Users of this one: there, add apps to "
-                "spec.allowedNamespaces"
+                "spec.tenants or spec.allowedNamespaces"
             )
         task.cancel()
         await store.close()

@@ -217,6 +217,7 @@ def test_the_policy_lets_in_whom_the_cluster_names() -> None:
     operator, *others = found[10092]
     assert others == brokers, "one asks the others for what its page shows"
     assert operator["podSelector"]["matchLabels"]["app.kubernetes.io/component"] == "operator"
+    assert ingress({"tenants": [{"namespace": "shop"}]})[10092] == found[10092]
     assert 9092 not in ingress({"networkPolicy": {"clients": []}}), "nobody"
 
 

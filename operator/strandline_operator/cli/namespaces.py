@@ -1,0 +1,78 @@
+"""Namespaces in `strandline dev`, so that tenants can be tried without Kubernetes.
+
+The Cluster's own namespace is `default`. Every other namespace has a store of its own, which brokers never open, and a
+Namespace object in the Cluster's store for its labels. A Cluster without tenants ignores `metadata.namespace`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections.abc import Callable, Mapping
+from typing import Final, TypeVar
+
+import click
+
+from strandline_broker.cluster.model import NAMESPACE, is_object_name, new_object
+from strandline_broker.cluster.sqlite_store import SqliteStore
+from strandline_broker.cluster.store import AlreadyExists, Operation
+from strandline_broker.cluster.tenancy import DEFAULT_NAMESPACE
+from strandline_broker.cluster.view import ClusterView
+from strandline_operator.controller.outsiders import reject_outsiders
+
+_NAME_LABEL: Final = "kubernetes.io/metadata.name"
+_MAX_NAME_LENGTH: Final = 63
+_POLL_INTERVAL_S: Final = 1.0
+_Command = TypeVar("_Command", bound=Callable[..., object])
+
+
+def is_namespace_name(name: object) -> bool:
+    """Return whether Kubernetes allows this name for a namespace."""
+    return (
+        isinstance(name, str) and is_object_name(name) and "." not in name and len(name) <= _MAX_NAME_LENGTH
+    )
+
+
+def namespace_option(command: _Command) -> _Command:
+    """Add `--namespace` to a command that reads or deletes objects."""
+    help_text = "Namespace of a tenant, instead of the Cluster's own."
+    return click.option("-n", "--namespace", default=DEFAULT_NAMESPACE, metavar="NAME", help=help_text)(
+        command
+    )
+
+
+def store_in(store: SqliteStore, namespace: str) -> SqliteStore:
+    """Return the store of an existing namespace. Raises ClickException."""
+    if namespace in ("", DEFAULT_NAMESPACE):
+        return store
+    if not (is_namespace_name(namespace) and store.has_namespace(namespace)):
+        raise click.ClickException(
+            f"there is no namespace {namespace}; apply a manifest with that metadata.namespace to a Cluster with tenants"
+        )
+    return store.in_namespace(namespace)
+
+
+async def put_namespace(store: SqliteStore, name: str, labels: Mapping[str, str] | None = None) -> None:
+    """Create a Namespace, or replace its labels if `labels` is given. Raises StoreError."""
+    wanted = {**(labels or {}), _NAME_LABEL: name}
+    with contextlib.suppress(AlreadyExists):
+        await store.create(NAMESPACE, new_object(NAMESPACE, name, {}, labels=wanted))
+    if labels is not None:
+        uid = (await store.get(NAMESPACE, name))["metadata"]["uid"]
+        operation: Operation = {"op": "add", "path": "/metadata/labels", "value": wanted}
+        await store.patch_if(NAMESPACE, name, uid=uid, tests=[], operations=[operation])
+
+
+async def keep_rejecting_outsiders(store: SqliteStore, view: ClusterView) -> None:
+    """Report to the objects of namespaces that are not tenants, until cancelled. Raises StoreError."""
+    await view.wait_until(lambda seen: seen.cluster is not None and "tenants" in seen.cluster.spec)
+    while True:
+        await asyncio.sleep(_POLL_INTERVAL_S)
+        for obj in (await store.list(NAMESPACE))[0]:
+            name = obj["metadata"]["name"]
+            if store.has_namespace(name):
+                reference, now_ms = (DEFAULT_NAMESPACE, view.cluster_name), time.time_ns() // 1_000_000
+                await reject_outsiders(
+                    store.in_namespace(name), name, reference, view.cluster, view.state, now_ms
+                )

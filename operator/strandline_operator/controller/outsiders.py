@@ -1,0 +1,88 @@
+"""Rejects the Topics and Users that refer to a Cluster which does not accept their namespace.
+
+No controller of that Cluster watches such a namespace. A rejected Topic loses its finalizer at once, without any change to
+its records, so that it never blocks the deletion of its namespace.
+"""
+
+from __future__ import annotations
+
+import contextlib
+
+from strandline_broker.cluster.model import MALFORMED, TOPIC, USER, Cluster, ClusterState, Topic, User
+from strandline_broker.cluster.store import ClusterStore, Conflict, NotFound
+from strandline_broker.cluster.tenancy import is_named, obstacle_of, recorded_tenants
+from strandline_operator.controller.conditions import Problem, Reason
+from strandline_operator.controller.status import status_patch, topic_status
+from strandline_operator.controller.topics import release_only
+from strandline_operator.controller.users import write_status
+from strandline_operator.controller.world import World
+from strandline_operator.controller.writer import write
+
+
+async def reject_outsiders(
+    store: ClusterStore,
+    namespace: str,
+    reference: tuple[str, str],
+    cluster: Cluster | None,
+    state: ClusterState | None,
+    now_ms: int,
+) -> bool:
+    """Reject the objects in `store` that the Cluster `reference` (namespace and name) does not accept.
+
+    Return False if an object changed concurrently. Raises StoreError.
+    """
+    is_running = cluster is not None and cluster.meta.deletion_timestamp is None
+    tenant = recorded_tenants(state).get(namespace) if is_running else None
+
+    def problem(kind: str, fields: str) -> Problem:
+        if is_running and cluster is not None and tenant is None and is_named(cluster, namespace):
+            if obstacle := obstacle_of(cluster):
+                return Problem(Reason.TENANCY_SUSPENDED, obstacle, stalled=True)
+            message = (
+                f"the Cluster has not granted {namespace} its prefix; if this lasts, its conditions say why"
+            )
+            return Problem(Reason.NAMESPACE_NOT_ALLOWED, message)
+        # The message does not reveal whether the Cluster exists.
+        message = (
+            f"namespace {reference[0]} has no Cluster {reference[1]} that takes {kind}s of this one: there, add "
+            f"{namespace} to {fields}"
+        )
+        return Problem(Reason.NAMESPACE_NOT_ALLOWED, message, stalled=True)
+
+    if not (tenant and tenant.prefix) and (cluster is None or namespace not in cluster.allowed_namespaces):
+        await report_to_users(
+            store, namespace, reference, problem(USER, "spec.tenants or spec.allowedNamespaces"), now_ms
+        )
+    if tenant is not None:
+        return True
+    return await _reject_topics(store, "/".join(reference), problem(TOPIC, "spec.tenants"), now_ms)
+
+
+async def _reject_topics(store: ClusterStore, address: str, problem: Problem, now_ms: int) -> bool:
+    is_done = True
+    for obj in (await store.list(TOPIC))[0]:
+        with contextlib.suppress(NotFound, *MALFORMED):
+            topic = Topic.from_object(obj)
+            if topic.cluster != address:
+                continue
+            status = topic_status(World(address, now_ms), topic, None, [problem], None)
+            try:
+                if status != topic.status and not topic.deleting:
+                    await write(store, status_patch(TOPIC, topic.meta, status))
+                for action in release_only(topic):
+                    await write(store, action)
+            except Conflict:
+                is_done = False
+    return is_done
+
+
+async def report_to_users(
+    store: ClusterStore, namespace: str, cluster: tuple[str, str], problem: Problem, now_ms: int
+) -> None:
+    """Write a problem into the status of the Users in `namespace` that refer to a Cluster. Raises StoreError."""
+    for obj in (await store.list(USER))[0]:
+        with contextlib.suppress(*MALFORMED):
+            user = User.from_object(obj)
+            belongs = (user.cluster_namespace or namespace, user.cluster) == cluster
+            if belongs and user.meta.deletion_timestamp is None:
+                await write_status(store, user, problem, now_ms=now_ms)

@@ -1,0 +1,124 @@
+"""Watches the Topics in the namespaces of tenants, and the Namespaces if a Cluster selects its tenants by label.
+
+Each namespace has its own informer, so a namespace that is slow or unreadable delays neither elections nor other tenants.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import random
+from collections.abc import Callable, Collection, Iterator
+from typing import NamedTuple
+
+from strandline_broker.cluster.model import NAMESPACE, TOPIC, Namespace, Topic
+from strandline_broker.cluster.store import ClusterStore
+from strandline_broker.cluster.tenancy import Labels
+from strandline_broker.cluster.view import Change, ClusterView
+
+
+class _Watch(NamedTuple):
+    store: ClusterStore
+    view: ClusterView
+    task: asyncio.Task[None]
+
+
+class TenantWatches:
+    """The informers outside the Cluster's namespace. Call `close` to stop them."""
+
+    def __init__(
+        self,
+        store: ClusterStore,
+        open_store: Callable[[str], ClusterStore] | None,
+        rng: random.Random,
+        *,
+        on_topic: Callable[[Change], None],
+        wake: Callable[[], None],
+    ) -> None:
+        """`on_topic` receives the changes of tenants' Topics, named by their `address`.
+
+        `wake` is called when a Namespace changes or a first list arrives.
+        """
+        self._store = store
+        self._open_store = open_store
+        self._rng = rng
+        self._on_topic = on_topic
+        self._wake = wake
+        self._tenants: dict[str, _Watch] = {}
+        self._namespaces: _Watch | None = None
+        self._stopping: set[asyncio.Task[None]] = set()
+
+    @property
+    def listed(self) -> frozenset[str]:
+        """The tenants whose Topics have been listed."""
+        return frozenset(name for name, watch in self._tenants.items() if watch.view.knows(TOPIC))
+
+    def labels(self) -> dict[str, Labels] | None:
+        """Return the labels of all Namespaces, or None if they are unknown."""
+        if self._namespaces is None or not self._namespaces.view.knows(NAMESPACE):
+            return None
+        found = self._namespaces.view.objects(NAMESPACE).values()
+        return {one.name: one.labels for one in found if isinstance(one, Namespace)}
+
+    def topics(self) -> Iterator[Topic]:
+        """Yield the Topics of all tenants."""
+        for watch in self._tenants.values():
+            yield from watch.view.topic_objects()
+
+    def store_of(self, namespace: str) -> ClusterStore:
+        """Return the store of a watched namespace."""
+        return self._tenants[namespace].store
+
+    def follow_namespaces(self, *, is_needed: bool) -> None:
+        """Watch the Namespaces only while a selector needs them, because the operator may lack that permission."""
+        if is_needed and self._namespaces is None:
+            self._namespaces = self._start(self._store, "", NAMESPACE, lambda _: self._wake())
+        elif not is_needed and self._namespaces is not None:
+            self._stop(self._namespaces)
+            self._namespaces = None
+
+    def follow_tenants(self, cluster_address: str, namespaces: Collection[str]) -> bool:
+        """Watch the Topics of exactly these namespaces. Return whether a namespace was dropped."""
+        dropped = [name for name in self._tenants if name not in namespaces]
+        for name in dropped:
+            watch = self._tenants.pop(name)
+            self._stop(watch)
+            for topic in watch.view.topic_objects():
+                self._forward(Change(TOPIC, topic.name, topic, None, substantial=True))
+        for name in namespaces:
+            if name not in self._tenants and self._open_store is not None:
+                self._tenants[name] = self._start(
+                    self._open_store(name), cluster_address, TOPIC, self._forward
+                )
+        return bool(dropped)
+
+    async def close(self) -> None:
+        """Stop all informers."""
+        self.follow_namespaces(is_needed=False)
+        while self._tenants:
+            self._stop(self._tenants.popitem()[1])
+        await asyncio.gather(*self._stopping, return_exceptions=True)
+
+    def _forward(self, change: Change) -> None:
+        topic = change.new or change.old
+        assert isinstance(topic, Topic)
+        self._on_topic(dataclasses.replace(change, name=topic.address))
+
+    def _start(
+        self, store: ClusterStore, cluster: str, kind: str, on_change: Callable[[Change], None]
+    ) -> _Watch:
+        view = ClusterView(store, cluster, kinds=(kind,), rng=self._rng)
+        view.on_change(on_change)
+
+        async def run() -> None:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(view.run())
+                await view.wait_fresh()
+                self._wake()  # An empty list causes no change.
+
+        return _Watch(store, view, asyncio.create_task(run(), name=f"tenant-{kind}"))
+
+    def _stop(self, watch: _Watch) -> None:
+        watch.task.cancel()
+        self._stopping.add(watch.task)
+        watch.task.add_done_callback(self._stopping.discard)

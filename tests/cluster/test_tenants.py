@@ -1,0 +1,500 @@
+"""A namespace is a tenant: it is confined to its prefix, and nothing that happens to it deletes records by accident."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from datetime import timedelta
+from functools import partial
+
+from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.in_process import eventually, now, run, until
+from tests.harness.raw_client import FETCH_V, PRODUCE_V, batch, fetch, produce, row, values
+from tests.harness.tenants import AUTHORIZATION, BY_LABEL, HOME, SCRAM, account, acls, tenant_site
+
+from strandline_broker.api.topics import FINALIZER, new_topic_object
+from strandline_broker.cluster.model import (
+    ACCESS_RULES,
+    CLUSTER,
+    LEASE,
+    NAMESPACE,
+    TOPIC,
+    USER,
+    AccessRules,
+    BrokerLease,
+    TopicOwner,
+)
+from strandline_broker.errors import ErrorCode
+from strandline_broker.security.acl import AclRule, Operation, ResourceType
+from strandline_broker.wire.apis import ApiKey
+from strandline_operator.controller.flush import request_flush
+from strandline_operator.kopf_app.metrics import OperatorMetrics
+
+SHOP, BILLING = account("shop"), account("billing")
+TIMEOUT = timedelta(seconds=10)
+UNDELETE = {"strandline.io/undelete": "true"}
+
+
+def with_tenants(*tenants, **spec):
+    """Run an async test in a Site. A logged error fails it, such as an incremental decision that differs."""
+
+    def decorate(scenario):
+        def test(tmp_path, caplog):
+            async def main():
+                async with tenant_site(tmp_path, *tenants, **spec) as site:
+                    await scenario(site)
+
+            run(main())
+            assert not [record for record in caplog.records if record.levelno >= logging.ERROR]
+
+        return test
+
+    return decorate
+
+
+async def create(client, name, partitions=1, **config):
+    configs = [{"name": key.replace("_", "."), "value": value} for key, value in config.items()]
+    topic = {
+        "name": name,
+        "num_partitions": partitions,
+        "replication_factor": 1,
+        "assignments": [],
+        "configs": configs,
+    }
+    body = {"topics": [topic], "timeout": TIMEOUT, "validate_only": False}
+    return (await client.ask(ApiKey.CREATE_TOPICS, 7, body)).topics[0]
+
+
+async def grow(client, name, count):
+    body = {
+        "topics": [{"name": name, "count": count, "assignments": None}],
+        "timeout": TIMEOUT,
+        "validate_only": False,
+    }
+    return (await client.ask(ApiKey.CREATE_PARTITIONS, 3, body)).results[0]
+
+
+async def configure(client, name, retention_ms):
+    configs = [{"name": "retention.ms", "config_operation": 0, "value": retention_ms}]
+    body = {
+        "resources": [{"resource_type": 2, "resource_name": name, "configs": configs}],
+        "validate_only": False,
+    }
+    return (await client.ask(ApiKey.INCREMENTAL_ALTER_CONFIGS, 1, body)).responses[0]
+
+
+async def delete(client, name):
+    body = {"topics": [{"name": name, "topic_id": None}], "timeout": TIMEOUT}
+    return (await client.ask(ApiKey.DELETE_TOPICS, 6, body)).responses[0]
+
+
+async def write(client, name, value=b"x"):
+    return await client.ask(ApiKey.PRODUCE, PRODUCE_V, produce(name, {0: batch(value)}))
+
+
+async def read(client, name):
+    return row(await client.ask(ApiKey.FETCH, FETCH_V, fetch(name, {0: 0})))
+
+
+def tenants_of(site):
+    return sorted(one["namespace"] for one in site.controller.tenant_statuses)
+
+
+@with_tenants("shop", "billing")
+async def test_tenants_are_isolated_until_one_shares_a_topic(site):
+    site.topic("shop", "shop.orders")
+    site.topic("shop", "orders")
+    site.user("shop")
+    site.user("billing")
+    await site.settle()
+    assert 'use "shop.orders"' in site.condition(TOPIC, "shop", "orders")
+    assert site.served("orders") is None
+    shop, billing = await site.client(SHOP), await site.client(BILLING)
+    assert row(await write(shop, "shop.orders")).error_code == ErrorCode.NONE
+    assert (await read(billing, "shop.orders")).error_code == ErrorCode.TOPIC_AUTHORIZATION_FAILED
+
+    site.topic("shop", "shop.orders", sharedWith=["billing"])
+    await site.settle()
+    assert values(await read(billing, "shop.orders")) == [(0, b"x")]
+    assert row(await write(billing, "shop.orders")).error_code == ErrorCode.TOPIC_AUTHORIZATION_FAILED
+
+    site.delete(TOPIC, "shop", "shop.orders")
+    await site.settle(16)
+    assert site.served("shop.orders").owner == TopicOwner("shop")
+    assert not site.may(BILLING, "Read", "shop.orders")
+    assert site.get(CLUSTER, HOME, "test")["status"]["tenants"][1] == {
+        "namespace": "shop",
+        "prefix": "shop.",
+        "usage": {"topics": 1, "partitions": 1},
+        "limits": {},
+    }
+    metrics = OperatorMetrics()
+    metrics.track_brokers(HOME, "test", site.controller)
+    labels = {"cluster_namespace": HOME, "cluster_name": "test", "tenant": "shop", "resource": "topics"}
+    assert metrics.registry.get_sample_value("strandline_operator_tenant_usage", labels) == 1
+
+
+@with_tenants("shop", "billing")
+async def test_a_withdrawn_share_ends_even_for_an_invalid_or_unreadable_user(site):
+    reader = acls(("topic", "shop.orders", "Read"), ("topic", "billing.own", "Read"))
+    site.user("billing", serviceAccountName="app", authorization=reader)
+    for is_readable in (True, False):
+        site.topic("shop", "shop.orders", sharedWith=["billing"])
+        await site.settle()
+        assert site.may(BILLING, "Read", "shop.orders")
+        if not is_readable:
+            site.forbidden.add("billing")
+            await site.restart_operator()
+        site.topic("shop", "shop.orders")
+        await site.settle(5)
+        assert not site.may(BILLING, "Read", "shop.orders")
+        assert site.may(BILLING, "Read", "billing.own")
+
+
+@with_tenants("shop", "billing")
+async def test_a_user_cannot_claim_a_foreign_identity(site):
+    rule = AclRule(ResourceType.TOPIC, "salaries", "User:shop.auditor", Operation.READ)
+    await site.store.create(ACCESS_RULES, AccessRules("test", "kafka-admin", (rule,)).to_object())
+    claims = [
+        ("admin", "scram-sha-512", 'use "shop.admin"'),
+        ("shop.root", "scram-sha-512", "reserved by the Cluster"),
+        ("shop.auditor", "scram-sha-512", "a Kafka client has created ACLs"),
+        ("billing.app", "scram-sha-512", 'must start with "shop."'),
+        (BILLING, "oauth", "ServiceAccount of another namespace"),
+        ("CN=admin,O=shop.", "tls", 'use "shop.admin"'),
+        ("CN=shop.a,CN=admin", "tls", 'use "shop.admin"'),
+        ("O=x\\,CN=shop.a", "tls", "needs a CN"),
+    ]
+    for number, (username, kind, _) in enumerate(claims):
+        site.user("shop", f"u{number}", username=username, authentication={"type": kind}, access="Tenant")
+    site.user("shop", "shop.good", authentication=SCRAM, access="Tenant")
+    site.user("shop", "tls", username="CN=shop.a,O=Example", authentication={"type": "tls"}, access="Tenant")
+    await site.settle()
+    for number, (_, _, advice) in enumerate(claims):
+        assert advice in site.condition(USER, "shop", f"u{number}")
+    assert list((await site.logins()).values()) == ["shop.good"]
+    assert site.may("CN=shop.a,O=Example", "Write", "shop.x")
+    assert len(site.names(ACCESS_RULES, HOME)) == 3
+
+    site.set_tenants({"namespace": "shop"}, authorization={"type": "simple", "superUsers": ["shop.good"]})
+    await site.settle()
+    assert "shop.good" not in (await site.logins()).values()
+
+
+@with_tenants("shop")
+async def test_overlapping_prefixes_never_displace_a_tenant(site):
+    overlapping = {"eu": "shop.eu.", "short": "shop", "metrics": "shop_x"}
+    entries = [{"namespace": name, "prefix": prefix} for name, prefix in overlapping.items()]
+    site.set_tenants(*entries, {"namespace": "shopping"}, {"namespace": "shop"})
+    site.topic("eu", "shop.eu.orders")
+    await site.settle()
+    assert tenants_of(site) == ["shop", "shopping"]
+    assert site.condition(CLUSTER, HOME, "test", "TenantsRejected").count("overlaps the prefix") == 3
+    assert site.condition(TOPIC, "eu", "shop.eu.orders").startswith("NamespaceNotAllowed")
+
+
+@with_tenants("shop")
+async def test_wildcards_and_rules_outside_the_prefix_are_rejected(site):
+    entries = [
+        ("topic", "*", "Read"),
+        ("topic", "shop", "Read", "prefix"),
+        ("topic", "billing.x", "Read", "literal", "deny"),
+        ("group", "readers", "Read"),
+        ("transactionalId", "*", "Write"),
+        ("cluster", "kafka-cluster", "Create"),
+    ]
+    for number, entry in enumerate(entries):
+        site.user("shop", f"u{number}", serviceAccountName=f"u{number}", authorization=acls(entry))
+    site.user(HOME)
+    await site.settle()
+    assert all(site.condition(USER, "shop", f"u{n}").startswith("OutsideTenant") for n in range(len(entries)))
+    assert "for Users in a tenant's namespace" in site.condition(USER, HOME, "app")
+    assert not site.names(ACCESS_RULES, HOME)
+
+
+@with_tenants({"namespace": "shop", "limits": {"topics": 3, "partitions": 6, "retentionMs": 5000}})
+async def test_topics_of_kafka_clients_count_towards_the_limits(site):
+    site.user("shop")
+    site.topic("shop", "shop.declared", partitions=2)
+    site.topic("shop", "shop.long", config={"retention.ms": 5001})
+    await site.settle()
+    assert "may use at most 5000" in site.condition(TOPIC, "shop", "shop.long")
+    client = await site.client(SHOP)
+    assert (await create(client, "other")).error_code == ErrorCode.TOPIC_AUTHORIZATION_FAILED
+    assert (await create(client, "shop.repartition", 2, retention_ms="-1")).error_code == ErrorCode.NONE
+    assert {site.served(name).config["retention.ms"] for name in ("shop.declared", "shop.repartition")} == {
+        "5000"
+    }
+    for response, limit in (
+        (await create(client, "shop.wide", 3), "6 partitions"),
+        (await grow(client, "shop.repartition", 5), "6 partitions"),
+        (await create(client, "shop.old", retention_ms="9000"), "at most 5000"),
+        (await configure(client, "shop.repartition", "9000"), "at most 5000"),
+    ):
+        assert (response.error_code, limit in response.error_message) == (ErrorCode.POLICY_VIOLATION, True)
+
+    # The broker's check passes for both of two concurrent requests, so the operator decides.
+    other = await site.client(SHOP)
+    responses = await asyncio.gather(create(client, "shop.a"), create(other, "shop.b"))
+    assert sorted(one.error_code for one in responses) == [ErrorCode.NONE, ErrorCode.POLICY_VIOLATION]
+    site.topic("shop", "shop.waiting")
+    await site.settle()
+    assert "may have 3 topics" in site.condition(TOPIC, "shop", "shop.waiting")
+    assert (await delete(client, "shop.repartition")).error_code == ErrorCode.NONE
+    await site.settle()
+    assert site.served("shop.waiting") is not None
+
+
+@with_tenants("shop")
+async def test_a_declared_topic_is_changed_only_in_its_namespace(site):
+    admin = await site.client("admin")
+    await create(admin, "shop.orders", 2)
+    topic_id = site.served("shop.orders").topic_id
+    site.topic("shop", "shop.orders")
+    await site.settle()
+    assert not site.names(TOPIC, HOME), "the tenant's Topic replaces the generated one"
+    for response in (
+        await grow(admin, "shop.orders", 3),
+        await configure(admin, "shop.orders", "1"),
+        await delete(admin, "shop.orders"),
+    ):
+        assert response.error_code == ErrorCode.POLICY_VIOLATION
+        assert "in namespace shop" in response.error_message
+
+    # A broker that does not know owners would serve DeleteTopics like this.
+    obj = new_topic_object("test", "shop.orders", "shop.orders", partitions=2, replicas=1, config={})
+    obj["spec"]["deletionPolicy"], obj["metadata"]["finalizers"] = "Delete", [FINALIZER]
+    await site.store.create(TOPIC, obj)
+    site.delete(TOPIC, HOME, "shop.orders")
+    await site.settle()
+    assert (site.served("shop.orders").topic_id, site.names(TOPIC, HOME)) == (topic_id, [])
+
+
+@with_tenants(BY_LABEL)
+async def test_deleting_a_namespace_follows_the_policies_and_ends_access(site):
+    site.label("shop", kafka="yes")
+    site.topic("shop", "shop.kept")
+    site.topic("shop", "shop.scratch", deletionPolicy="Delete")
+    site.user("shop")
+    await site.settle()
+    for kind in (TOPIC, USER):
+        for name in site.names(kind, "shop"):
+            site.delete(kind, "shop", name)
+    await site.settle(0.1)
+    assert not site.names(TOPIC, "shop")
+    assert not site.may(SHOP, "Read", "shop.kept")
+    site.delete(NAMESPACE, HOME, "shop")
+    await site.settle()
+    assert (tenants_of(site), site.served("shop.scratch")) == ([], None)
+
+    site.label("shop", kafka="yes")
+    site.topic("shop", "shop.scratch", UNDELETE)
+    await site.settle()
+    assert site.served("shop.kept").owner == TopicOwner("shop")
+    assert not site.node.view.hidden_topics
+
+
+@with_tenants("shop")
+async def test_a_removed_tenant_loses_access_but_no_records(site):
+    site.topic("shop", "shop.orders", deletionPolicy="Delete")
+    site.user("shop")
+    await site.settle()
+    site.set_tenants()
+    await site.settle()
+    assert not site.may(SHOP, "Read", "shop.orders")
+    assert site.condition(USER, "shop", "app").startswith("NamespaceNotAllowed")
+    site.delete(TOPIC, "shop", "shop.orders")
+    assert not site.names(TOPIC, "shop")
+    await site.settle()
+    assert site.served("shop.orders").owner.namespace == "shop"
+
+    site.topic(HOME, "shop.orders")
+    await site.settle()
+    assert site.served("shop.orders").owner is None, "the Cluster's author has taken it back"
+
+
+@with_tenants(BY_LABEL)
+async def test_nothing_changes_while_the_operator_cannot_list(site):
+    site.label("shop", kafka="yes")
+    site.topic("shop", "shop.orders", deletionPolicy="Delete", sharedWith=["billing"])
+    site.user("shop")
+    await site.settle()
+    before = site.served("shop.orders")
+    site.forbidden |= {"shop", NAMESPACE}
+    await site.restart_operator()
+    await site.settle(5)
+    assert site.served("shop.orders") == before
+    assert site.may(SHOP, "Read", "shop.orders")
+    assert "Namespaces, the Topics of shop" in site.condition(CLUSTER, HOME, "test", "TenantsUnreadable")
+
+
+@with_tenants("shop")
+async def test_tenancy_is_suspended_without_authorization_or_with_an_old_broker(site):
+    old = BrokerLease(7, "", 1, {}, cluster="test", format_version=3).to_object()
+    site.user("shop")
+    for number, authorization in enumerate(
+        (None, {**AUTHORIZATION, "allowEveryoneIfNoAclFound": True}, AUTHORIZATION)
+    ):
+        site.set_tenants({"namespace": "shop"})
+        site.topic("shop", f"shop.old{number}", deletionPolicy="Delete")
+        await site.settle()
+        rules = site.server(HOME).list_objects(ACCESS_RULES)[0]
+        if authorization is AUTHORIZATION:
+            await site.store.create(LEASE, old)
+        site.set_tenants({"namespace": "shop"}, {"namespace": "late"}, authorization=authorization)
+        await site.settle(3)
+        site.topic("shop", "shop.new")
+        site.delete(TOPIC, "shop", f"shop.old{number}")
+        await site.settle()
+        assert site.condition(TOPIC, "shop", "shop.new").startswith("TenancySuspended")
+        assert site.condition(USER, "shop", "app").startswith("TenancySuspended")
+        assert (site.served("shop.new"), site.names(TOPIC, "shop"), tenants_of(site)) == (
+            None,
+            ["shop.new"],
+            ["shop"],
+        )
+        assert site.served(f"shop.old{number}") is not None
+        assert site.server(HOME).list_objects(ACCESS_RULES)[0] == rules
+        site.delete(TOPIC, "shop", "shop.new")
+
+
+@with_tenants("shop", {"namespace": "noisy", "limits": {"topics": 1, "users": 2}})
+async def test_a_noisy_tenant_delays_no_other(site):
+    site.slow.add("noisy")
+    for number in range(150):
+        site.topic("noisy", f"wrong{number}")
+    for number in range(4):
+        site.user("noisy", f"u{number}")
+    await site.settle()
+    started = now()
+    site.topic("shop", "shop.orders")
+    await until(lambda: site.served("shop.orders") is not None)
+    assert now() - started < 5, "the 150 statuses take ten seconds"
+    site.slow.clear()
+    await site.settle(5)
+    assert sum("may have 2 Users" in site.condition(USER, "noisy", f"u{n}") for n in range(4)) == 2
+
+
+@with_tenants(BY_LABEL)
+async def test_only_the_clusters_author_hands_over_existing_topics(site):
+    site.topic(HOME, "shop.orders")
+    await site.settle()
+    site.label("shop", kafka="yes")
+    site.user("shop")
+    site.topic("shop", "shop.orders", deletionPolicy="Delete")
+    await site.settle()
+    assert "covers existing topics" in site.condition(CLUSTER, HOME, "test", "TenantsRejected")
+    assert not site.may(SHOP, "Read", "shop.orders")
+
+    site.set_tenants({"namespace": "shop"})
+    await site.settle()
+    assert site.may(SHOP, "Read", "shop.orders")
+    assert "managed by a Topic in the Cluster's namespace" in site.condition(TOPIC, "shop", "shop.orders")
+    site.delete(TOPIC, HOME, "shop.orders")
+    await site.settle()
+    assert site.served("shop.orders").owner == TopicOwner("shop", "shop.orders")
+
+    site.user("store")
+    for transfer, owner in (({}, "shop"), ({"transferFrom": ["shop"]}, "store")):
+        site.set_tenants({"namespace": "store", "prefix": "shop.", **transfer})
+        await site.settle()
+        assert site.served("shop.orders").owner.namespace == owner
+        assert site.may(account("store"), "Read", "shop.orders") is bool(transfer)
+
+
+@with_tenants("shop", {"namespace": "one", "prefix": ""}, {"namespace": "two", "prefix": ""})
+async def test_trusted_namespaces_cannot_adopt_or_undelete_foreign_topics(site):
+    site.topic("one", "kept")
+    site.topic("one", "deleted", deletionPolicy="Delete")
+    site.user("one")
+    await site.settle()
+    deleted_id = site.served("deleted").topic_id
+    for name in ("kept", "deleted"):
+        site.delete(TOPIC, "one", name)
+    await site.settle()
+    for name in ("kept", "deleted", "shop.new"):
+        site.topic("two", name, UNDELETE)
+    await site.settle()
+    assert all(
+        "belongs to another namespace" in site.condition(TOPIC, "two", name) for name in ("kept", "shop.new")
+    )
+    assert site.served("deleted").topic_id != deleted_id
+    assert site.condition(USER, "one", "app").startswith("NamespaceNotAllowed")
+
+
+@with_tenants("shop", "billing")
+async def test_objects_of_the_same_name_stay_apart(site):
+    for namespace in ("shop", "billing"):
+        site.topic(namespace, "events", topicName=f"{namespace}.events")
+    site.topic(HOME, "events")
+    # These refer to a Cluster `test` in their own namespace, and to one in a third namespace.
+    site.topic("shop", "shop.local", clusterRef={"name": "test"})
+    site.user("shop", clusterRef={"name": "test"}, serviceAccountName="app", access="Tenant")
+    site.topic(HOME, "elsewhere", clusterRef={"name": "test", "namespace": "other"})
+    await site.settle()
+    site.delete(TOPIC, "billing", "events")
+    await site.settle()
+    assert sorted(site.node.view.topics) == ["__consumer_offsets", "billing.events", "events", "shop.events"]
+    assert site.served("shop.events").owner == TopicOwner("shop", "events")
+    assert not site.condition(TOPIC, "shop", "shop.local") + site.condition(TOPIC, HOME, "elsewhere")
+    assert not site.may(SHOP, "Read", "shop.events")
+
+
+@with_tenants("shop", allowedNamespaces=["shop"])
+async def test_a_namespace_is_either_trusted_or_confined(site):
+    site.user("shop", "root", authentication=SCRAM, authorization=acls(("topic", "*", "All")))
+    await site.settle()
+    assert "also in spec.allowedNamespaces" in site.condition(CLUSTER, HOME, "test", "TenantsRejected")
+    assert site.may("root", "Read", "salaries")
+    site.set_tenants({"namespace": "shop"})
+    await site.settle()
+    assert (site.may("root", "Read", "salaries"), await site.logins()) == (False, {})
+
+
+@with_tenants(
+    {"namespace": "shop", "limits": {"producerByteRate": 1000, "consumerByteRate": 1000}}, "billing"
+)
+async def test_the_users_of_a_tenant_share_one_byte_rate(site):
+    site.user("shop", "a")
+    site.user("shop", "b", serviceAccountName="b", access="Tenant", quotas={"producerByteRate": 10**9})
+    site.user("billing")
+    site.topic("shop", "shop.t")
+    site.topic("billing", "billing.t")
+    await site.settle()
+    a, b, other = [await site.client(name) for name in (account("shop", "a"), account("shop", "b"), BILLING)]
+    large = b"x" * 7000
+    assert not (await write(a, "shop.t", large)).throttle_time
+    assert (await write(b, "shop.t", large)).throttle_time
+    assert not (await write(other, "billing.t", large * 3)).throttle_time
+    await site.settle(15)
+    assert values(await read(a, "shop.t"))
+    withheld = await b.ask(ApiKey.FETCH, FETCH_V, fetch("shop.t", {0: 0}))
+    assert (withheld.responses, bool(withheld.throttle_time)) == ((), True)
+
+
+def test_a_restore_gives_each_topic_back_to_its_tenant(tmp_path):
+    async def test():
+        bucket = MemoryStore()
+        for is_restore in (False, True):
+            # A selector gets a prefix with existing topics only if the bucket proves that they are the namespace's.
+            spec = {"tiering": {"bucket": "events"}, "bootstrap": {"fromBucket": "IfPresent"}}
+            async with tenant_site(tmp_path, BY_LABEL, bucket=bucket, **spec) as site:
+                for namespace in ("shop", "billing"):
+                    site.user(namespace)
+                site.label("shop", kafka="yes")
+                site.topic("shop", "shop.orders", partitions=2 - is_restore)
+                await site.settle(2)
+                client = await site.client(SHOP)
+                if not is_restore:
+                    site.topic(HOME, "billing.unowned")
+                    await write(client, "shop.orders")
+                    await request_flush(site.store, "test", "before the disaster")
+                    continue
+                site.label("billing", kafka="yes")
+                await site.settle(2)
+                assert values(await eventually(partial(read, client, "shop.orders"), values)) == [(0, b"x")]
+                assert site.served("shop.orders").owner == TopicOwner("shop", "shop.orders")
+                assert site.condition(TOPIC, "shop", "shop.orders").startswith("Ready")
+                assert (tenants_of(site), site.names(TOPIC, HOME)) == (["shop"], ["billing.unowned"])
+
+    run(test())

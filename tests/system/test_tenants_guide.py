@@ -1,0 +1,52 @@
+"""The commands of the guide to tenants print what it shows, on `strandline dev` with `examples/tenants`."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from tests.harness.dev_cluster import DevCluster
+from tests.harness.pages import ROOT, commands, run
+from tests.harness.ports import reserve_ports
+from tests.harness.waiting import wait_for
+
+from strandline_broker.cluster.model import ACCESS_RULES, TOPIC, USER
+from strandline_operator.cli.layout import open_store
+from strandline_operator.cli.summary import condition
+
+pytestmark = pytest.mark.long_running
+
+
+def stored(data_dir, kind, namespace=""):
+    async def read():
+        async with open_store(data_dir) as store:
+            return (await (store.in_namespace(namespace) if namespace else store).list(kind))[0]
+
+    return asyncio.run(read())
+
+
+def reasons(data_dir, *namespaces):
+    objects = (obj for name in namespaces for kind in (TOPIC, USER) for obj in stored(data_dir, kind, name))
+    return {condition(obj.get("status") or {}, "Ready").get("reason") for obj in objects}
+
+
+def test_the_guide_runs(tmp_path):
+    (tmp_path / "examples").symlink_to(ROOT / "examples")
+    data_dir = tmp_path / ".strandline"
+    port = reserve_ports()
+    with (
+        DevCluster(data_dir, options=("--listener", f"SASL_PLAINTEXT://localhost:{port}")),
+    ):
+        for command in commands("docs/guides/tenants.md"):
+            done = run(tmp_path, command.line)
+            assert command.matches(done.stdout), (command.line, done.stdout, done.stderr)
+            assert done.returncode == 0, done.stderr
+            wait_for(lambda: reasons(data_dir, "shop", "billing") == {"Ready"})
+            if "sharedWith" in command.line:
+                wait_for(lambda: str(stored(data_dir, ACCESS_RULES)).count("shop.orders") == 2)
+
+        outsider = "sed 's/shop/other/g' examples/tenants/shop.yaml"
+        assert run(tmp_path, f"{outsider} | strandline apply -f -").returncode == 0
+        wait_for(lambda: reasons(data_dir, "other") == {"NamespaceNotAllowed"})
+        done = run(tmp_path, f"{outsider} | sed 's/, namespace: kafka//' | strandline apply -f -")
+        assert "set spec.clusterRef.namespace to default" in done.stderr
