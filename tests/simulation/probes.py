@@ -149,9 +149,12 @@ class Probes:
             except (DecodeError, KafkaError) as error:
                 self.journal.violation("unreadable log", f"{node.host} {partition!r}: {error}")
                 contents.append({})
+        # A log stays cleaned after its topic has lost the policy `compact`.
+        compacted = self.cluster.cleaner_enabled and any(
+            one.log.config.compact or one.log.compaction.offsets.compacted_below for _, one in replicas
+        )
         for second in range(1, len(replicas)):
             for first in range(second):
-                compacted = replicas[first][1].log.config.compact and self.cluster.cleaner_enabled
                 problem = (_origin_difference if compacted else _difference)(
                     contents[first], contents[second]
                 )
