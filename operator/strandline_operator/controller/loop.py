@@ -312,7 +312,7 @@ class Controller:
         """Decide and write once."""
         await self._update_inventory()
         if not self._has_listed_restore and is_restored(self.view.state):
-            # Watches of different kinds are not ordered, and a Topic that missed its PartitionSets would start empty.
+            # Watches of different kinds are not ordered. A Topic that missed its PartitionSets would adopt nothing.
             if not await self.view.refresh(PARTITION_SET):
                 raise Unavailable("the restored PartitionSets cannot be listed")
             self._has_listed_restore = True

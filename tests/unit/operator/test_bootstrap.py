@@ -137,12 +137,10 @@ async def test_topics_wait_for_a_lagging_watch_of_partition_sets(tmp_path):
     async with site(tmp_path, await lost_cluster()) as new:
         apply = new.view.apply
         new.view.apply = lambda kind, event: None if kind == PARTITION_SET else apply(kind, event)
+        await new.made.create_topic("orders")
         await new.reaches("Completed")
         await asyncio.sleep(5)
-        sets, _ = await new.store.list(PARTITION_SET)
-        assert sorted(one["spec"]["topicId"] for one in sets) == sorted(
-            map(str, (ORDERS.topic_id, OFFSETS.topic_id))
-        )
+        assert (await new.store.get(TOPIC, "orders"))["spec"]["config"] == {"retention.ms": "-1"}
 
 
 @scenario
