@@ -212,6 +212,8 @@ def test_a_rewrite_replaces_superseded_records_and_deletes_their_objects(tmp_pat
             await topic.clean(rounds=1)
             await until(lambda: not set(old) & set(topic.segment_keys()))
             assert topic.manifest.size == topic.leader.log.size_bytes < 2 * len(BIG)
+            # The object begins with a gap, which `tier verify --deep` must accept.
+            await check_deeply(bucket, topic.archiver.keys, topic.manifest.entries[0], BatchCheck)
             report = TierReport(topic.leader_id, topic.three.leader().tiering)
             report.add([topic.leader])
             (shown,) = report.body()["topics"]

@@ -53,7 +53,8 @@ class BatchCheck:
         if not self._epoch <= header.leader_epoch <= entry.name.leader_epoch:
             raise FormatError(f"{where} has leader epoch {header.leader_epoch}, after {self._epoch}")
         if self._position == entry.start_position:
-            self._start_seen = header.base_offset <= entry.start_offset
+            # Compaction may have removed the first batches of an object.
+            self._start_seen = self._position == 0 or header.base_offset <= entry.start_offset
         self._next_offset, self._epoch = header.next_offset, header.leader_epoch
         return header.size
 
