@@ -170,13 +170,18 @@ def test_time_to_serve_a_gigabyte(production, measured):
     status = production.apply()
     ready_s = time.monotonic() - began
     production.write("bulk", ({"value": b"new", "partition": n} for n in range(partitions)))
+    written_s = time.monotonic() - began
     consumer = production.client(Consumer, **{"group.id": "reader", "enable.auto.commit": False})
     consumer.assign([TopicPartition("bulk", n, records - 1) for n in range(partitions)])
     seen = []
     wait_for(
         lambda: seen.extend(consumer.consume(200, 0.2)) or len(seen) == 2 * partitions, READY_S, "the records"
     )
-    measured.note("bootstrap", time.monotonic() - began, f"Ready after {ready_s:.1f} s")
+    measured.note(
+        "bootstrap",
+        time.monotonic() - began,
+        f"Ready after {ready_s:.1f} s, all partitions written after {written_s:.1f} s",
+    )
     consumer.close()
     assert Counter((one.offset(), one.value()) for one in seen) == {
         (records - 1, value): partitions,
