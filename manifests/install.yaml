@@ -2914,6 +2914,9 @@ spec:
         - name: Partitions
           type: integer
           jsonPath: .status.partitions
+        - name: Replicas
+          type: integer
+          jsonPath: .status.replicas
         - name: Under-Replicated
           type: integer
           description: Number of partitions with at least one replica out of sync.

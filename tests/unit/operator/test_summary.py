@@ -182,14 +182,15 @@ def test_topics_are_shown_in_the_columns_that_the_definition_declares() -> None:
     ]
     columns, *rows = summary.topic_table(objects, [partition_set(offline(0, 1), name="lost")], 60_000)
     assert columns == (
-        "NAME", "READY", "PARTITIONS", "UNDER-REPLICATED", "OFFLINE", "UNPROTECTED", "STORED", "AGE", "SIZE", "REASON",
+        "NAME", "READY", "PARTITIONS", "REPLICAS", "UNDER-REPLICATED", "OFFLINE", "UNPROTECTED", "STORED", "AGE", "SIZE",
+        "REASON",
     )  # fmt: skip
     assert rows == [
-        ("New_one", "Unknown", "", "", "", "", "", "", "", "not reconciled yet"),
-        ("a", "True", "2", "0", "0", "", "", "60s", "0", ""),
-        ("b", "True", "2", "0", "0", "8Mi", "1.1Gi", "60s", "1.2Gi", ""),
-        ("c", "False", "2", "0", "1", "", "", "60s", "", "why c"),
-        ("lost", "False", "1", "0", "1", "", "", "", "", summary.RETAINED),
+        ("New_one", "Unknown", "", "", "", "", "", "", "", "", "not reconciled yet"),
+        ("a", "True", "2", "", "0", "0", "", "", "60s", "0", ""),
+        ("b", "True", "2", "", "0", "0", "8Mi", "1.1Gi", "60s", "1.2Gi", ""),
+        ("c", "False", "2", "", "0", "1", "", "", "60s", "", "why c"),
+        ("lost", "False", "1", "2", "0", "1", "", "", "", "", summary.RETAINED),
     ]
 
 
