@@ -328,5 +328,7 @@ class Access:
         )
         # Omit the resource name, because a client that sent a topic id must not learn the topic's name.
         return KafkaError(
-            _DENIAL_CODES[permission.resource_type], f"Authorization failed: missing permission {permission}."
+            _DENIAL_CODES[permission.resource_type],
+            f"Authorization failed: {quoted(connection.principal)} is missing permission {operation} on the "
+            f"{resource_type}.",
         )

@@ -126,7 +126,7 @@ class SaslService:
         mechanisms = listener.sasl_mechanisms
         if not len(self._users.current) and OAUTHBEARER not in mechanisms:
             logger.warning(
-                "there are no users yet for listener %s: create some with kafka-configs on a listener "
+                "there are no users yet for listener %s: create some with `strandline users add` on a listener "
                 "without SASL, or with a users file (sasl_users_file)",
                 listener.name,
             )

@@ -43,8 +43,8 @@ class HangingTransaction(NamedTuple):
         return (
             f"the transaction of producer {self.producer_id} is open since offset {self.first_offset} of partition "
             f"{self.partition}, for longer than any may last. Readers of committed records wait for it, and newer records "
-            f"are neither tiered nor deleted. If its application has ended, abort it: kafka-transactions.sh "
-            f"--bootstrap-server HOST:9092 abort --topic {self.topic} --partition {self.partition} "
+            f"are neither tiered nor deleted. If its application has ended, abort it: strandline transactions "
+            f"abort --server HOST:9092 --topic {self.topic} --partition {self.partition} "
             f"--start-offset {self.first_offset}"
         )
 

@@ -256,7 +256,7 @@ def plan_user(owner: str, user: User, stored: Stored, confinement: Confinement |
     if is_new_login and client_key(user.username) in (stored.credentials or {}):
         message = (
             f"a Kafka client created the user {user.username}, whose password stays valid: choose another username, or "
-            "delete that user's SCRAM credentials with kafka-configs first"
+            "remove that user first with: strandline users remove NAME --server HOST:PORT"
         )
         return _keep_last_valid(owner, user, stored, Problem(Reason.RESOURCE_CONFLICT, message, stalled=True))
     return plan
