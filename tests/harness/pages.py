@@ -14,6 +14,10 @@ from typing import NamedTuple
 from tests.harness.waiting import HANG_TIMEOUT_S
 
 ROOT = Path(__file__).resolve().parents[2]
+SECURITY_GUIDES = tuple(
+    f"docs/guides/{name}.md" for name in ("authentication", "authorization", "quotas", "transactions")
+)
+"""Pages that continue on the same cluster, in order."""
 
 
 class Command(NamedTuple):

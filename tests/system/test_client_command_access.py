@@ -130,6 +130,12 @@ def setup(tmp_path_factory: pytest.TempPathFactory):
         yield made
 
 
+def test_a_user_with_a_password_needs_a_sasl_listener(setup: Setup) -> None:
+    user = manifest("User", "early", clusterRef={"name": "dev"}, authentication={"type": "scram-sha-512"})
+    result = invoke("apply", "-f", "-", "--data-dir", setup.cluster.data_dir, stdin=user)
+    assert "user/early cannot authenticate without a SASL listener; start" in result.stderr
+
+
 def test_each_command_works_with_its_own_permissions_and_causes_no_denial(setup: Setup) -> None:
     def run(user: str, line: str, stdin: str = "") -> str:
         return strandline(*line.split(), "--properties", setup.properties(user), stdin=stdin)
@@ -146,6 +152,9 @@ def test_each_command_works_with_its_own_permissions_and_causes_no_denial(setup:
     run("tuner", "topics alter plain --config retention.ms=30d")
     for line in ("topics create new", "topics delete new", "groups delete own"):
         run("owner", line)
+    assert (
+        run("watcher", "topics describe plain").splitlines()[2].split()[-1] == "0-2"
+    )  # kafka-python with mutual TLS
     assert setup.denials() == []
 
     denied = invoke("consume", "plain", "--group", "own", "--properties", setup.properties("reader"))

@@ -185,7 +185,7 @@ def test_a_shell_completes_the_names_that_the_cluster_has(shell: Shell) -> None:
 
 
 def test_the_status_of_a_cluster_elsewhere_is_what_clients_see(shell: Shell) -> None:
-    assert shell.out("status").startswith(f"{shell.server}: 1 brokers, ")
+    assert shell.out("status").startswith(f"{shell.server}: 1 broker, ")
     assert json.loads(shell.out("cluster", "health", "-o", "json"))["offline"] == 0
     assert shell.out("status", "--data-dir", str(shell.folder / ".strandline")).startswith(
         "cluster demo: ready True"
@@ -279,7 +279,7 @@ def test_a_group_with_members_is_not_moved(shell: Shell) -> None:
         assert member.stdout is not None
         assert member.stdout.readline() == b"1\n"
         error = shell.error("groups", "reset", "workers", "--to", "end")
-        assert error.startswith("Error: group workers has 1 members (strandline); stop them first")
+        assert error.startswith("Error: group workers has 1 member (strandline); stop them first")
         member.send_signal(signal.SIGINT)
         assert member.wait(DEADLINE_S) == 0
     assert "there is no group worker " in shell.error("groups", "describe", "worker")

@@ -1,7 +1,7 @@
 """Every `strandline` command in the guides runs against `strandline dev`, or is listed with the reason why it cannot.
 
 Commands in `console` blocks run in the order of their page. Commands inside a sentence are not run, but their names and
-options must exist. test_tutorial.py runs the README and the tutorial, and test_tenants_guide.py its guide.
+options must exist. test_tutorial.py runs the README and the tutorial. The tenants and security guides have their own tests.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from pathlib import Path
 import click
 import pytest
 from tests.harness.dev_cluster import DevCluster
-from tests.harness.pages import ROOT, Command, commands, run
+from tests.harness.pages import ROOT, SECURITY_GUIDES, Command, commands, run
 
 from strandline_operator.cli import main
 from strandline_operator.cli.words import Commands
@@ -25,7 +25,7 @@ PAGES = (
     "CONTRIBUTING.md",
     *sorted(str(page.relative_to(ROOT)) for page in ROOT.glob("docs/**/*.md")),
 )
-TUTORIALS = ("README.md", "docs/getting-started.md", "docs/guides/tenants.md")
+TUTORIALS = ("README.md", "docs/getting-started.md", "docs/guides/tenants.md", *SECURITY_GUIDES)
 OPTIONS = ("--config", "group.initial.rebalance.delay.ms=0", "--config", "offsets.topic.num.partitions=1")
 
 # The beginning of a command, and why it cannot run here.
@@ -70,7 +70,7 @@ def test_every_command_of_the_docs_runs(folder: Path) -> None:
         done = run(folder, line)
         assert (one.line, done.returncode) == (one.line, 0), done.stderr
         if one.page in STABLE_OUTPUT:
-            assert (one.line, done.stdout, done.stderr) == (one.line, one.output, "")
+            assert (one.line, done.stderr + done.stdout) == (one.line, one.output)
 
 
 def test_no_reason_is_left_over() -> None:

@@ -52,8 +52,16 @@ def token_file(tmp_path):
         ),
         pytest.param("import strandline_broker.wire.cold", {"kio"}, id="generic-codec"),
         pytest.param(
-            f"import {CLI}.topics, {CLI}.groups, {CLI}.consume, {CLI}.produce",
-            {"asyncio", "confluent_kafka", "orjson", "sqlite3", "yaml", "strandline_broker.cluster.model"},
+            f"import {CLI}.topics, {CLI}.groups, {CLI}.consume, {CLI}.produce, {CLI}.quotas, {CLI}.transactions",
+            {
+                "asyncio",
+                "kafka",
+                "confluent_kafka",
+                "orjson",
+                "sqlite3",
+                "yaml",
+                "strandline_broker.cluster.model",
+            },
             id="client-commands",
         ),
         pytest.param(f"import {CLI}.dev", {"asyncio", "orjson", "rich", "sqlite3"}, id="dev-command"),

@@ -58,7 +58,9 @@ def check(directory: Path, command: Command) -> None:
         return
     done = run(directory, command.line)
     assert done.returncode == 0, f"{command.line}\n{done.stderr}"
-    assert command.matches(done.stdout), f"{command.line}\n{done.stdout}"
+    # Notes on standard error come first, and a page may omit them.
+    terminal = done.stderr + done.stdout
+    assert command.matches(done.stdout) or command.matches(terminal), f"{command.line}\n{terminal}"
 
 
 @pytest.mark.parametrize(

@@ -25,7 +25,7 @@ from pathlib import Path
 
 import click
 
-from strandline_broker.cluster.model import CLUSTER, TOPIC, Object, Topic
+from strandline_broker.cluster.model import CLUSTER, LEASE, TOPIC, USER, Object, Topic, User
 from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_broker.cluster.store import (
     Conflict,
@@ -33,9 +33,11 @@ from strandline_broker.cluster.store import (
     StoreError,
 )
 from strandline_operator.cli.apply_plan import ANNOTATION_SOURCE, Applied, ApplyPlanner, ObjectChange
-from strandline_operator.cli.layout import DEFAULT_DATA_DIR, open_store
+from strandline_operator.cli.layout import DEFAULT_DATA_DIR, INTERNAL_LISTENER, open_store
 from strandline_operator.cli.namespaces import put_namespace, store_in
-from strandline_operator.cli.output import safe
+from strandline_operator.cli.output import safe, warn
+from strandline_operator.cli.passwords import FolderPasswords
+from strandline_operator.cli.summary import read_leases
 from strandline_operator.cli.words import files
 from strandline_operator.validation.manifests import (
     MAX_FILE_BYTES,
@@ -187,6 +189,10 @@ async def _apply_all(data_dir: Path, content: FolderContent, *, dry_run: bool, f
                 rejections.append(str(written))
                 continue
             click.echo(f"{_label(document)} {written.outcome}")
+            if written.new["kind"] == USER and await _lacks_listener(store, User.from_object(written.new)):
+                warn(
+                    f"{_label(document)} cannot authenticate without a SASL listener; {FolderPasswords.advice}"
+                )
             if written.outcome is Applied.CONFIGURED and (source := _watched_file(written, document)):
                 click.echo(
                     f"warning: {source} in the --manifests directory declares {document.key[1]} too, and takes effect "
@@ -195,6 +201,13 @@ async def _apply_all(data_dir: Path, content: FolderContent, *, dry_run: bool, f
                 )
     if rejections:
         raise click.ClickException("\n".join(rejections))
+
+
+async def _lacks_listener(store: SqliteStore, user: User) -> bool:
+    """Return whether a User has a password, but the running brokers have no listener that could accept it."""
+    leases = read_leases((await store.list(LEASE))[0])
+    names = {name for lease in leases if lease.held for name in lease.listeners}
+    return user.has_password and bool(names) and names <= {"PLAINTEXT", "SSL", INTERNAL_LISTENER}
 
 
 async def _plan_checked(

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from strandline_operator.cli import advertised, client_settings
+from strandline_operator.cli import advertised, client_settings, denials
 from strandline_operator.cli.layout import DEFAULT_DATA_DIR, DataDir, open_store
 
 if TYPE_CHECKING:
@@ -39,12 +39,17 @@ _FIRST_PROBE_S = 0.5
 _COMPLETION_TIMEOUT_S = 1.0
 _MAX_NAMES = 1000
 _SERVERS = "bootstrap.servers"
+# librdkafka reads the first four bytes of an HTTP response as the size of a Kafka response.
+_HTTP_RESPONSE = f"Invalid response size {int.from_bytes(b'HTTP')}"
+_KAFKA_PORT = "use the Kafka port, which is 9092 by default; `strandline dev` prints it in its ready line"
 _NEXT_STEPS = {
     "TOPIC_ALREADY_EXISTS": "show it with: strandline topics describe NAME",
     "NON_EMPTY_GROUP": "stop its consumers first",
     "UNKNOWN_MEMBER_ID": "stop the group's consumers first",
     "GROUP_ID_NOT_FOUND": "list groups with: strandline groups",
     "_UNKNOWN_PARTITION": "count them with: strandline topics describe NAME",
+    "INVALID_RECORD": "a compacted topic needs a key in every record: use --key or --key-separator",
+    "INVALID_TIMESTAMP": "see message.timestamp.before.max.ms and message.timestamp.after.max.ms of the topic",
     "MSG_SIZE_TOO_LARGE": "raise max.message.bytes of the topic",
 }
 
@@ -117,7 +122,9 @@ def cluster_options(command: Command) -> Command:
     def run(*args: Any, **options: Any) -> Any:
         for name in _CLUSTER_PARAMETERS:
             options.pop(name)
-        target = target_of(click.get_current_context())
+        ctx = click.get_current_context()
+        target = target_of(ctx)
+        denials.remember_user(ctx, target.settings)
         try:
             return command(*args, target=target, **options)
         except NoResponseError as error:
@@ -190,6 +197,10 @@ def target_of(ctx: click.Context) -> Target:
     typed = click.core.ParameterSource.COMMANDLINE
     if sources["server"] is not typed:
         server = None if sources["data_dir"] is typed else own or server
+    if server and re.search(r"(?i)\bhttps?://", server):
+        raise click.UsageError(
+            f"{server} is a URL, but --server takes HOST:PORT without http://; {_KAFKA_PORT}"
+        )
     return Target(server, Path(data_dir or DEFAULT_DATA_DIR), settings, optional=optional)
 
 
@@ -221,7 +232,7 @@ class Target:
             return self.server
         import asyncio
 
-        return asyncio.run(_stored_addresses(self.folder))
+        return asyncio.run(_stored_addresses(self.folder, self.settings.get("security.protocol", "").upper()))
 
     @property
     def folder(self) -> Path:
@@ -279,6 +290,19 @@ class Target:
         self._require_reachable(found.brokers.values())
         return producer
 
+    def transactional_producer(self, transactional_id: str, timeout_ms: int) -> Producer:
+        """Return a producer with a transactional id. This does not wait for a connection, so call `admin` first."""
+        from confluent_kafka import Producer
+
+        # Settings for the user's own producers, such as acks=1, may conflict with transactions.
+        own = {
+            name: value for name, value in self.settings.items() if name.startswith(client_settings.SECURITY)
+        }
+        return self._create(
+            Producer,
+            {**own, "transactional.id": transactional_id, "transaction.timeout.ms": max(timeout_ms, 1000)},
+        )
+
     @contextlib.contextmanager
     def consumer(self, settings: Mapping[str, Any], group: str | None = None) -> Iterator[Consumer]:
         """Yield a consumer, and close it afterwards. `settings` override the user's settings.
@@ -327,6 +351,10 @@ class Target:
                     return probe(timeout_s)
                 except KafkaException as error:
                     client.poll(0)
+                    if any(_HTTP_RESPONSE in failure.str() for failure in self.failures):
+                        raise click.ClickException(
+                            f"{self.addresses} is an HTTP port; {_KAFKA_PORT}"
+                        ) from None
                     # Retrying does not help with these errors.
                     final = {KafkaError._AUTHENTICATION, KafkaError._SSL}
                     # If only the advertised addresses fail, librdkafka returns to the bootstrap address.
@@ -359,18 +387,20 @@ def _reason(text: str) -> str:
     return re.sub(r"^\S+/bootstrap: | \(after \d+ms.*\)$", "", text)
 
 
-async def _stored_addresses(data_dir: Path) -> str:
+async def _stored_addresses(data_dir: Path, protocol: str) -> str:
+    """Return the addresses of the listener that is named after the protocol, or else those of PLAINTEXT."""
     from strandline_broker.cluster.model import LEASE
     from strandline_operator.cli import summary
 
     async with open_store(data_dir) as store:
         leases = summary.read_leases((await store.list(LEASE))[0])
+    listener = protocol if any(protocol in lease.listeners for lease in leases) else "PLAINTEXT"
     found = [
         f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         for lease in leases
         if lease.held
         for name, (host, port) in lease.listeners.items()
-        if name == "PLAINTEXT"
+        if name == listener
     ]
     if not found or not DataDir(data_dir).in_use():
         raise click.ClickException(
@@ -413,7 +443,7 @@ def is_error(future: Future[Any], *codes: int) -> bool:
 def explain(error: KafkaError) -> str:
     """Return the text of a Kafka error, with the next step if there is one."""
     text = error.str().removeprefix("Broker: ").removeprefix("Local: ").rstrip(".")
-    step = _NEXT_STEPS.get(error.name())
+    step = _NEXT_STEPS.get(error.name()) or denials.advice(error.name(), text)
     return f"{text}; {step}" if step else text
 
 
@@ -468,14 +498,16 @@ def find_topic(admin: AdminClient, name: str) -> Any:
     raise no_topic(admin, name)
 
 
-def no_topic(client: AdminClient | Producer, name: str) -> click.ClickException:
+def no_topic(
+    client: AdminClient | Producer, name: str, *, advise_creation: bool = False
+) -> click.ClickException:
     """Return the error for a topic that does not exist."""
     from strandline_operator.validation.schema import did_you_mean
 
     known = client.list_topics(timeout=TIMEOUT_S).topics
+    creation = f", or create it: strandline topics create {name}" if advise_creation else ""
     return click.ClickException(
-        f"there is no topic {name}{did_you_mean(name, known)}; list them with: strandline topics, or create it: "
-        f"strandline topics create {name}"
+        f"there is no topic {name}{did_you_mean(name, known)}; list them with: strandline topics{creation}"
     )
 
 

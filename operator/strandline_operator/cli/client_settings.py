@@ -26,7 +26,7 @@ _TOKEN_REREAD_S: Final = 60
 _TOKEN_URL: Final = "sasl.oauthbearer.token.endpoint.url"  # noqa: S105 - the name of a setting
 # Java's `String.trim`, which Kafka applies to every value.
 _TRIMMED: Final = "".join(map(chr, range(0x21)))
-_SECURITY: Final = ("ssl.", "sasl.", "security.", "https.", "enable.ssl.", "enable.sasl.")
+SECURITY: Final = ("ssl.", "sasl.", "security.", "https.", "enable.ssl.", "enable.sasl.")
 # Other users of a machine can see the arguments of its processes.
 _SECRET: Final = re.compile(r"password|secret|jaas|token|\.pem$|ssl\.(keystore\.)?key$")
 _SKIPPED: Final = re.compile(
@@ -81,7 +81,7 @@ def load(path: Path | None, assignments: Iterable[str] = ()) -> Settings:
     except ValueError as error:
         raise click.ClickException(f"{path or '--property'}: {error}") from None
     return Settings(
-        values, frozenset(name for name in stored.keys() - typed.keys() if not name.startswith(_SECURITY))
+        values, frozenset(name for name in stored.keys() - typed.keys() if not name.startswith(SECURITY))
     )
 
 
@@ -137,7 +137,7 @@ def _translate(values: dict[str, str]) -> None:
         layer = name.partition(".")[0].upper()
         if layer in ("SSL", "SASL") and layer not in protocol:
             del values[name]  # Java ignores these, too
-        elif "config.providers" in values and name.startswith(_SECURITY) and re.search(r"\$\{\w+:.*}", value):
+        elif "config.providers" in values and name.startswith(SECURITY) and re.search(r"\$\{\w+:.*}", value):
             raise ValueError(f"{name} refers to a config provider, which needs Java; write the value itself")
     _translate_sasl(values)
     _translate_tls(values)
@@ -258,7 +258,7 @@ def create_client(
                 names = [name for name in remaining if f'"{name}"' in reason]
             skipped = next((name for name in names if name in optional and name in remaining), None)
             if skipped is None:
-                if is_unknown and names and names[0].startswith(_SECURITY):
+                if is_unknown and names and names[0].startswith(SECURITY):
                     reason = f"the security setting {names[0]} is not supported, so it cannot be applied"
                 raise click.ClickException(f"{reason}; see --property and --properties")
             del remaining[skipped]

@@ -30,6 +30,7 @@ from strandline_operator.cli.client import (
     topic_argument,
 )
 from strandline_operator.cli.counting import locate
+from strandline_operator.cli.denials import needs
 from strandline_operator.cli.output import escape_json, printable
 from strandline_operator.cli.positions import Kind, Partition, Position, PositionType, list_offsets
 from strandline_operator.validation.quantity import format_time
@@ -126,6 +127,7 @@ class _Columns(click.ParamType[tuple[str, ...]]):
     help="Join this consumer group, resume from its offsets, and commit progress.",
 )
 @cluster_options
+@needs(topic="Read", group="Read")
 def consume(
     topic: str,
     others: Sequence[str],
@@ -161,6 +163,8 @@ def consume(
     partitions = [(topic, number) for number in numbers if partition in (None, number)]
     first = {} if group else locate(target, admin, partitions, start)
     ends, blocked = ({}, {}) if follow else _ends(target, admin, partitions, end or Position(Kind.END))
+    if first and start.kind in (Kind.OFFSET, Kind.TIME):
+        _note_empty_range(admin, first, {} if follow or blocked else ends)
     # Escaping protects terminals. Programs need the exact bytes.
     as_text = functools.partial(format_text, show=show, exact=not sys.stdout.isatty())
     wanted = functools.partial(_is_wanted, key=key, headers=[_header(text) for text in headers])
@@ -192,6 +196,16 @@ def _ends(
     stable = list_offsets(admin, ends, "latest", committed=True) if target.reads_committed else {}
     blocked = {one: offset for one, offset in stable.items() if offset < ends[one]}
     return ends | blocked, blocked
+
+
+def _note_empty_range(admin: AdminClient, first: dict[Partition, int], ends: dict[Partition, int]) -> None:
+    """Explain why no existing record will be printed, if --from is at or after the end of every partition."""
+    latest = list_offsets(admin, first, "latest")
+    if all(first[one] >= offset for one, offset in latest.items()):
+        highest = max(latest.values(), default=0)
+        click.echo(f"no records at or after --from; the highest end offset is {highest}", err=True)
+    elif ends and all(first[one] >= offset for one, offset in ends.items()):
+        click.echo("no records between --from and --to; the position of --to is excluded", err=True)
 
 
 def _open_transactions(blocked: dict[Partition, int]) -> str:
@@ -284,7 +298,7 @@ class _Reader:
         from confluent_kafka import KafkaError, TopicPartition
 
         if self._commit and error.code() == KafkaError.GROUP_AUTHORIZATION_FAILED:
-            raise click.ClickException(f"{explain(error)}; --group needs the permission Read on the group")
+            raise click.ClickException(explain(error))
         if is_end(topic_partition, error):
             self._unfinished.discard(topic_partition)
             if self._commit and offset > 0:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -20,7 +20,8 @@ from strandline_operator.cli.client import (
     result_of,
 )
 from strandline_operator.cli.counting import locate
-from strandline_operator.cli.output import WIDE, output_option, print_object, printable
+from strandline_operator.cli.denials import needs
+from strandline_operator.cli.output import WIDE, output_option, plural, print_object, print_table, printable
 from strandline_operator.cli.positions import (
     Partition,
     Position,
@@ -78,7 +79,7 @@ def list_groups(names: Sequence[str], output: str, target: Target) -> None:
         (one["group"], one["state"], str(one["lag"]), ",".join(one["topics"]), *more.get(one["group"], ()))
         for one in found
     ]
-    _print_table(columns, rows)
+    print_table(columns, rows)
 
 
 @groups.command()
@@ -94,12 +95,12 @@ def describe(names: Sequence[str], output: str, target: Target) -> None:
     if print_object(output, items, (f"group/{name}" for name in listed)):
         return
     for one in found:
-        click.echo(f"group {printable(one['group'])}: {one['state']}, {one['members']} members")
+        click.echo(f"group {printable(one['group'])}: {one['state']}, {plural(one['members'], 'member')}")
         rows = [
             ["-" if value is None else str(value) for value in part.values()] for part in one["partitions"]
         ]
         if rows:
-            _print_table(("TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "CLIENT", "HOST"), rows)
+            print_table(("TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "CLIENT", "HOST"), rows)
 
 
 def _all_groups(admin: AdminClient) -> dict[str, queries.GroupListing]:
@@ -157,6 +158,7 @@ def _described(target: Target, admin: AdminClient, name: str) -> dict[str, Any]:
 )
 @click.option("--all-topics", is_flag=True, hidden=True)
 @cluster_options
+@needs(group="Read", topic="Read")
 def reset(
     names: Sequence[str],
     topic: str | None,
@@ -191,7 +193,8 @@ def _plan(
     if description.members and not dry_run:
         clients = ", ".join(sorted({printable(member.client_id) for member in description.members})[:5])
         raise click.ClickException(
-            f"group {group} has {len(description.members)} members ({clients}); stop them first, or preview with --dry-run"
+            f"group {group} has {plural(len(description.members), 'member')} ({clients}); stop them first, "
+            "or preview with --dry-run"
         )
     before = queries.committed_offsets(admin, [group])[group]
     places = [(topic, one.id) for one in find_topic(admin, topic).partitions] if topic else sorted(before)
@@ -216,12 +219,13 @@ def _print_moves(before: dict[Partition, int], after: dict[Partition, int], colu
         (topic_partition[0], str(topic_partition[1]), str(before.get(topic_partition, "-")), str(offset))
         for topic_partition, offset in sorted(after.items())
     ]
-    _print_table(("TOPIC", "PARTITION", "BEFORE", column), rows)
+    print_table(("TOPIC", "PARTITION", "BEFORE", column), rows)
 
 
 @groups.command()
 @names_argument("group", required=True)
 @cluster_options
+@needs(group="Delete")
 def delete(names: Sequence[str], target: Target) -> None:
     """Delete groups and their committed offsets. Their consumers must be stopped."""
     admin = target.admin()
@@ -244,9 +248,3 @@ def delete(names: Sequence[str], target: Target) -> None:
             click.echo(f"group/{printable(name)} deleted")
     if failures:
         raise click.ClickException("\n".join(failures))
-
-
-def _print_table(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
-    from strandline_operator.cli.summary import format_table
-
-    click.echo(format_table(columns, [tuple(row) for row in rows]))

@@ -33,7 +33,7 @@ from strandline_broker.cluster.model import (
 )
 from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_broker.cluster.store import NotFound
-from strandline_operator.cli import summary
+from strandline_operator.cli import summary, topic_contents
 from strandline_operator.cli.client import TIMEOUT_S, Target, cluster_options, names_argument, result_of
 from strandline_operator.cli.layout import CLUSTER_NAME, DEFAULT_DATA_DIR, DataDir, open_store
 from strandline_operator.cli.output import WIDE, listed, output_option, print_object, printable, to_yaml
@@ -294,7 +294,7 @@ def list_clusters(names: Sequence[str], output: str, data_dir: Path) -> None:
         if not print_object(output, listed([obj], one=bool(names)), [f"cluster/{name}"]):
             now_ms = time.time_ns() // 1_000_000
             columns, *rows = summary.object_table(CLUSTER, [(name, obj)], now_ms, wide=output == WIDE)
-            click.echo(summary.format_table(columns, rows))
+            click.echo(summary.format_table(columns, with_current_readiness(data_dir, columns, rows)))
 
     with_store(data_dir, show)
 
@@ -312,13 +312,17 @@ def describe_cluster(name: str | None, output: str, data_dir: Path) -> None:
     with_store(data_dir, show)
 
 
-def describe_objects(found: Sequence[tuple[Object, list[PartitionSet]]], output: str) -> None:
-    """Print the details of objects. Each Topic comes with its slices."""
+def describe_objects(
+    found: Sequence[tuple[Object, list[PartitionSet]]],
+    output: str,
+    contents: Mapping[str, dict[str, Any]] | None = None,
+) -> None:
+    """Print the details of objects. Each Topic comes with its slices, and `contents` has its partitions by topic name."""
     items = [
         {
             **obj,
             "partitionSets": [slice_.to_object() for slice_ in slices],
-            "partitions": summary.partition_objects(slices),
+            **(contents or {})[slices[0].topic_name],
         }
         if slices
         else obj
@@ -333,7 +337,21 @@ def describe_objects(found: Sequence[tuple[Object, list[PartitionSet]]], output:
     for number, (obj, slices) in enumerate(found):
         if number:
             click.echo()
+        if slices:
+            _print_partitions(items[number], slices)
         _describe_object(obj, slices)
+
+
+def _print_partitions(topic: dict[str, Any], slices: list[PartitionSet]) -> None:
+    # The last stored column is free text, so it stays last.
+    *stored, state = summary.PARTITION_COLUMNS
+    rows = [
+        (*row[:-1], *topic_contents.cells(partition), row[-1])
+        for row, partition in zip(summary.partition_rows(slices), topic["partitions"], strict=True)
+    ]
+    topic_contents.print_contents(
+        slices[0].topic_name, topic, (*stored, *topic_contents.COLUMNS, state), rows
+    )
 
 
 def _describe_object(obj: Object, slices: list[PartitionSet]) -> None:
@@ -347,13 +365,31 @@ def _describe_object(obj: Object, slices: list[PartitionSet]) -> None:
         line = f"{entry['type']}={entry['status']} {entry['reason']}: {entry['message']}"
         click.echo(printable(line.rstrip(": ")))
     if slices:
-        click.echo("configuration in effect (what is not listed has Kafka's default):")
+        click.echo("configuration in effect (other settings have Kafka's defaults):")
         for key, value in sorted(slices[0].config.items()):
             click.echo(f"  {key}={printable(value)}")
-        click.echo(summary.format_table(summary.PARTITION_COLUMNS, summary.partition_rows(slices)))
 
 
 # -- helpers --------------------------------------------------------------------------------------------------------
+
+
+def with_current_readiness(
+    data_dir: Path, columns: Sequence[str], rows: Sequence[summary.Row]
+) -> list[summary.Row]:
+    """Replace READY and REASON in a table if the cluster is stopped, because the stored status is then outdated."""
+    if DataDir(data_dir).in_use():
+        return list(rows)
+    stopped = {"READY": "False", "REASON": "the cluster is not running"}
+    return [
+        tuple(
+            # An earlier problem stays visible, because it will still apply after the next start.
+            cell if column == "REASON" and cell else stopped.get(column, cell)
+            for column, cell in zip(columns, row, strict=True)
+        )
+        if "READY" in columns
+        else row
+        for row in rows
+    ]
 
 
 def with_store(data_dir: Path, show: Callable[[SqliteStore], Coroutine[Any, Any, None]]) -> None:

@@ -39,6 +39,7 @@ _BUILT_IN = {
     "brokers": "Brokers.",
     "clusters": "The cluster.",
 }
+_ACCESS = {"acls": "ACLs.", "quotas": "Client quotas."}
 _DELETION_WARNINGS = {
     CLUSTER: "the brokers keep their records, but Topics and Users are not reconciled until you apply a Cluster again",
     TOPIC: "with deletionPolicy Delete, its records are purged after the grace period",
@@ -100,7 +101,7 @@ class _UsersCommand(click.Command):
         self, info_name: str | None, args: list[str], parent: click.Context | None = None, **extra: object
     ) -> click.Context:
         chosen = self._logins
-        if not any(word.partition("=")[0] == "--file" for word in args):
+        if not any(word.partition("=")[0] in ("--file", "--server", "--properties") for word in args):
             params = self._objects.make_context(info_name, list(args), parent, resilient_parsing=True).params
             folder = Path(params["data_dir"] or DEFAULT_DATA_DIR)
             if DataDir(folder).store_file.exists() and asyncio.run(self._means_objects(folder, params)):
@@ -129,6 +130,7 @@ def _get(kind: str) -> click.Command:
     @namespace_option
     def command(names: Sequence[str], output: str, data_dir: Path, namespace: str) -> None:
         from strandline_operator.cli import summary
+        from strandline_operator.cli.inspect import with_current_readiness
 
         async def show() -> None:
             async with open_store(data_dir) as store:
@@ -141,11 +143,12 @@ def _get(kind: str) -> click.Command:
             columns, *rows = summary.object_table(
                 kind, found.items(), time.time_ns() // 1_000_000, wide=output == WIDE
             )
+            rows = with_current_readiness(data_dir, columns, rows)
             click.echo(
                 summary.format_table(columns, rows) if rows else f"there are no {kind} objects", err=not rows
             )
             if others := sorted(logins.difference(map(_username, found.values()))):
-                click.echo(f"logins without a User object: {printable(', '.join(others))}")
+                click.echo(f"users without a User object: {printable(', '.join(others))}")
 
         asyncio.run(show())
 
@@ -227,7 +230,7 @@ async def _may_have_topic(folder: Path, name: str) -> bool:
     return any(name in (obj["metadata"]["name"], obj["spec"].get("topicName")) for obj in objects)
 
 
-@click.group(cls=_AllKinds, table=_BUILT_IN)
+@click.group(cls=_AllKinds, table={**_BUILT_IN, **_ACCESS, "transactions": "Transactional ids."})
 def get() -> None:
     """List objects of a kind: `get topics`, `get rebalances`, `get topic orders -o yaml`."""
 
@@ -240,6 +243,6 @@ def describe() -> None:
     """
 
 
-@click.group(cls=_AllKinds, table={"topics": "Topics.", "groups": "Consumer groups."})
+@click.group(cls=_AllKinds, table={"topics": "Topics.", "groups": "Consumer groups.", **_ACCESS})
 def delete() -> None:
     """Delete objects of a kind: `delete topic orders`, `delete group readers`, `delete rebalance demo-1`."""

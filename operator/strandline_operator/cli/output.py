@@ -7,6 +7,7 @@ Names, messages and records may contain control characters, which a terminal wou
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
@@ -54,6 +55,37 @@ def print_object(output: str, value: Any, names: Iterable[str] = ()) -> bool:
         for name in names:
             click.echo(printable(name))
     return output in MACHINE_FORMATS
+
+
+def print_table(columns: Sequence[str], rows: Iterable[Iterable[object]]) -> None:
+    """Print a table. A missing value appears as `-`."""
+    from strandline_operator.cli.summary import format_table
+
+    click.echo(
+        format_table(columns, [tuple("-" if one is None else str(one) for one in row) for row in rows])
+    )
+
+
+def plural(count: int, noun: str) -> str:
+    """Return `1 topic` or `2 topics`."""
+    return f"{count} {noun}{'' if count == 1 else 's'}"
+
+
+def warn(text: str) -> None:
+    """Print a warning on standard error."""
+    click.echo(f"warning: {printable(text)}", err=True)
+
+
+yes_option = click.option(
+    "-y", "--yes", is_flag=True, help="Skip the confirmation prompt that is shown on a terminal."
+)
+
+
+def confirm(question: str, *, yes: bool, preview: Callable[[], None] = lambda: None) -> None:
+    """On a terminal, show the preview and prompt for confirmation, unless `yes` is set. Raises Abort."""
+    if not yes and sys.stdin.isatty():
+        preview()
+        click.confirm(question, abort=True)
 
 
 def listed(items: Sequence[Any], *, one: bool) -> Any:

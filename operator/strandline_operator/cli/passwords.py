@@ -1,6 +1,6 @@
-"""Passwords of Users in `strandline dev`: each is a file of client settings, which `--properties` and Kafka's tools take.
+"""Stores the password of each User in `strandline dev` in a properties file, for `--properties` and Kafka's tools.
 
-The first line is a comment with what the next look has to know; only the owner of the folder may read the files.
+The first line is a comment with the state that the next reconciliation needs. Only the owner can read the files.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _SUFFIX = ".properties"
 class FolderPasswords:
     """See `controller.user_passwords.Passwords`."""
 
-    advice = "start strandline dev with --listener SASL_PLAINTEXT://localhost:9093, for example"
+    advice = "start strandline dev with --listener SASL_PLAINTEXT://127.0.0.1:9192, for example"
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -49,7 +49,7 @@ class FolderPasswords:
 
     async def write(self, user: User, values: Mapping[str, str], settings: str, old: Kept | None) -> Kept:
         """See `Passwords.write`."""
-        del old  # one process writes here
+        del old  # There is only one writer.
         version = os.urandom(8).hex()
         known = {"user": user.uid, "version": version, "settings": settings, "password": values["password"]}
         self._replace(self._file(user), f"# {json.dumps(known)}\n{values['client.properties']}")
@@ -63,7 +63,7 @@ class FolderPasswords:
     def _replace(self, file: Path, text: str) -> None:
         try:
             self._folder.mkdir(mode=0o700, exist_ok=True)
-            descriptor, temporary = tempfile.mkstemp(dir=self._folder)  # for the owner alone
+            descriptor, temporary = tempfile.mkstemp(dir=self._folder)  # mode 0600
             with os.fdopen(descriptor, "w", encoding="ascii") as out:
                 out.write(text)
             Path(temporary).replace(file)
@@ -78,7 +78,7 @@ class FolderPasswords:
                 file.unlink(missing_ok=True)
 
     def _read(self, user: User) -> dict[str, Any]:
-        """Return what the first line says, nothing where there is no file or it is another User's."""
+        """Return the state in the first line. It is empty if the file is missing or belongs to another User."""
         try:
             with self._file(user).open(encoding="ascii", errors="replace") as file:
                 found = json.loads(file.readline().removeprefix("#"))
@@ -93,7 +93,7 @@ class FolderPasswords:
 def login_connection(
     listeners: Iterable[str], protocols: Mapping[str, str], brokers: int
 ) -> Connection | None:
-    """Return how clients with a password connect, by what `--listener` names; `protocols` are those of listeners."""
+    """Return the first SASL listener among the values of `--listener`. `protocols` maps listener names to protocols."""
     for listener in listeners:
         name, _, address = listener.partition("://")
         protocol = protocols.get(name.strip().upper(), "")

@@ -21,18 +21,24 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import click
 
 from strandline_operator.cli.client import (
+    TIMEOUT_S,
     Option,
     Target,
     cluster_options,
     explain,
     failed,
+    is_error,
     no_topic,
+    result_of,
     topic_argument,
 )
+from strandline_operator.cli.denials import advice, needs
+from strandline_operator.cli.output import printable
 from strandline_operator.cli.words import files
 
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError, Producer
+    from confluent_kafka.admin import AdminClient
 
 Headers = list[tuple[str, str | bytes | None]]
 
@@ -97,6 +103,7 @@ class InputError(ValueError):
     "--encoding", metavar="NAME", help="Encoding of the text, such as cp1252; binary sends bytes as they are."
 )
 @cluster_options
+@needs(topic="Write (and Create, if it does not exist)")
 def produce(
     topic: str,
     others: Sequence[str],
@@ -136,8 +143,14 @@ def produce(
         "message.max.bytes": _MAX_RECORD_BYTES + 4096,
         "queue.buffering.max.kbytes": _QUEUE_KIB,
     }
+    admin = target.admin()
+    # A producer's first request may create the topic, so look it up first.
+    before = _describe(admin, topic)
     producer = target.producer(topic, settings)
     _check_topic(producer, topic)
+    if before is None:
+        _note_creation(admin, topic)
+    _check_permission(topic, before or _describe(admin, topic))
     writer = _Writer(producer, topic, -1 if partition is None else partition)
     writer.run(names or [_STDIN], read, encoding)
 
@@ -154,6 +167,35 @@ def _misplaced(topic: str, word: str) -> str:
     return f"records come from standard input: echo {shlex.quote(word)} | strandline produce {topic}"
 
 
+def _describe(admin: AdminClient, topic: str) -> Any:
+    """Return the TopicDescription with the user's permissions, or None for an unknown topic. Raises ClickException."""
+    from confluent_kafka import KafkaError, TopicCollection
+
+    future = admin.describe_topics(
+        TopicCollection([topic]), include_authorized_operations=True, request_timeout=TIMEOUT_S
+    )[topic]
+    if is_error(future, KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError.LEADER_NOT_AVAILABLE):
+        return None
+    try:
+        return result_of(future)
+    except click.ClickException as error:
+        raise type(error)(f"topic {topic}: {error.message}") from None
+
+
+def _note_creation(admin: AdminClient, topic: str) -> None:
+    from strandline_operator.validation.schema import did_you_mean
+
+    others = admin.list_topics(timeout=TIMEOUT_S).topics.keys() - {topic}
+    click.echo(printable(f"created topic {topic}{did_you_mean(topic, others)}"), err=True)
+
+
+def _check_permission(topic: str, description: Any) -> None:
+    """Raise ClickException without Write. An idempotent producer would fail fatally and blame the cluster resource."""
+    allowed = description.authorized_operations if description else None
+    if allowed and "WRITE" not in {one.name for one in allowed}:
+        raise click.ClickException(f"topic {topic}: {advice('TOPIC_AUTHORIZATION_FAILED')}")
+
+
 def _check_topic(producer: Producer, topic: str) -> None:
     """Check that the topic exists or is being auto-created. Raises ClickException."""
     from confluent_kafka import KafkaError
@@ -165,7 +207,7 @@ def _check_topic(producer: Producer, topic: str) -> None:
         if error.code() != KafkaError.UNKNOWN_TOPIC_OR_PART:
             raise click.ClickException(f"topic {topic}: {explain(error)}")
         producer.poll(0.2)
-    raise no_topic(producer, topic)
+    raise no_topic(producer, topic, advise_creation=True)
 
 
 class _Writer:

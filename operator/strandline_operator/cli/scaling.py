@@ -329,7 +329,7 @@ class Seen:
             wanted - cluster.drained - cluster.cordoned - (spread_over if spread_over is not None else wanted)
         )
         if new and cluster.rebalance_automatic:
-            return f"planning what {summary.brokers_text(new)} take{'s' * (len(new) == 1)}"
+            return f"planning which partitions move to {summary.brokers_text(new)}"
         moving = len(summary.reassignments(self.slices))
         return f"{moving} partition{'s' * (moving != 1)} being moved" if moving else ""
 

@@ -23,7 +23,7 @@ from strandline_broker.cluster.model import (
     RebalanceMode,
 )
 from strandline_operator.cli.layout import INTERNAL_LISTENER
-from strandline_operator.cli.output import printable
+from strandline_operator.cli.output import plural, printable
 from strandline_operator.controller.conditions import Reason
 from strandline_operator.controller.rebalances import CREATED_BY_OPERATOR, remaining_work
 from strandline_operator.controller.status import (
@@ -128,6 +128,7 @@ def retained_topics(slices: Iterable[PartitionSet], topic_names: Iterable[str]) 
         offline = sum(state.leader == NO_LEADER for state in states)
         status = {
             "partitions": len(states),
+            "replicas": max((len(transitions.target_of(one)) for one in states), default=0),
             "underReplicated": sum(len(one.isr) < len(one.replicas) - len(one.adding) for one in states),
             "offline": offline,
             "conditions": [{"type": "Ready", "status": str(not offline), "message": message}],
@@ -244,7 +245,7 @@ def rebalance_line(one: Rebalance, slices: Iterable[PartitionSet]) -> str:
         if state is not None and (state.replicas != move.after or transitions.is_reassigning(state))
     ]
     moved = max(len(one.plan) - len(unfinished), one.status.get("moved", 0))
-    return f"{what}: {moved} of {len(one.plan)} partitions moved, {remaining_work(one, unfinished)}"
+    return f"{what}: {moved} of {plural(len(one.plan), 'partition')} moved, {remaining_work(one, unfinished)}"
 
 
 def plan_line(one: Rebalance) -> str:
@@ -258,7 +259,7 @@ def plan_line(one: Rebalance) -> str:
         f"average, and {status.get('spreadAfter')} % afterwards"
     )
     later = status.get("later")
-    return f"{line}; {later} more partitions move after that" if later else line
+    return f"{line}; {plural(later, 'more partition')} will move after that" if later else line
 
 
 def _to_copy(one: Rebalance) -> str:

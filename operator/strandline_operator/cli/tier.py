@@ -12,7 +12,7 @@ import click
 
 from strandline_operator.cli import tier_flush, tier_restore
 from strandline_operator.cli.bootstrap.command import bootstrap
-from strandline_operator.cli.output import JSON, escape_json, output_option, print_json, print_object
+from strandline_operator.cli.output import JSON, escape_json, output_option, plural, print_json, print_object
 from strandline_operator.cli.summary import format_table, time_of
 from strandline_operator.cli.tier_bucket import BucketChoice, bucket_options, opened
 from strandline_operator.cli.words import Commands
@@ -123,8 +123,10 @@ def verify(
         _print_json_line(asdict(totals))
     else:
         click.echo(
-            f"{totals.topics} topics, {totals.partitions} partitions: {totals.manifests} manifests, {totals.pages} pages, "
-            f"{totals.segments} segments, {totals.offsets} snapshots of group offsets; {totals.unreferenced} objects that "
+            f"{plural(totals.topics, 'topic')}, {plural(totals.partitions, 'partition')}: "
+            f"{plural(totals.manifests, 'manifest')}, {plural(totals.pages, 'page')}, "
+            f"{plural(totals.segments, 'segment')}, {plural(totals.offsets, 'snapshot')} of group offsets; "
+            f"{plural(totals.unreferenced, 'object')} that "
             f"no manifest names; {totals.damaged} damaged"
         )
     sys.exit(1 if totals.damaged else 0)
@@ -155,7 +157,8 @@ def scrub(choice: BucketChoice, cluster_id: UUID | None, topic: str | None, as_j
     count, total = asyncio.run(run())
     if not as_json:
         click.echo(
-            f"{count} objects, {size(total)}, that no manifest needs; nothing was deleted: leaders collect them"
+            f"{plural(count, 'object')}, {size(total)}, that no manifest needs; nothing was deleted, "
+            "because the leaders delete them"
         )
 
 
@@ -276,7 +279,7 @@ def _topic_state(topic: TopicOverview) -> str:
     manifest = topic.manifest
     if manifest is None:
         return "no topic manifest yet"
-    state = f"{manifest.partitions} partitions, {manifest.replicas} replicas"
+    state = f"{plural(manifest.partitions, 'partition')}, {plural(manifest.replicas, 'replica')}"
     if manifest.deleted_at_ms is not None:
         return f"deleted at {time_of(manifest.deleted_at_ms)}"
     return (

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from strandline_operator.cli.layout import CLUSTER_NAME, DEFAULT_DATA_DIR, DataDir, open_store
-from strandline_operator.cli.output import print_json, safe
+from strandline_operator.cli.output import plural, print_json, safe
 from strandline_operator.validation.quantity import parse_duration_ms
 
 if TYPE_CHECKING:
@@ -139,7 +139,7 @@ class _ProgressPrinter:
 
     def __call__(self, status: FlushStatus) -> None:
         if status.pending and status.pending != self._pending:
-            click.echo(f"flushing: {status.pending} partitions left", err=True)
+            click.echo(f"flushing: {plural(status.pending, 'partition')} left", err=True)
         self._pending = status.pending
 
 

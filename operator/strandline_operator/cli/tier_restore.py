@@ -61,6 +61,7 @@ from strandline_operator.cli.batch_check import BatchCheck
 from strandline_operator.cli.bootstrap.access import RestoredAccess, first_producer_id_block, restore_access
 from strandline_operator.cli.dev.bucket import record_bucket
 from strandline_operator.cli.layout import CLUSTER_NAME, DataDir, LayoutError
+from strandline_operator.cli.output import plural
 from strandline_operator.cli.stored_cluster import read_world
 from strandline_operator.cli.summary import format_table
 from strandline_operator.cli.tier_bucket import BucketChoice, opened
@@ -771,7 +772,8 @@ def _topic_object(topic: TopicPlan, *, cluster: str, source: UUID) -> Object:
 def progress_line(progress: Progress) -> str:
     """Format the progress of a restore."""
     return (
-        f"{progress.objects} of {progress.objects_total} segments, {size(progress.bytes)} of {size(progress.bytes_total)}; "
+        f"{progress.objects} of {plural(progress.objects_total, 'segment')}, "
+        f"{size(progress.bytes)} of {size(progress.bytes_total)}; "
         f"{progress.objects_kept} were there already"
     )
 
@@ -831,13 +833,17 @@ def _notes(restore: Restore) -> Iterator[str]:
             "names no live topic has"
         )
     if (access := restore.access) is not None and any(access):
-        yield f"restored {access.acls} ACLs, {access.quotas} quotas and {access.users} users that Kafka clients had created"
+        yield (
+            f"restored {plural(access.acls, 'ACL')}, "
+            f"{plural(access.quotas, 'quota')} and {plural(access.users, 'user')} that Kafka clients had created"
+        )
         if access.users_without_password:
             yield f"these users need a new password: {', '.join(access.users_without_password)}"
     if restore.progress is not None:
         progress = restore.progress
         yield (
-            f"{progress.objects} segments, {size(progress.bytes)}; {progress.objects_kept} of them were there already, "
+            f"{plural(progress.objects, 'segment')}, {size(progress.bytes)}; "
+            f"{progress.objects_kept} of them were there already, "
             f"{progress.objects_repaired} were damaged and copied again"
         )
 

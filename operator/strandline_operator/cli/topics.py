@@ -6,11 +6,13 @@ available while brokers are stopped. `undelete` always uses the store. Everythin
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from strandline_operator.cli import topic_contents
 from strandline_operator.cli.admin.topics import describe_partitions, describe_settings
 from strandline_operator.cli.client import (
     NoResponseError,
@@ -23,7 +25,17 @@ from strandline_operator.cli.client import (
     no_topic,
     result_of,
 )
-from strandline_operator.cli.output import WIDE, listed, output_option, print_object, printable
+from strandline_operator.cli.denials import needs
+from strandline_operator.cli.output import (
+    NAME,
+    WIDE,
+    listed,
+    output_option,
+    plural,
+    print_object,
+    printable,
+    warn,
+)
 from strandline_operator.cli.words import Commands
 
 if TYPE_CHECKING:
@@ -81,7 +93,7 @@ def list_topics(names: Sequence[str], output: str, target: Target) -> None:
         if not print_object(output, one, (f"topic/{name}" for name in every)):
             now_ms = time.time_ns() // 1_000_000
             columns, *rows = summary.topic_table(objects, slices, now_ms, wide=output == WIDE)
-            _print_table(columns, rows)
+            _print_table(columns, inspect.with_current_readiness(target.folder, columns, rows))
 
     inspect.with_store(target.folder, show)
 
@@ -141,8 +153,11 @@ def _list_remote(target: Target, names: Sequence[str], output: str) -> None:
     # Use the same structure as for a local cluster, so that scripts work with both.
     shown = listed(items, one=len(names) == 1)
     if not print_object(output, shown, (f"topic/{one['metadata']['name']}" for one in items)):
-        rows = [(item["metadata"]["name"], *map(str, item["status"].values())) for item in items]
-        _print_table(("NAME", "PARTITIONS", "REPLICAS", "UNDER-REPLICATED", "OFFLINE"), rows)
+        rows = [
+            (item["metadata"]["name"], str(not item["status"]["offline"]), *map(str, item["status"].values()))
+            for item in items
+        ]
+        _print_table(("NAME", "READY", "PARTITIONS", "REPLICAS", "UNDER-REPLICATED", "OFFLINE"), rows)
 
 
 @topics.command()
@@ -150,21 +165,36 @@ def _list_remote(target: Target, names: Sequence[str], output: str) -> None:
 @output_option
 @cluster_options
 def describe(names: Sequence[str], output: str, target: Target) -> None:
-    """Show the partitions and settings of all topics, or of the named topics."""
+    """Show the partitions, offsets, record counts, tiers, consumers and settings of topics.
+
+    RECORDS is exact for a partition of up to 2,000 offsets that you may read, and otherwise an upper limit.
+    """
     if target.server:
         _describe_remote(target, names, output)
         return
     from strandline_broker.cluster.model import TOPIC
     from strandline_operator.cli import inspect, summary
 
-    async def show(store: SqliteStore) -> None:
+    found: list[tuple[Object, list[PartitionSet]]] = []
+
+    async def read(store: SqliteStore) -> None:
         objects, _ = await store.list(TOPIC)
         slices = [slice_ for slice_ in await inspect.read_slices(store) if not slice_.deleting]
         known = {summary.topic_name(obj) for obj in objects} | {slice_.topic_name for slice_ in slices}
-        found = [_find_stored(name, objects, slices, known) for name in names or sorted(known)]
-        inspect.describe_objects(found, output)
+        found.extend(_find_stored(name, objects, slices, known) for name in names or sorted(known))
 
-    inspect.with_store(target.folder, show)
+    inspect.with_store(target.folder, read)
+    contents = {
+        slices[0].topic_name: {"partitions": summary.partition_objects(slices)}
+        for _, slices in found
+        if slices
+    }
+    if contents and output != NAME:
+        try:
+            topic_contents.add_contents(target, target.admin(), contents)
+        except click.ClickException as error:
+            warn(f"this is the stored state, without offsets and consumers: {error.message}")
+    inspect.describe_objects(found, output, contents)
 
 
 def _find_stored(
@@ -190,21 +220,27 @@ def _find_stored(
 
 def _describe_remote(target: Target, names: Sequence[str], output: str) -> None:
     from strandline_broker.cluster.internal_topics import INTERNAL_TOPICS
-    from strandline_operator.cli.summary import format_table
 
     admin = target.admin()
     wanted = names or sorted(admin.list_topics(timeout=30).topics.keys() - INTERNAL_TOPICS)
     found = [_described(admin, name) for name in wanted]
+    if found and output != NAME:
+        topic_contents.add_contents(target, admin, {one["name"]: one for one in found})
     shown = found[0] if len(names) == 1 else {"items": found}
     if print_object(output, shown, (f"topic/{one['name']}" for one in found)):
         return
     for one in found:
-        if len(found) > 1:
-            click.echo(f"topic {one['name']}")
+        rows = [
+            (
+                *(_cell(part[key]) for key in ("partition", "leader", "replicas", "isr")),
+                *topic_contents.cells(part),
+            )
+            for part in one["partitions"]
+        ]
+        columns = ("PARTITION", "LEADER", "REPLICAS", "IN-SYNC", *topic_contents.COLUMNS)
+        topic_contents.print_contents(one["name"], one, columns, rows)
         for key, value in one["config"].items():
-            click.echo(f"{key}={value}")
-        rows = [tuple(map(_cell, part.values())) for part in one["partitions"]]
-        click.echo(format_table(("PARTITION", "LEADER", "REPLICAS", "IN-SYNC", "FIRST", "END"), rows))
+            click.echo(printable(f"{key}={value}"))
 
 
 def _described(admin: AdminClient, name: str) -> dict[str, Any]:
@@ -254,8 +290,20 @@ def _settings(assignments: Sequence[str]) -> dict[str, str]:
         key, equals, value = assignment.partition("=")
         if not equals:
             raise click.UsageError(f"--config {assignment}: expected KEY=VALUE")
-        config[key.strip()] = value.strip()
+        config[key.strip()] = _in_base_unit(key.strip(), value.strip())
     return config
+
+
+def _in_base_unit(key: str, text: str) -> str:
+    """Convert a value such as `7 days` or `1GiB` to the number that every cluster accepts. Other text is unchanged."""
+    from strandline_broker.cluster.topic_config import Unit, parse_whole_number
+
+    unit = Unit.of(key)
+    short = re.sub(r"(?i)(?<![a-z])(sec|second|min|minute|hr|hour|day|week)s?\b", lambda one: one[1][0], text)
+    try:
+        return text if unit is Unit.NOTHING else str(parse_whole_number(short, unit))
+    except ValueError:
+        return text  # The broker's error names the valid forms.
 
 
 @topics.command()
@@ -273,6 +321,7 @@ def _settings(assignments: Sequence[str]) -> dict[str, str]:
 )
 @_config_option
 @cluster_options
+@needs(topic="Create")
 def create(
     names: Sequence[str],
     partitions: int | None,
@@ -306,6 +355,7 @@ def create(
     help="Setting to reset to its default. Repeatable.",
 )
 @cluster_options
+@needs(topic="AlterConfigs (Alter for --partitions)")
 def alter(
     names: Sequence[str],
     partitions: int | None,
@@ -351,7 +401,9 @@ def alter(
             _warn(f"topic/{name}: {loss}" for loss in _config_losses(admin, name, wanted))
         _report_results("configured", configure(validate_only=False))
     if more:
-        _report_results(f"has {partitions} partitions", admin.create_partitions(more, request_timeout=30))
+        _report_results(
+            f"has {plural(partitions or 0, 'partition')}", admin.create_partitions(more, request_timeout=30)
+        )
 
 
 def _check_configurable(admin: AdminClient, name: str) -> None:
@@ -388,6 +440,7 @@ def _config_losses(admin: AdminClient, name: str, wanted: Mapping[str, str | Non
 @topics.command()
 @names_argument("topic", required=True)
 @cluster_options
+@needs(topic="Delete")
 def delete(names: Sequence[str], target: Target) -> None:
     """Delete topics with their records, regardless of their deletionPolicy.
 
@@ -447,7 +500,7 @@ def undelete(
 
 def _warn(warnings: Iterable[str]) -> None:
     for warning in warnings:
-        click.echo(f"warning: {printable(warning)}", err=True)
+        warn(warning)
 
 
 def _report_results(done: str | None, futures: Mapping[str, Future[Any]]) -> None:

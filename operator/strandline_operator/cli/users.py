@@ -1,4 +1,4 @@
-"""`strandline users`: manages the users of a `strandline dev` cluster or of a broker's users file.
+"""`strandline users`: manages SCRAM users in a `strandline dev` cluster, in a users file, or through Kafka's API.
 
 Passwords come from a prompt or standard input, because other users of the machine can see command-line arguments. Only
 salted SCRAM credentials are stored. Running brokers reload changes automatically.
@@ -44,14 +44,19 @@ from strandline_broker.security.users import (
     users_of,
 )
 from strandline_broker.yaml_text import TextError, decode
-from strandline_operator.cli.layout import CLUSTER_NAME, DEFAULT_DATA_DIR, open_store
-from strandline_operator.cli.output import output_option, print_object, printable
+from strandline_operator.cli.admin import python_client
+from strandline_operator.cli.admin import users as remote
+from strandline_operator.cli.client import Target, cluster_options
+from strandline_operator.cli.denials import needs
+from strandline_operator.cli.layout import CLUSTER_NAME, DataDir, open_store
+from strandline_operator.cli.output import output_option, print_object, printable, warn
 from strandline_operator.cli.words import Commands
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
 _MAX_INPUT_BYTES = 1 << 16
+_REMOVAL = "{name} can no longer authenticate. Its ACLs and quotas stay, and apply to a new user of that name"
 
 _file = click.option(
     "--file",
@@ -59,32 +64,52 @@ _file = click.option(
     type=click.Path(dir_okay=False, path_type=Path),
     help="Users file (the brokers' sasl_users_file), in YAML or, if named *.json, JSON.  [default: the cluster's users]",
 )
-_data_dir = click.option(
-    "--data-dir",
-    type=click.Path(path_type=Path),
-    default=DEFAULT_DATA_DIR,
-    show_default=True,
-    help="Data directory of a `strandline dev` cluster.",
-)
 
 
-@click.group(cls=Commands)
+class _Mechanism(click.Choice[str]):
+    """A SCRAM mechanism in any letter case. With `case_sensitive=False`, help would show the names in lower case."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        """Parse the option's value."""
+        return str(super().convert(str(value).upper(), param, ctx))
+
+
+@click.group(cls=Commands, default="list")
 def users() -> None:
-    """Add, remove and list the SASL users of a `strandline dev` cluster or of a users file."""
+    """Add, remove and list SASL users.
+
+    With --server or --properties, the commands use Kafka's API and work with any cluster. Otherwise they use the data
+    directory of `strandline dev`, or --file.
+    """
+
+
+def _uses_api(target: Target, file: Path | None) -> bool:
+    """Return whether to use Kafka's API. A data directory takes precedence over the environment. Raises UsageError."""
+    source = click.get_current_context().get_parameter_source
+    typed = any(source(name) is click.core.ParameterSource.COMMANDLINE for name in ("server", "properties"))
+    if typed and file is not None:
+        raise click.UsageError("--file cannot be combined with --server or --properties")
+    if typed or file is not None or not target.server:
+        return typed
+    if DataDir(target.data_dir).store_file.exists():
+        warn(f"using the cluster of {target.data_dir}; for the other one, add --server {target.server}")
+        return False
+    return True
 
 
 @users.command()
 @click.argument("name")
 @_file
-@_data_dir
 @click.option(
-    "--password-stdin", is_flag=True, help="Read the password from the first line of standard input."
+    "--password-stdin",
+    is_flag=True,
+    help="Read the password from the first line of standard input. This is the default without a terminal.",
 )
 @click.option(
     "--mechanism",
     "mechanisms",
     multiple=True,
-    type=click.Choice([mechanism.value for mechanism in ScramMechanism]),
+    type=_Mechanism([mechanism.value for mechanism in ScramMechanism]),
     help="Only for these mechanisms (default: all). PLAIN works with any of them.",
 )
 @click.option(
@@ -94,29 +119,35 @@ def users() -> None:
     show_default=True,
     help="SCRAM iterations. Higher values slow down both password guessing and authentication.",
 )
+@cluster_options
+@needs(cluster="Alter")
 def add(
     name: str,
     file: Path | None,
-    data_dir: Path,
     password_stdin: bool,
     mechanisms: Sequence[str],
     iterations: int,
+    target: Target,
 ) -> None:
     """Add a user, or change a user's password."""
+    uses_api = _uses_api(target, file)
     document = _read(file) if file is not None else {"users": {}}
     try:
         check_new_name(name)
         password = check_password(_read_password(password_stdin))
     except ValueError as error:
         raise click.ClickException(str(error)) from None
-    rng = system_random()
     wanted = [ScramMechanism(mechanism) for mechanism in mechanisms or ScramMechanism]
+    if uses_api:
+        _add_remote(target, name, password, wanted, iterations)
+        return
+    rng = system_random()
     credentials = {
         str(mechanism): derive(mechanism, password, rng.randbytes(SALT_BYTES), iterations).to_mapping()
         for mechanism in wanted
     }
     if file is None:
-        existed = asyncio.run(_change_cluster(data_dir, name, credentials))
+        existed = asyncio.run(_change_cluster(target.data_dir, name, credentials))
         click.echo(f"{'changed' if existed else 'added'} {name} ({', '.join(wanted)})")
         return
     existed = name in document["users"]
@@ -127,31 +158,61 @@ def add(
     click.echo(f"{'changed' if existed else 'added'} {name} ({', '.join(wanted)}) in {file}")
 
 
+def _add_remote(
+    target: Target, name: str, password: str, wanted: Sequence[ScramMechanism], iterations: int
+) -> None:
+    with python_client.connect(target) as admin:
+        before = remote.list_users(admin).get(name, [])
+        if before:
+            warn(f"the previous password of {name} stops working")
+        for mechanism in wanted:
+            remote.set_password(admin, name, password, mechanism.value, iterations)
+        # Otherwise the previous password would stay valid with another mechanism.
+        remote.delete_credentials(admin, name, [one for one in before if one not in wanted])
+    click.echo(f"{'changed' if before else 'added'} {name} ({', '.join(wanted)})")
+
+
 @users.command()
 @click.argument("name")
 @_file
-@_data_dir
-def remove(name: str, file: Path | None, data_dir: Path) -> None:
-    """Remove a user. Brokers close the user's connections within seconds."""
+@cluster_options
+@needs(cluster="Alter")
+def remove(name: str, file: Path | None, target: Target) -> None:
+    """Remove a user. Strandline's brokers close the user's connections within seconds."""
+    if _uses_api(target, file):
+        with python_client.connect(target) as admin:
+            mechanisms = remote.list_users(admin).get(name)
+            if not mechanisms:
+                raise click.ClickException(f"there is no user {name!r}")
+            warn(_REMOVAL.format(name=name))
+            remote.delete_credentials(admin, name, mechanisms)
+        click.echo(f"removed {name}")
+        return
     if file is None:
-        if not asyncio.run(_change_cluster(data_dir, name, None)):
+        if not asyncio.run(_change_cluster(target.data_dir, name, None)):
             raise click.ClickException(f"there is no user {name!r}")
         click.echo(f"removed {name}")
         return
     document = _read(file)
     if document["users"].pop(name, None) is None:
         raise click.ClickException(f"there is no user {name!r} in {file}")
+    warn(_REMOVAL.format(name=name))
     _write(file, document)
     click.echo(f"removed {name} from {file}")
 
 
 @users.command("list")
 @_file
-@_data_dir
 @output_option
-def list_(file: Path | None, data_dir: Path, output: str) -> None:
+@cluster_options
+def list_(file: Path | None, output: str, target: Target) -> None:
     """List the users and their mechanisms."""
-    known = _read(file)["users"] if file is not None else asyncio.run(_read_cluster(data_dir))
+    known: dict[str, Any]
+    if _uses_api(target, file):
+        with python_client.connect(target) as admin:
+            known = remote.list_users(admin)
+    else:
+        known = _read(file)["users"] if file is not None else asyncio.run(_read_cluster(target.data_dir))
     found = {name: sorted(entry) for name, entry in sorted(known.items())}
     items = [{"name": name, "mechanisms": mechanisms} for name, mechanisms in found.items()]
     if not print_object(output, {"items": items}, (f"user/{name}" for name in found)):
@@ -190,6 +251,8 @@ async def _change_cluster(data_dir: Path, name: str, credentials: dict[str, Any]
                 )
         key = client_key(name)
         existed = key in entries_of(await read_credentials(store, cluster))
+        if existed and credentials is None:
+            warn(_REMOVAL.format(name=name))
         entry = UserEntry(name, credentials) if credentials is not None else None
         try:
             await change_credentials(store, cluster, lambda _: {key: entry})
@@ -200,7 +263,7 @@ async def _change_cluster(data_dir: Path, name: str, credentials: dict[str, Any]
 
 def _read_password(password_stdin: bool) -> str:
     """Read the password. Raises ValueError if the input is not valid text."""
-    if password_stdin:
+    if password_stdin or not sys.stdin.isatty():
         data = sys.stdin.buffer.readline()
         if b"\0" in data:  # In UTF-16 a newline has two bytes, so `readline` may stop inside it.
             data += sys.stdin.buffer.read(_MAX_INPUT_BYTES)

@@ -89,7 +89,13 @@ class Commands(click.Group):
         if args and args[0] in ("help", "version") and args[0] not in self.names():
             args = [*args[1:], f"--{args[0]}"]
         if args and args[0][:1] == "-" and not set(args) & {*ctx.help_option_names, "--version"}:
-            found = [at for at, word in enumerate(args) if self.meant(word)]
+            # In `acls --operation delete`, the last word is a value of the default command.
+            default = self.commands.get(self._default)
+            options = [one for one in (default.params if default else ()) if isinstance(one, click.Option)]
+            valued = {name for one in options if not one.is_flag for name in one.opts}
+            found = [
+                at for at, word in enumerate(args) if self.meant(word) and not (at and args[at - 1] in valued)
+            ]
             if found:
                 # A word after an option may be that option's value.
                 at = min(found, key=lambda at: (args[at][:1] != "-", args[at - 1][:1] == "-"))
@@ -204,12 +210,12 @@ class Kinds(LazyCommands):
         return f"there is no kind {word!r}{did_you_mean(word, self.names())}; kinds are {', '.join(self.names())}"
 
 
-@click.group(cls=Kinds, table={"topics": "Topics.", "users": "Users that may log in."})
+@click.group(cls=Kinds, table={"topics": "Topics.", "users": "SASL users.", "acls": "ACLs."})
 def create() -> None:
     """Create topics, as `topics create` does."""
 
 
-@click.group(cls=Kinds, table={"topics": "Topics."})
+@click.group(cls=Kinds, table={"topics": "Topics.", "quotas": "Client quotas."})
 def alter() -> None:
     """Change topics, as `topics alter` does."""
 

@@ -371,7 +371,7 @@ def test_apply_describe_and_status(tmp_path: Path) -> None:
         assert code == 0
         assert "Ready=True" in out
         assert "retention.ms=1234" in out
-        assert re.search(r"^1 +0 +0 +0 +0$", out, re.MULTILINE), out
+        assert re.search(r"^1( +0){7} +- +-$", out, re.MULTILINE), out
         code, out, _ = strandline("describe", "topic", "orders", "-o", "json", "--data-dir", data)
         (first, _) = json.loads(out)["partitions"]
         assert (first["leader"], first["replicas"], first["state"]) == (0, [0], [])
@@ -381,8 +381,8 @@ def test_apply_describe_and_status(tmp_path: Path) -> None:
         assert (found["running"], found["topics"], found["brokers"][0]["state"]) == (True, 1, "running")
         code, out, _ = strandline("topics", "--data-dir", data)
         assert out.splitlines()[0].split() == [
-            "NAME", "READY", "PARTITIONS", "UNDER-REPLICATED", "OFFLINE", "UNPROTECTED", "STORED", "AGE", "SIZE",
-            "REASON",
+            "NAME", "READY", "PARTITIONS", "REPLICAS", "UNDER-REPLICATED", "OFFLINE", "UNPROTECTED", "STORED", "AGE",
+            "SIZE", "REASON",
         ]  # fmt: skip
         file.write_text(TOPIC % ("orders", 1))
         code, _, err = strandline("apply", "-f", str(file), "--data-dir", data)

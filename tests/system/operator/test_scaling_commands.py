@@ -149,7 +149,7 @@ PLAN = [
 def test_it_is_said_what_is_left_to_do() -> None:
     assert seen(2, 2).unfinished() == ""
     assert seen(3, 2).unfinished() == "waiting for broker 2 to serve"
-    assert seen(3, 3).unfinished() == "planning what broker 2 takes"
+    assert seen(3, 3).unfinished() == "planning which partitions move to broker 2"
     assert seen(3, 3, spec={"rebalance": "Manual"}).unfinished() == ""
     assert seen(3, 3, spec={"cordonedBrokers": [2]}).unfinished() == ""
     assert seen(2, 3, leaving={2: Leaving(1, removing=True)}).unfinished() == "waiting for broker 2 to stop"

@@ -1,14 +1,18 @@
-"""Queries ACLs."""
+"""Queries and changes ACLs."""
 
 from __future__ import annotations
 
+import re
+from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum
 from typing import TYPE_CHECKING
 
 import click
 
-from strandline_operator.cli.client import TIMEOUT_S, result_of
+from strandline_operator.cli import denials
+from strandline_operator.cli.admin.python_client import PythonAdmin, error_of
+from strandline_operator.cli.client import TIMEOUT_S, NoResponseError, result_of
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
@@ -64,7 +68,7 @@ def list_acls(admin: AdminClient) -> list[Acl]:
             admin.describe_cluster(include_authorized_operations=True, request_timeout=TIMEOUT_S)
         )
         if AclOperation.DESCRIBE not in (cluster.authorized_operations or ()):
-            raise click.ClickException("your user does not have the permission Describe on the cluster")
+            raise click.ClickException(str(denials.advice("CLUSTER_AUTHORIZATION_FAILED")))
     return sorted(
         Acl(
             one.principal,
@@ -78,6 +82,85 @@ def list_acls(admin: AdminClient) -> list[Acl]:
         )
         for one in found
     )
+
+
+def create_acls(admin: AdminClient, acls: Sequence[Acl]) -> dict[Acl, str]:
+    """Create ACLs, and return the reason for each one that the cluster rejected."""
+    from confluent_kafka.admin import (  # type: ignore[attr-defined]
+        AclBinding,
+        AclOperation,
+        AclPermissionType,
+        ResourcePatternType,
+        ResourceType,
+    )
+
+    unknown = [one.operation for one in acls if _constant(one.operation) not in AclOperation.__members__]
+    if unknown:
+        raise click.ClickException(f"librdkafka cannot create an ACL for the operation {unknown[0]}")
+    bindings = {
+        one: AclBinding(
+            ResourceType["BROKER" if one.resource_type == "Cluster" else _constant(one.resource_type)],
+            one.resource_name,
+            ResourcePatternType[_constant(one.pattern_type)],
+            one.principal,
+            one.host,
+            AclOperation[_constant(one.operation)],
+            AclPermissionType[_constant(one.permission)],
+        )
+        for one in acls
+    }
+    try:
+        futures = admin.create_acls(list(bindings.values()), request_timeout=TIMEOUT_S)
+    except ValueError as error:
+        raise click.ClickException(str(error)) from None
+    failures = {}
+    for one, binding in bindings.items():
+        try:
+            result_of(futures[binding])
+        except NoResponseError:
+            raise
+        except click.ClickException as error:
+            failures[one] = error.message
+    return failures
+
+
+def delete_acls(admin: PythonAdmin, acls: Sequence[Acl]) -> dict[Acl, str]:
+    """Delete exactly these ACLs, and return the reason for each one that remains.
+
+    librdkafka's Python binding drops the error of a matching ACL, so it would report such an ACL as deleted.
+    """
+    from kafka.protocol.admin import DeleteAclsRequest
+
+    from strandline_broker.security.acl import Operation, PatternType, Permission, ResourceType
+
+    failures = {
+        one: "librdkafka does not know its resource type or operation; use kafka-acls.sh"
+        for one in acls
+        if "Unknown" in (one.resource_type, one.operation)
+    }
+    known = [one for one in acls if one not in failures]
+    filters = [
+        DeleteAclsRequest.DeleteAclsFilter(
+            resource_type_filter=int(ResourceType.parse(one.resource_type)),
+            resource_name_filter=one.resource_name,
+            pattern_type_filter=int(PatternType.parse(one.pattern_type)),
+            principal_filter=one.principal,
+            host_filter=one.host,
+            operation=int(Operation.parse(one.operation)),
+            permission_type=int(Permission.parse(one.permission)),
+        )
+        for one in known
+    ]
+    results = admin.send(DeleteAclsRequest(filters=filters)).filter_results
+    for one, result in zip(known, results, strict=True):
+        for part in (result, *result.matching_acls):
+            if part.error_code:
+                failures[one] = error_of(part.error_code, part.error_message).message
+    return failures
+
+
+def _constant(name: str) -> str:
+    return re.sub(r"\B([A-Z])", r"_\1", name).upper()
 
 
 def _name(value: Enum) -> str:

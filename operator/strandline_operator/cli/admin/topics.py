@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from strandline_operator.cli.admin.python_client import PythonAdmin
 from strandline_operator.cli.client import TIMEOUT_S, Target, find_topic, permitted_topics, result_of
 from strandline_operator.cli.counting import lags
-from strandline_operator.cli.positions import list_offsets
+from strandline_operator.cli.positions import Partition, list_offsets
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
 
 MAX_COUNTED_OFFSETS: Final = 2_000
 """Records are counted by reading them only in ranges up to this length."""
+# The special timestamps of ListOffsets for tiered storage (KIP-405, KIP-1005), and the version that has both.
+_EARLIEST_LOCAL: Final = -4
+_LATEST_TIERED: Final = -5
+_TIERED_VERSION: Final = 9
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,6 +87,39 @@ def count_records(
         number: counted.get(((topic, number), offsets.start), len(offsets))
         for number, offsets in ranges.items()
     }
+
+
+def tier_offsets(
+    admin: PythonAdmin, leaders: Mapping[Partition, int]
+) -> dict[Partition, tuple[int | None, int | None]]:
+    """Return each partition's first offset on its leader's volume, and the offset after its last one in the bucket.
+
+    The result is empty for brokers before Kafka 3.9, which cannot report them.
+    """
+    from kafka.protocol.consumer import ListOffsetsRequest
+
+    if admin.call(lambda client: client.api_versions())[ListOffsetsRequest.API_KEY][1] < _TIERED_VERSION:
+        return {}
+    local, tiered = (_special_offsets(admin, leaders, at) for at in (_EARLIEST_LOCAL, _LATEST_TIERED))
+    return {one: (local.get(one), tiered[one] + 1 if one in tiered else None) for one in leaders}
+
+
+def _special_offsets(admin: PythonAdmin, leaders: Mapping[Partition, int], at: int) -> dict[Partition, int]:
+    from kafka.protocol.consumer import ListOffsetsRequest as Request
+
+    by_leader: dict[int, dict[str, list[object]]] = {}
+    for (topic, number), leader in leaders.items():
+        part = Request.ListOffsetsTopic.ListOffsetsPartition(partition_index=number, timestamp=at)
+        by_leader.setdefault(leader, {}).setdefault(topic, []).append(part)
+    found = {}
+    for leader, wanted in by_leader.items():
+        topics = [Request.ListOffsetsTopic(name=name, partitions=parts) for name, parts in wanted.items()]
+        request = Request(replica_id=-1, topics=topics, timeout_ms=int(TIMEOUT_S * 1000))
+        for result in admin.send(request, leader).topics:
+            for one in result.partitions:
+                if not one.error_code and one.offset >= 0:
+                    found[result.name, one.partition_index] = one.offset
+    return found
 
 
 def describe_settings(admin: AdminClient, topic: str) -> list[Setting] | None:

@@ -1,0 +1,74 @@
+"""Names the user and the missing permission in authorization errors.
+
+Most Kafka responses carry only an error code, so each command declares the permissions that it needs. The text uses
+only what the client knows already, so it does not reveal whether a resource exists.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+Command = Callable[..., Any]
+_SETTINGS: Final = "strandline.settings"
+_NEEDS: Final = "strandline.needs"
+_RESOURCES: Final = {
+    "TOPIC_AUTHORIZATION_FAILED": "topic",
+    "GROUP_AUTHORIZATION_FAILED": "group",
+    "CLUSTER_AUTHORIZATION_FAILED": "cluster",
+    "TRANSACTIONAL_ID_AUTHORIZATION_FAILED": "transactional_id",
+}
+
+
+def needs(**operations: str) -> Callable[[Command], Command]:
+    """Declare a command's operation by resource type, as in `topic="Write"`. The default is Describe."""
+
+    def declare(command: Command) -> Command:
+        @functools.wraps(command)
+        def run(*args: Any, **options: Any) -> Any:
+            click.get_current_context().meta[_NEEDS] = operations
+            return command(*args, **options)
+
+        return run
+
+    return declare
+
+
+def remember_user(ctx: click.Context, settings: Mapping[str, str]) -> None:
+    """Record the client settings that identify the running command's user."""
+    ctx.meta[_SETTINGS] = settings
+
+
+def advice(error_name: str, message: str = "") -> str | None:
+    """Return the missing permission for an error such as TOPIC_AUTHORIZATION_FAILED, unless `message` names it."""
+    resource = _RESOURCES.get(error_name)
+    if resource is None:
+        return None
+    ctx = click.get_current_context(silent=True)
+    meta = ctx.meta if ctx is not None else {}
+    user = user_of(meta[_SETTINGS]) if _SETTINGS in meta else "your user"
+    operation = meta.get(_NEEDS, {}).get(resource, "Describe")
+    if f" is missing permission {operation.split()[0]} " in message:
+        return None
+    return f"{user} needs the permission {operation} on the {resource.replace('_', ' ')}"
+
+
+def user_of(settings: Mapping[str, str]) -> str:
+    """Describe the principal that these librdkafka settings authenticate as."""
+    if settings.get("security.protocol", "").upper().startswith("SASL"):
+        name = settings.get("sasl.username")
+        return f"User:{name}" if name else "the user of your token"
+    pem, location = settings.get("ssl.certificate.pem", ""), settings.get("ssl.certificate.location")
+    if not pem and not location:
+        return "User:ANONYMOUS"
+    from cryptography import x509
+
+    try:
+        certificate = x509.load_pem_x509_certificate(pem.encode() or Path(str(location)).read_bytes())
+    except (OSError, ValueError):
+        return "the user of your certificate"
+    return f"the user of the certificate {certificate.subject.rfc4514_string()}"

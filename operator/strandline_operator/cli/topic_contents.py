@@ -1,0 +1,118 @@
+"""The first part of `strandline describe TOPIC`: offsets, record counts, tiers, open transactions and consumers."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from strandline_operator.cli.admin import groups, python_client, topics
+from strandline_operator.cli.client import Target
+from strandline_operator.cli.output import plural, print_table, printable, warn
+from strandline_operator.cli.positions import list_offsets
+
+if TYPE_CHECKING:
+    from confluent_kafka.admin import AdminClient
+
+Json = dict[str, Any]
+MAX_TOPICS: Final = 20
+"""A description of more topics omits their contents, which cost several requests per topic."""
+COLUMNS: Final = ("FIRST", "END", "RECORDS", "IN-BUCKET", "ON-VOLUME")
+_MAX_GROUPS: Final = 1_000
+
+
+def add_contents(target: Target, admin: AdminClient, described: Mapping[str, Json]) -> None:
+    """Add `consumers` to each topic's description, and offsets and counts to its `partitions`. Raises ClickException."""
+    if len(described) > MAX_TOPICS:
+        warn(f"record counts, tiers and consumers are shown for up to {MAX_TOPICS} topics; name the topics")
+        return
+    found = {name: topics.describe_partitions(admin, name) for name in described}
+    leaders = {
+        (name, one.partition): one.leader for name in found for one in found[name] if one.leader is not None
+    }
+    stable = list_offsets(admin, leaders, "latest", committed=True)
+    try:
+        with python_client.connect(target) as second:
+            tiers = topics.tier_offsets(second, leaders)
+    except click.ClickException as error:
+        warn(f"tiers are omitted: {error.message}")
+        tiers = {}
+    for name, partitions in found.items():
+        counts = topics.count_records(target, admin, name, partitions)
+        rows = {row["partition"]: row for row in described[name]["partitions"]}
+        for one in partitions:
+            volume_start, bucket_end = tiers.get((name, one.partition), (None, None))
+            rows.get(one.partition, {}).update(
+                first=one.start,
+                end=one.end,
+                stable=stable.get((name, one.partition)),
+                records=counts.get(one.partition),
+                volumeStart=volume_start,
+                bucketEnd=bucket_end,
+            )
+    for name, consumers in _consumers(target, admin, list(described)).items():
+        described[name]["consumers"] = consumers
+
+
+def _consumers(target: Target, admin: AdminClient, names: Sequence[str]) -> dict[str, list[Json]]:
+    """Return the groups that have an offset or an assigned partition in each topic."""
+    listed, errors = groups.list_groups(admin)
+    if len(listed) > _MAX_GROUPS:
+        errors.append(f"only the first {_MAX_GROUPS} groups were searched")
+    for error in errors:
+        warn(f"some consumers may be missing: {error}")
+    known = groups.describe_groups(admin, sorted(listed)[:_MAX_GROUPS], skip_denied=True)
+    committed = {
+        group: {partition: offset for partition, offset in offsets.items() if partition[0] in names}
+        for group, offsets in groups.committed_offsets(admin, known).items()
+    }
+    lags = groups.topic_lags(target, admin, committed)
+    found: dict[str, list[Json]] = {name: [] for name in names}
+    for group in sorted(known):
+        for name in names:
+            members = sum(any(topic == name for topic, _ in one.partitions) for one in known[group].members)
+            if members or name in lags[group]:
+                found[name].append(
+                    {
+                        "group": group,
+                        "state": known[group].state,
+                        "members": members,
+                        "lag": lags[group].get(name),
+                    }
+                )
+    return found
+
+
+def cells(partition: Json) -> tuple[object, ...]:
+    """Return a partition's values for `COLUMNS`."""
+    first, end = partition.get("first"), partition.get("end")
+    return (
+        *(first, end, partition.get("records")),
+        _offsets(first, partition.get("bucketEnd")),
+        _offsets(partition.get("volumeStart"), end),
+    )
+
+
+def _offsets(start: int | None, end: int | None) -> str | None:
+    return None if start is None or end is None or end <= start else f"{start}-{end - 1}"
+
+
+def print_contents(name: str, topic: Json, columns: Sequence[str], rows: Sequence[Sequence[object]]) -> None:
+    """Print a topic's headline, its table of partitions, its open transactions and its consumers."""
+    counts = [one.get("records") for one in topic["partitions"]]
+    records = "" if None in counts else f", {plural(sum(counts), 'record')}"
+    click.echo(f"topic {printable(name)}: {plural(len(counts), 'partition')}{records}")
+    print_table(columns, rows)
+    for one in topic["partitions"]:
+        if one.get("stable") is not None and one["stable"] < (one["end"] or 0):
+            click.echo(
+                f"partition {one['partition']} has an open transaction from offset {one['stable']}; "
+                f"see: strandline transactions --topic {printable(name)}"
+            )
+    if topic.get("consumers"):
+        click.echo()
+        print_table(("GROUP", "STATE", "MEMBERS", "LAG"), [one.values() for one in topic["consumers"]])
+    elif "consumers" in topic:
+        click.echo("\nno consumer groups")
+    click.echo()
