@@ -36,7 +36,15 @@ from strandline_broker.cluster.store import NotFound
 from strandline_operator.cli import summary, topic_contents
 from strandline_operator.cli.client import TIMEOUT_S, Target, cluster_options, names_argument, result_of
 from strandline_operator.cli.layout import CLUSTER_NAME, DEFAULT_DATA_DIR, DataDir, open_store
-from strandline_operator.cli.output import WIDE, listed, output_option, print_object, printable, to_yaml
+from strandline_operator.cli.output import (
+    WIDE,
+    format_table,
+    listed,
+    output_option,
+    print_object,
+    printable,
+    to_yaml,
+)
 from strandline_operator.cli.words import Commands
 from strandline_operator.controller.conditions import Reason, plural
 
@@ -126,7 +134,7 @@ def _show_remote_status(target: Target, output: str) -> None:
         f"{plural(found['partitions'], 'partition')}, "
         f"{found['underReplicated']} under-replicated, {found['offline']} offline"
     )
-    click.echo(summary.format_table(brokers[0].columns, [one.row for one in brokers]))
+    click.echo(format_table(brokers[0].columns, [one.row for one in brokers]))
 
 
 def _print_status(found: dict[str, Any], brokers: list[summary.Row]) -> None:
@@ -140,7 +148,7 @@ def _print_status(found: dict[str, Any], brokers: list[summary.Row]) -> None:
         f"{shown.get('underReplicated', 0)} under-replicated, {shown.get('underMinIsr', 0)} under min.insync.replicas, "
         f"{shown.get('offline', 0)} offline, {shown.get('reassigning', 0)} being reassigned"
     )
-    click.echo(summary.format_table(summary.BROKER_COLUMNS, brokers))
+    click.echo(format_table(summary.BROKER_COLUMNS, brokers))
     bucket = summary.bucket_line(shown)
     if bucket:
         click.echo(bucket)
@@ -195,7 +203,7 @@ def list_brokers(names: Sequence[str], output: str, target: Target) -> None:
     shown = listed([one.object for one in found], one=len(names) == 1)
     if not print_object(output, shown, (f"broker/{one.row[0]}" for one in found)):
         columns = found[0].columns[: None if output == WIDE else found[0].narrow] if found else ()
-        click.echo(summary.format_table(columns, [one.row[: len(columns)] for one in found]))
+        click.echo(format_table(columns, [one.row[: len(columns)] for one in found]))
 
 
 @brokers.command("describe")
@@ -294,7 +302,7 @@ def list_clusters(names: Sequence[str], output: str, data_dir: Path) -> None:
         if not print_object(output, listed([obj], one=bool(names)), [f"cluster/{name}"]):
             now_ms = time.time_ns() // 1_000_000
             columns, *rows = summary.object_table(CLUSTER, [(name, obj)], now_ms, wide=output == WIDE)
-            click.echo(summary.format_table(columns, with_current_readiness(data_dir, columns, rows)))
+            click.echo(format_table(columns, with_current_readiness(data_dir, columns, rows)))
 
     with_store(data_dir, show)
 

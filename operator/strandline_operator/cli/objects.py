@@ -30,7 +30,7 @@ from strandline_broker.cluster.store import Conflict, NotFound
 from strandline_broker.cluster.user_credentials import entries_of, read_credentials
 from strandline_operator.cli.layout import CLUSTER_NAME, DEFAULT_DATA_DIR, DataDir, open_store
 from strandline_operator.cli.namespaces import namespace_option, store_in
-from strandline_operator.cli.output import WIDE, listed, output_option, print_object, printable
+from strandline_operator.cli.output import WIDE, format_table, listed, output_option, print_object, printable
 from strandline_operator.cli.words import Kinds
 
 _BUILT_IN = {
@@ -144,9 +144,7 @@ def _get(kind: str) -> click.Command:
                 kind, found.items(), time.time_ns() // 1_000_000, wide=output == WIDE
             )
             rows = with_current_readiness(data_dir, columns, rows)
-            click.echo(
-                summary.format_table(columns, rows) if rows else f"there are no {kind} objects", err=not rows
-            )
+            click.echo(format_table(columns, rows) if rows else f"there are no {kind} objects", err=not rows)
             if others := sorted(logins.difference(map(_username, found.values()))):
                 click.echo(f"users without a User object: {printable(', '.join(others))}")
 

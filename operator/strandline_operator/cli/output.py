@@ -57,10 +57,18 @@ def print_object(output: str, value: Any, names: Iterable[str] = ()) -> bool:
     return output in MACHINE_FORMATS
 
 
+def format_table(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
+    """Format a table like kubectl, with three spaces between columns and control characters escaped."""
+    lines = [tuple(map(printable, line)) for line in (tuple(columns), *rows)]
+    widths = [max(len(line[i]) for line in lines) for i in range(len(columns))]
+    return "\n".join(
+        "   ".join(cell.ljust(width) for cell, width in zip(line, widths, strict=True)).rstrip()
+        for line in lines
+    )
+
+
 def print_table(columns: Sequence[str], rows: Iterable[Iterable[object]]) -> None:
     """Print a table. A missing value appears as `-`."""
-    from strandline_operator.cli.summary import format_table
-
     click.echo(
         format_table(columns, [tuple("-" if one is None else str(one) for one in row) for row in rows])
     )

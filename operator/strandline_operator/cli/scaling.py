@@ -42,7 +42,7 @@ from strandline_operator.cli.apply_plan import ANNOTATION_SOURCE
 from strandline_operator.cli.client import names_of
 from strandline_operator.cli.inspect import read_slices, store_options, with_store
 from strandline_operator.cli.layout import CLUSTER_NAME, INTERNAL_LISTENER, DataDir
-from strandline_operator.cli.output import MACHINE_FORMATS, print_object
+from strandline_operator.cli.output import MACHINE_FORMATS, format_table, print_object
 from strandline_operator.cli.scale_check import empties_more, scale_down_problem, scale_down_warning
 from strandline_operator.cli.stored_cluster import read_world
 from strandline_operator.controller.conditions import Reason
@@ -507,7 +507,7 @@ class _Session:
         if mode is RebalanceMode.DRY_RUN and self._print(await self._store.get(REBALANCE, name)):
             return
         if one.plan:
-            self.say(summary.format_table(MOVE_COLUMNS, [move_row(move, copied) for move in one.plan]))
+            self.say(format_table(MOVE_COLUMNS, [move_row(move, copied) for move in one.plan]))
         self.say(summary.plan_line(one))
         if mode is RebalanceMode.DRY_RUN:
             if one.plan and not leaving:

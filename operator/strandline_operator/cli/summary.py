@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 from strandline_broker.cluster import transitions
@@ -23,7 +23,7 @@ from strandline_broker.cluster.model import (
     RebalanceMode,
 )
 from strandline_operator.cli.layout import INTERNAL_LISTENER
-from strandline_operator.cli.output import plural, printable
+from strandline_operator.cli.output import plural
 from strandline_operator.controller.conditions import Reason
 from strandline_operator.controller.rebalances import CREATED_BY_OPERATOR, remaining_work
 from strandline_operator.controller.status import (
@@ -377,13 +377,3 @@ def age(created: str | None, now_ms: int) -> str:
         if seconds >= 2 * size:
             return f"{seconds // size}{unit}"
     return f"{seconds}s"
-
-
-def format_table(columns: Sequence[str], rows: Iterable[Row]) -> str:
-    """Format a table like kubectl, with three spaces between columns and control characters escaped."""
-    lines = [tuple(map(printable, line)) for line in (tuple(columns), *rows)]
-    widths = [max(len(line[i]) for line in lines) for i in range(len(columns))]
-    return "\n".join(
-        "   ".join(cell.ljust(width) for cell, width in zip(line, widths, strict=True)).rstrip()
-        for line in lines
-    )

@@ -12,8 +12,16 @@ import click
 
 from strandline_operator.cli import tier_flush, tier_restore
 from strandline_operator.cli.bootstrap.command import bootstrap
-from strandline_operator.cli.output import JSON, escape_json, output_option, plural, print_json, print_object
-from strandline_operator.cli.summary import format_table, time_of
+from strandline_operator.cli.output import (
+    JSON,
+    escape_json,
+    format_table,
+    output_option,
+    plural,
+    print_json,
+    print_object,
+)
+from strandline_operator.cli.summary import time_of
 from strandline_operator.cli.tier_bucket import BucketChoice, bucket_options, opened
 from strandline_operator.cli.words import Commands
 from strandline_operator.validation.quantity import size

@@ -61,9 +61,8 @@ from strandline_operator.cli.batch_check import BatchCheck
 from strandline_operator.cli.bootstrap.access import RestoredAccess, first_producer_id_block, restore_access
 from strandline_operator.cli.dev.bucket import record_bucket
 from strandline_operator.cli.layout import CLUSTER_NAME, DataDir, LayoutError
-from strandline_operator.cli.output import plural
+from strandline_operator.cli.output import format_table, plural
 from strandline_operator.cli.stored_cluster import read_world
-from strandline_operator.cli.summary import format_table
 from strandline_operator.cli.tier_bucket import BucketChoice, opened
 from strandline_operator.validation.manifests import validate
 from strandline_operator.validation.quantity import format_time, parse_time_ms, size

@@ -29,6 +29,7 @@ from strandline_operator.cli.denials import needs
 from strandline_operator.cli.output import (
     NAME,
     WIDE,
+    format_table,
     listed,
     output_option,
     plural,
@@ -121,7 +122,6 @@ def _unknown(name: str, known: set[str]) -> click.ClickException:
 
 
 def _print_table(columns: Sequence[str], rows: Sequence[tuple[str, ...]]) -> None:
-    from strandline_operator.cli.summary import format_table
 
     if rows:
         click.echo(format_table(columns, rows))

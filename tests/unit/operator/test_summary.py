@@ -15,6 +15,7 @@ from strandline_broker.cluster.model import BrokerLease, BrokerPhase, Endpoint, 
 from strandline_broker.cluster.transitions import request_reassignment, start_reassignment
 from strandline_operator.cli import summary
 from strandline_operator.cli.dev import session as dev_session
+from strandline_operator.cli.output import format_table
 
 TWO = {"min.insync.replicas": "2"}
 
@@ -43,7 +44,7 @@ def test_the_state_of_a_partition(state: PartitionState, shown: list[str]) -> No
 
 def test_the_columns_of_a_partition() -> None:
     part = partition_set(partition(0, 1, 2, isr=refs(0), elr=refs(2)), offline(1), config=TWO)
-    table = summary.format_table(summary.PARTITION_COLUMNS, summary.partition_rows([part]))
+    table = format_table(summary.PARTITION_COLUMNS, summary.partition_rows([part]))
     assert table.splitlines() == [
         "PARTITION   LEADER   EPOCH   REPLICAS   IN-SYNC   ELIGIBLE   STATE",
         "0           0        3       0,1,2      0         2          under min.insync.replicas",
