@@ -18,7 +18,13 @@ from tests.harness.txn.cluster import FIRST, Producer, leader_of, request
 
 from strandline_broker.cluster.flush import ANNOTATION_REQUEST
 from strandline_broker.cluster.internal_topics import CONSUMER_OFFSETS
-from strandline_broker.cluster.model import ACCESS_RULES, CLUSTER, CREATED_BY_KAFKA_ADMIN, AccessRules
+from strandline_broker.cluster.model import (
+    ACCESS_RULES,
+    CLUSTER,
+    CREATED_BY_KAFKA_ADMIN,
+    LABEL_CREATED_BY,
+    AccessRules,
+)
 from strandline_broker.cluster.patches import swap_annotation
 from strandline_broker.cluster.store import retry_on_conflict
 from strandline_broker.coordinator.runtime import CoordinatorRuntime
@@ -354,5 +360,20 @@ def test_deleting_a_cluster_with_delete_marks_it_and_flushes_nothing(tmp_path):
             assert await wait_for_deletion_mark(cluster.store, "test", uid)
             assert (await cluster.record()).deleted_at_ms is not None
             assert await cluster.end() == 0
+
+    run(test())
+
+
+def test_a_flush_records_a_topic_that_a_client_has_just_created(tmp_path):
+    async def test():
+        async with flushing(tmp_path) as cluster:
+            await asyncio.sleep(2 * cluster_recorder.TOPICS_INTERVAL_S)
+            metadata = {"name": "new", "labels": {LABEL_CREATED_BY: CREATED_BY_KAFKA_ADMIN}}
+            topic = await cluster.store.get("Topic", TOPIC)
+            spec = {name: value for name, value in topic["spec"].items() if name != "topicName"}
+            await cluster.store.create("Topic", {**topic, "metadata": metadata, "spec": spec, "status": {}})
+            await until(lambda: all("new" in broker.view.topics for broker in cluster.three.brokers.values()))
+            assert (await cluster.flush()).is_complete
+            assert "new" in (await cluster.record()).contents.client_topics
 
     run(test())

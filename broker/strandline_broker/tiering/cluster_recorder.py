@@ -249,7 +249,7 @@ class ClusterRecorder:
 
     async def _list_client_topics(self, cluster: Cluster) -> None:
         """List the Topics if a topic was created, and if the interval has passed or a flush is waiting."""
-        due_at, is_flushing = self._topics_due_at, flush_of(self._view.state).phase is FlushPhase.RECORDING
+        due_at, is_flushing = self._topics_due_at, flush_of(self._view.state).phase == FlushPhase.RECORDING
         if due_at is None or (self._clock.monotonic() < due_at and not is_flushing):
             return
         self._topics_due_at = None
