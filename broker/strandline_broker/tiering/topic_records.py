@@ -159,6 +159,8 @@ class TopicRecorder:
         keys = TopicKeys(self._cluster_id, wanted.topic, wanted.topic_id)
         name = TopicManifestName(wanted.name.leader_epoch, next(self._sequence))
         manifest = replace(wanted, name=name, written_at_ms=self._clock.now_ms())
+        # A write with an unknown outcome may land, so the topic stays due even if the change is undone.
+        self._stored.pop(wanted.topic_id, None)
         try:
             await write_topic_manifest(self._store, keys, manifest)
         except ObjectStoreError as error:

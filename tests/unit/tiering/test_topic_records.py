@@ -296,3 +296,20 @@ def test_nothing_more_is_said_of_a_purged_topic() -> None:
         assert not world.bucket.objects
 
     scenario(test)
+
+
+def test_an_undelete_outranks_a_tombstone_whose_write_had_an_unknown_outcome() -> None:
+    async def test(world: World) -> None:
+        world.see(ORDERS)
+        await asyncio.sleep(1)
+        world.store.plan = ScriptedFaults([Fault(Kind.LOST_ANSWER)], operations=("put",))
+        deleted = transitions.mark_deleting(ORDERS, DELETED_AT)
+        world.see(deleted)
+        while not world.recorder.failures:
+            await asyncio.sleep(0.001)
+        world.see(transitions.unmark_deleting(deleted))
+        assert not world.recorder.is_current(ORDERS)
+        await asyncio.sleep(60)
+        assert (await world.newest()).deleted_at_ms is None
+
+    scenario(test)
