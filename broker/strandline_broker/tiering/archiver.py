@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -141,6 +142,7 @@ class Archiver:
         # A dict preserves the creation order, so tasks are cancelled deterministically.
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._backoffs: dict[type[Effect], Backoff] = {}
+        self._effects_started: Counter[type[Effect]] = Counter()
         # Events queued while the local log is being reset, because the protocol must not see the old log. Otherwise None.
         self._queued_events: list[Event] | None = None
         self._seen: tuple[int, ...] = ()
@@ -432,6 +434,7 @@ class Archiver:
 
     def _carry_out(self, effects: tuple[Effect, ...]) -> None:
         for effect in effects:
+            self._effects_started[type(effect)] += 1
             match effect:
                 case Release():
                     self._release(effect)
@@ -507,7 +510,11 @@ class Archiver:
             await asyncio.sleep(backoff.next_s())
         elif backoff is not None:
             del self._backoffs[type(effect)]
+        started = self._effects_started[type(effect)]
         self.handle(event)
+        if isinstance(event, Failed) and self._effects_started[type(effect)] == started:
+            # The protocol does not retry this effect, so no success would ever clear `is_failing`.
+            self._backoffs.pop(type(effect), None)
 
     # -- new replicas --------------------------------------------------------------------------------------------------
 

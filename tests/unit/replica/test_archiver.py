@@ -605,3 +605,15 @@ def test_who_leads_after_one_that_died_before_it_had_recovered_does_the_same() -
         )
 
     run(test)
+
+
+def test_a_failure_that_is_not_retried_does_not_count_as_an_outage() -> None:
+    async def test(world: World) -> None:
+        archiver, _ = world.archive(led())
+        await settled(archiver)
+        world.store.plan = Always("list")
+        archiver.scrub()
+        await settled(archiver)
+        assert (archiver.failures, archiver.is_failing) == (1, False)
+
+    run(test)
