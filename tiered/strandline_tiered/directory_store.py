@@ -30,6 +30,8 @@ from strandline_tiered.object_store import (
 )
 
 _TEMPORARY = ".incoming"
+_NOT_LISTED = (_TEMPORARY, "lost+found")
+"""Subdirectories of the root that hold no objects. Only the superuser can read a volume's `lost+found`."""
 _PIECES_PER_SYNC = 8
 _MAX_NAME_BYTES = 255
 """Maximum length of a file name in bytes. A key component may be longer."""
@@ -194,9 +196,9 @@ class DirectoryStore:
             raise NotADirectoryError("no directory is there")
 
     def _walk(self, folder: Path) -> Iterator[ObjectInfo]:
-        for directory, folders, names in os.walk(folder):
-            if Path(directory) == self._root and _TEMPORARY in folders:
-                folders.remove(_TEMPORARY)
+        for directory, folders, names in os.walk(folder, onerror=_raise_unless_missing):
+            if Path(directory) == self._root:
+                folders[:] = [name for name in folders if name not in _NOT_LISTED]
             for name in names:
                 path = Path(directory) / name
                 # Skip a file that is deleted during the walk.
@@ -208,6 +210,12 @@ class DirectoryStore:
         for key in keys:
             with contextlib.suppress(FileNotFoundError, NotADirectoryError):
                 self._path(key).unlink()
+
+
+def _raise_unless_missing(error: OSError) -> None:
+    """Fail a listing. By default `os.walk` skips an unreadable directory, so the bucket would appear to be empty."""
+    if not isinstance(error, FileNotFoundError | NotADirectoryError):
+        raise error
 
 
 def _to_path(key: str) -> str:

@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import asyncio
 import os
 import shutil
 from pathlib import Path
@@ -84,3 +85,26 @@ def test_a_directory_syncs_each_new_name_once(tmp_path: Path, monkeypatch: pytes
 
     store = DirectoryStore(tmp_path)
     run(scenario())
+
+
+@pytest.mark.parametrize("unreadable", ["", "a", "lost+found"])
+def test_an_unreadable_directory_is_not_listed_as_empty(tmp_path, monkeypatch, unreadable):
+    scandir = os.scandir
+
+    def deny(path):
+        if Path(path) == tmp_path / unreadable:
+            raise PermissionError(13, "Permission denied", str(path))
+        return scandir(path)
+
+    async def list_keys():
+        return [info.key async for info in store.list("")]
+
+    store = DirectoryStore(tmp_path)
+    run(store.put("a/b", [b"x"]))
+    (tmp_path / "lost+found").mkdir()
+    monkeypatch.setattr(os, "scandir", deny)
+    if unreadable == "lost+found":
+        assert asyncio.run(list_keys()) == ["a/b"]
+    else:
+        with pytest.raises(Unavailable, match="Permission denied"):
+            run(list_keys())
