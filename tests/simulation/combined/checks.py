@@ -6,6 +6,7 @@
 | `check_no_aborted_records` | no reader with `read_committed` receives an aborted record |
 | `check_transactions_whole` | a committed transaction is whole in every topic that still exists or comes back |
 | `check_bucket_replays` | the bucket gives the records and values that the history implies |
+| `check_restored_offsets` | a restored offset is committed, clamped to the log end, and not older than the last flush |
 | `check_transactions_finished` | no transaction is unfinished |
 | `check_upload_deadline` | every record below the last stable offset reaches the bucket within the deadline |
 """
@@ -17,7 +18,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from copy import copy
 from typing import NamedTuple
 
-from tests.simulation.combined.history import History, Outcome, Replay, Transaction
+from tests.simulation.combined.history import GroupPartition, History, Outcome, Replay, Transaction
 from tests.simulation.journal import TopicPartition
 
 Finding = tuple[str, str]
@@ -156,6 +157,31 @@ class ReplicaOffsets(NamedTuple):
     replica: str
     last_stable_offset: int
     high_watermark: int
+
+
+def check_restored_offsets(
+    history: History,
+    restored: Mapping[GroupPartition, int],
+    ends: Mapping[TopicPartition, int],
+    flushed_before: float,
+) -> Iterator[Finding]:
+    """Compare the restored offsets with the commits. `ends` has the bucket's end offset of each partition to check."""
+    for key in sorted(restored.keys() | history.commits.keys()):
+        group, partition = key
+        commits, offset = history.commits.get(key, []), restored.get(key)
+        text = f"group {group} has {offset} in {partition}"
+        if not commits:
+            yield "wrong restored offset", f"{text}, and never committed there"
+        elif partition in ends:
+            end = ends[partition]
+            matching = [commit for commit in commits if min(commit.offset, end) == offset]
+            flushed = [commit for commit in commits if commit.acknowledged_at < flushed_before]
+            newest = max(flushed, key=lambda commit: commit.sent_at, default=None)
+            if offset is not None and not matching:
+                yield "wrong restored offset", f"{text}, which is no committed offset clamped to {end}"
+            # Concurrent commits have no known order, so only a commit that ended before `newest` began is older.
+            elif newest is not None and all(commit.acknowledged_at < newest.sent_at for commit in matching):
+                yield "stale restored offset", f"{text}, but {newest} preceded the last completed flush"
 
 
 def check_transactions_finished(

@@ -86,6 +86,7 @@ class Flush(Feature):
     async def _try_commit(self, client: SimClient, offset: int) -> bool:
         # Each offset has its own group, so that a delayed commit cannot replace a newer one.
         group = f"{GROUP}-{offset}"
+        commit = self.world.history.add_commit(group, (self._topic, 0), offset, client.loop.time())
         try:
             await client.refresh()
             error, broker = messages.read_coordinator(
@@ -101,7 +102,7 @@ class Flush(Feature):
             return False
         if messages.read_committed(answer)[0]:
             return False
-        self._committed = offset
+        self._committed, commit.acknowledged_at = offset, client.loop.time()
         return True
 
     def store_changed(self, kind: str, old: Object | None, new: Object | None) -> None:
@@ -117,6 +118,7 @@ class Flush(Feature):
             former, flush = (flush_of(ClusterState.from_object(obj)) for obj in (old, new))
             if flush.phase == FlushPhase.COMPLETE and former.phase != FlushPhase.COMPLETE:
                 self.journal.count("flushes completed")
+                self.world.history.flushed_before = self._requests[flush.request][0]
                 for text in self._missing(flush):
                     self.journal.violation("not flushed", f"flush {flush.request}: {text}")
 

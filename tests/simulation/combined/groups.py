@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 
 _GROUP = "mixed"
 _MEMBERS = 3
+_OFFSETS_PER_S = 2
+"""Committed offsets grow at this rate, so they stay below the end of busy logs and pass the end of quiet ones."""
 _SESSION_MS = 6_000
 _REBALANCE_MS = 5_000
 _FENCED = (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.FENCED_MEMBER_EPOCH, ErrorCode.GROUP_ID_NOT_FOUND)
@@ -201,7 +203,12 @@ class Member:
         if not self.owned:
             return
         client, owned, sent = self.client, self.owned, self.client.loop.time()
-        offset = {"committed_offset": 0, "committed_metadata": ""}
+        position = int(sent * _OFFSETS_PER_S)
+        attempts = {
+            partition: self._world.history.add_commit(_GROUP, partition, position, sent)
+            for partition in owned
+        }
+        offset = {"committed_offset": position, "committed_metadata": ""}
         topics = [
             {"name": topic, "partitions": [{"partition_index": index, **offset}]} for topic, index in owned
         ]
@@ -216,6 +223,7 @@ class Member:
             for row in topic.partitions:
                 self._check(row.error_code)
                 partition = topic.name, row.partition_index
+                attempts[partition].acknowledged_at = client.loop.time()
                 self._commits[partition].append(
                     Commit(client.name, owned[partition], sent, client.loop.time())
                 )

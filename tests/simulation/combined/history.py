@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from enum import Enum
@@ -99,6 +101,18 @@ class Replay:
         return self.log[0].partition("#")[0], self.log[1]
 
 
+@dataclass
+class OffsetCommit:
+    """An offset that a group sent. A commit without an acknowledgement may take effect at any later time."""
+
+    offset: int
+    sent_at: float
+    acknowledged_at: float = math.inf
+
+
+GroupPartition = tuple[str, TopicPartition]
+
+
 class History:
     """All writes of one run, the records that consumers received, and the final replays."""
 
@@ -108,6 +122,15 @@ class History:
         self.delivered: dict[bytes, str] = {}
         """The id of each record that a consumer received with `read_committed`, and its position."""
         self.replays: list[Replay] = []
+        self.commits: dict[GroupPartition, list[OffsetCommit]] = defaultdict(list)
+        self.flushed_before = -math.inf
+        """When the last completed flush was requested."""
+
+    def add_commit(self, group: str, partition: TopicPartition, offset: int, now: float) -> OffsetCommit:
+        """Add an offset that a group is about to commit."""
+        commit = OffsetCommit(offset, now)
+        self.commits[group, partition].append(commit)
+        return commit
 
     def begin(self, name: str) -> Transaction:
         """Add a transaction."""

@@ -1,4 +1,4 @@
-"""Restores the bucket into a new cluster after each schedule, and compares its records with the clients' history.
+"""Restores the bucket into a new cluster after each schedule, and compares its records and offsets with the history.
 
 During the run, every authoritative manifest of a compacted partition is replayed too, because the cluster could have been
 lost at that moment.
@@ -6,6 +6,7 @@ lost at that moment.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -14,12 +15,14 @@ from uuid import UUID
 
 from tests.harness.doubles.bucket_objects import verify_segment
 from tests.harness.doubles.memory_store import MemoryStore
+from tests.harness.group_requests import committed
 from tests.harness.in_process import cluster, run, running, until
 from tests.harness.raw_client import FETCH_V, Client, fetch, row
 from tests.simulation.combined import checks
 from tests.simulation.combined.feature import Feature, World
 from tests.simulation.combined.history import Replay, Seen, read_committed
 
+from strandline_broker.cluster.internal_topics import partition_for
 from strandline_broker.log.transactions import decode_aborted
 from strandline_broker.replica.partition import Recovery
 from strandline_broker.wire.apis import ApiKey
@@ -27,7 +30,7 @@ from strandline_operator.cli.tier_restore import make_objects, tiers
 from strandline_tiered.keys import SegmentName, parse_key
 from strandline_tiered.object_store import PartsSource
 from strandline_tiered.restore import BucketRestore, read_cluster
-from strandline_tiered.restore_plan import Choice, OffsetsPlan, plan_topics
+from strandline_tiered.restore_plan import Choice, plan_offsets, plan_topics
 
 if TYPE_CHECKING:
     from tests.harness.in_process import Cluster
@@ -37,12 +40,18 @@ if TYPE_CHECKING:
 
     from strandline_broker.server.broker import Broker
     from strandline_tiered.manifest import Entry
+    from strandline_tiered.restore_plan import OffsetsPlan
 
 
 class Restore(Feature):
     """Checks what a restore returns, at the end of the schedule and after each manifest of a compacted partition."""
 
-    counts = ("compacted manifests replayed", "compacted ranges replaced", "records restored")
+    counts = (
+        "compacted manifests replayed",
+        "compacted ranges replaced",
+        "records restored",
+        "offsets restored",
+    )
 
     def __init__(self, world: World) -> None:
         super().__init__(world)
@@ -52,6 +61,8 @@ class Restore(Feature):
         self._objects: dict[str, bytes] = {}
         # The partitions that a restore must return, and whether each one is compacted.
         self._expected: dict[TopicPartition, bool] = {}
+        self._ends: dict[TopicPartition, int] = {}
+        self._flushed_before = -math.inf
 
     def patches(self) -> list[Patch]:
         """Observe each authoritative manifest."""
@@ -105,6 +116,13 @@ class Restore(Feature):
             for partition in self.world.live_partitions()
             if partition.leader is not None and partition.leader.tier is not None
         }
+        # A commit names its topic, so the offsets of a topic that can be recreated are not compared.
+        self._ends = {
+            log: manifest.upload_from if (manifest := self.world.tiers.ledger.truth(log)) else 0
+            for log in self._expected
+            if log[0].partition("#")[0] not in self.journal.deletable
+        }
+        self._flushed_before = self.world.history.flushed_before
 
     def check_afterwards(self) -> Iterator[Finding]:
         """Restore the bucket, and compare every replay with the history."""
@@ -131,8 +149,18 @@ class Restore(Feature):
         assert broker.tiering is not None
         found = await read_cluster(bucket, source)
         plan = plan_topics(found, target=broker.tiering.cluster_id, choice=Choice(), tiers=tiers)
-        await BucketRestore(bucket).topics(plan.topics)
-        objects = make_objects(plan.topics, OffsetsPlan(), source=source, cluster="test", brokers=1)
+        offsets = plan_offsets(
+            found,
+            plan.topics,
+            target=broker.tiering.cluster_id,
+            choice=Choice(),
+            partition_of=partition_for,
+            restored_at_ms=broker.clock.now_ms(),
+        )
+        restore = BucketRestore(bucket)
+        await restore.topics(plan.topics)
+        await restore.offsets(offsets)
+        objects = make_objects(plan.topics, offsets, source=source, cluster="test", brokers=1)
         for one in objects.partition_sets:
             await made.store.create(one["kind"], one)
         planned = {
@@ -144,8 +172,24 @@ class Restore(Feature):
         for log in sorted(planned & self._expected.keys()):
             await self._consume(broker, client, log)
         return [
-            ("not restored", f"{log}: {plan.problems}") for log in sorted(self._expected.keys() - planned)
+            *(("not restored", f"{log}: {plan.problems}") for log in sorted(self._expected.keys() - planned)),
+            *(("not restored", problem) for problem in offsets.problems),
+            *await self._compare_offsets(broker, client, offsets),
         ]
+
+    async def _compare_offsets(self, broker: Broker, client: Client, plan: OffsetsPlan) -> list[Finding]:
+        """Fetch the offsets of every group from the restored coordinator, and compare them with the commits."""
+        history, restored = self.world.history, {}
+        if plan.snapshots:
+            await until(lambda: len(broker.groups.active_slots()) == len(plan.snapshots))
+            for group in sorted(
+                {group for group, _ in history.commits} | {report.group for report in plan.groups}
+            ):
+                offsets = await committed(client, group=group)
+                restored |= {(group, partition): offset for partition, offset in offsets.items()}
+        self.journal.count("offsets restored", len(restored))
+        self.journal.count("offsets clamped", sum(report.clamped for report in plan.groups))
+        return list(checks.check_restored_offsets(history, restored, self._ends, self._flushed_before))
 
     async def _consume(self, broker: Broker, client: Client, log: TopicPartition) -> None:
         """Read a restored partition with `read_committed`. No acknowledged record may be missing."""

@@ -195,3 +195,26 @@ def test_a_reader_skips_an_aborted_transaction_up_to_its_marker():
     )
     records, next_offset = read_committed(data, [(7, 0)], 0)
     assert ([record.value for record in records], next_offset) == ([b"next"], 6)
+
+
+@pytest.mark.parametrize(
+    ("restored", "end", "flushed_before", "rules"),
+    [
+        pytest.param({"g": 20}, 99, 4.5, [], id="flushed"),
+        pytest.param({"g": 30}, 99, 4.5, [], id="not acknowledged"),
+        pytest.param({"g": 15}, 15, 4.5, [], id="clamped"),
+        pytest.param({"g": 10}, 99, 3.5, [], id="replaced only after the flush request"),
+        pytest.param({}, 99, 1.5, [], id="never flushed"),
+        pytest.param({"g": 20}, 15, 4.5, ["wrong restored offset"], id="not clamped"),
+        pytest.param({"g": 21}, 99, 4.5, ["wrong restored offset"], id="never committed"),
+        pytest.param({"g": 20, "h": 20}, 99, 4.5, ["wrong restored offset"], id="another group"),
+        pytest.param({"g": 10}, 99, 4.5, ["stale restored offset"], id="older than the flush"),
+        pytest.param({}, 99, 4.5, ["stale restored offset"], id="missing"),
+    ],
+)
+def test_restored_offsets_are_compared_with_the_commits(run, restored, end, flushed_before, rules):
+    run.history.add_commit("g", PLAIN, 10, 1.0).acknowledged_at = 2.0
+    run.history.add_commit("g", PLAIN, 20, 3.0).acknowledged_at = 4.0
+    run.history.add_commit("g", PLAIN, 30, 5.0)
+    offsets = {(group, PLAIN): offset for group, offset in restored.items()}
+    assert run.rules(checks.check_restored_offsets, offsets, {PLAIN: end}, flushed_before) == rules
