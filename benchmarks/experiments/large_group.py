@@ -47,13 +47,13 @@ class _Member:
     def heartbeat(self, shard: GroupShard) -> Effects:
         return shard.consumer_heartbeat(self, self._request(self._epoch, owned=self._owned), 0)
 
-    def answer(self, body: Mapping[str, Any]) -> None:
+    def respond(self, body: Mapping[str, Any]) -> None:
         cold.encode_response(ApiKey.CONSUMER_GROUP_HEARTBEAT, 1, 0, body)
         self._epoch = body["member_epoch"]
         topics = body["assignment"]["topic_partitions"]
         self._owned = {topic["topic_id"]: frozenset(topic["partitions"]) for topic in topics}
 
-    def refuse(self, code: ErrorCode) -> None:
+    def reject(self, code: ErrorCode) -> None:
         raise AssertionError(code)
 
 
@@ -82,7 +82,7 @@ class _Coordinator:
             build_batch([Record(timestamp=0, key=key, value=value) for key, value in effects.records])
             self._shard.append_committed(effects.token, 0)
         for ticket, body in (*effects.replies, *effects.committed):
-            ticket.answer(body)
+            ticket.respond(body)
         self._due += [key for key, deadline_ms in effects.timers if deadline_ms == 0]
         self.longest_s = max(self.longest_s, time.thread_time() - began)
 

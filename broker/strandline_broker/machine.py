@@ -54,12 +54,12 @@ class Replayed(Protocol):
 class Ticket(Hashable, Protocol):
     """A request that is waiting for its response. The API handlers create tickets."""
 
-    def answer(self, body: Mapping[str, Any], /) -> None:
+    def respond(self, body: Mapping[str, Any], /) -> None:
         """Send the response body. Does nothing if a response was already sent or the client no longer waits."""
         ...
 
-    def refuse(self, code: ErrorCode, /) -> None:
-        """Send an error response with `code`, under the same conditions as `answer`."""
+    def reject(self, code: ErrorCode, /) -> None:
+        """Send an error response with `code`, under the same conditions as `respond`."""
         ...
 
 

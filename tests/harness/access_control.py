@@ -25,7 +25,7 @@ from tests.simulation.store import MemoryStore
 from tests.simulation.store_server import StoreServer
 
 from strandline_broker.api.authorization import READ_TOPIC, WRITE_TOPIC, Access
-from strandline_broker.authentication.sasl import KnownUsers
+from strandline_broker.authentication.sasl import UserDirectory
 from strandline_broker.cluster.kubernetes_api import ApiRejection
 from strandline_broker.cluster.model import (
     ACCESS_RULES,
@@ -343,7 +343,7 @@ class AccessWorld:
         access = Access(view, None, self.loop.time)
         if self._volume and not empty_volume:
             view.from_bytes(self._volume)
-        logins = KnownUsers(None, store, view, bytes(32), None, lambda removed: None)
+        logins = UserDirectory(None, store, view, bytes(32), None, lambda removed: None)
         tasks = [self.loop.create_task(view.run()), self.loop.create_task(logins.follow_cluster())]
         self.loop.run_until_complete(asyncio.sleep(0.001))
         self.broker = SimpleNamespace(

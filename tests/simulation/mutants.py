@@ -129,7 +129,7 @@ def _coordinator_is_hasty() -> list[Patch]:
         if failed is None and slot.appends:
             last = slot.appends[-1]
             for ticket, body in last.committed:
-                ticket.answer(body)
+                ticket.respond(body)
         return failed
 
     return [(CoordinatorRuntime, "_append", mutated)]

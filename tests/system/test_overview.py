@@ -18,7 +18,7 @@ from tests.harness.trio import TOPIC, Trio, trio
 from strandline_broker.cluster.model import REBALANCE, Move, new_object
 from strandline_broker.errors import ErrorCode
 from strandline_broker.monitoring.http import HttpServer
-from strandline_broker.monitoring.overview import ANSWER_S, REST
+from strandline_broker.monitoring.overview import REQUEST_TIMEOUT_S, TTL_PER_BUILD_TIME
 from strandline_broker.wire.apis import ApiKey
 
 GROUP = "<img src=x onerror=alert(1)>"
@@ -30,7 +30,7 @@ async def served(three: Trio) -> AsyncIterator[dict[int, str]]:
     async with contextlib.AsyncExitStack() as stack:
         addresses = {}
         for broker_id, broker in three.brokers.items():
-            server = HttpServer(broker, kept_s=0.0)
+            server = HttpServer(broker, ttl_s=0.0)
             host, port = await server.start("127.0.0.1", 0)
             stack.push_async_callback(server.stop)
             await broker.announce_http(host, port)
@@ -98,8 +98,10 @@ def test_a_broker_that_hangs_does_not_hold_up_the_page(tmp_path: Path) -> None:
             server = HttpServer(three.brokers[0])
             try:
                 await server._overview.build()
-                assert server._overview.rest_s < REST * ANSWER_S, "waiting for others is no work"
-                assert server._overview._silent == {2}
+                assert server._overview.min_ttl_s < TTL_PER_BUILD_TIME * REQUEST_TIMEOUT_S, (
+                    "waiting for others is no work"
+                )
+                assert server._overview._unresponsive == {2}
             finally:
                 await server.stop()
                 silent.close()
@@ -134,7 +136,7 @@ def test_a_topic_has_details(tmp_path: Path) -> None:
 def test_a_page_that_knows_the_newest_overview_gets_a_short_answer(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with trio(tmp_path) as three:
-            server = HttpServer(three.brokers[0], kept_s=1000.0)
+            server = HttpServer(three.brokers[0], ttl_s=1000.0)
             host, port = await server.start("127.0.0.1", 0)
             address = f"http://{host}:{port}/v1/overview"
             try:

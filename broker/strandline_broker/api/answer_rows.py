@@ -30,28 +30,28 @@ def encode_limited_rows(
     items: Collection[_Item],
     *,
     describe: Callable[[_Item], _Row],
-    refuse: Callable[[_Item, KafkaError], _Row],
-    whole: Callable[[list[EncodedRow]], Mapping[str, Any]],
+    error_row: Callable[[_Item, KafkaError], _Row],
+    build_response: Callable[[list[EncodedRow]], Mapping[str, Any]],
 ) -> Mapping[str, Any] | Awaitable[Mapping[str, Any]]:
-    """Encode one row for each of the distinct `items`, and return the response that `whole` builds from the rows.
+    """Encode one row for each of the distinct `items`, and return the response that `build_response` builds from the rows.
 
-    `path` names the response array, such as `topics.partitions`. `refuse` builds the error row for an item that no longer
-    fits.
+    `path` names the response array, such as `topics.partitions`. `error_row` builds the error row for an item that no
+    longer fits.
     """
-    rows = _encode(request, path, items, describe, refuse)
+    rows = _encode(request, path, items, describe, error_row)
     if len(items) <= _MAX_ROWS_WITHOUT_YIELD:
-        return whole(list(rows))
-    return _with_pauses(rows, whole)
+        return build_response(list(rows))
+    return _with_pauses(rows, build_response)
 
 
 async def _with_pauses(
-    rows: Iterator[EncodedRow], whole: Callable[[list[EncodedRow]], Mapping[str, Any]]
+    rows: Iterator[EncodedRow], build_response: Callable[[list[EncodedRow]], Mapping[str, Any]]
 ) -> Mapping[str, Any]:
     encoded = []
     for row in rows:
         encoded.append(row)
         await asyncio.sleep(0)
-    return whole(encoded)
+    return build_response(encoded)
 
 
 def _encode(
@@ -59,7 +59,7 @@ def _encode(
     path: str,
     items: Collection[_Item],
     describe: Callable[[_Item], _Row],
-    refuse: Callable[[_Item, KafkaError], _Row],
+    error_row: Callable[[_Item, KafkaError], _Row],
 ) -> Iterator[EncodedRow]:
     size = 0
     full: KafkaError | None = None
@@ -76,4 +76,4 @@ def _encode(
                 f"The response to this {request.api_key.display_name} request would exceed {MAX_ANSWER_BYTES} bytes; "
                 "request fewer resources at a time.",
             )
-        yield encode_row(request.api_key, request.version, path, refuse(item, full))
+        yield encode_row(request.api_key, request.version, path, error_row(item, full))

@@ -224,7 +224,7 @@ class Access:
         permissions = self.permissions(connection)
         return permissions is None or permissions.may(permission, name)
 
-    def objection(self, name: str) -> str:
+    def login_rejection(self, name: str) -> str:
         """Return instructions for a ServiceAccount that has no permissions at all, or an empty string.
 
         Authentication fails with this text, because clients display the message of a failed authentication, but no message

@@ -298,9 +298,9 @@ async def find_capacity(broker: BrokerApi, wanted: int) -> PartitionCapacity:
     the capacity. They are ignored while the store is unavailable, because nothing can be created then.
     """
     view = broker.view
-    room = remaining_capacity(view)
-    if room.has_headroom(wanted):
-        return room
+    capacity = remaining_capacity(view)
+    if capacity.has_headroom(wanted):
+        return capacity
     with contextlib.suppress(Unavailable):
         for obj in (await broker.store.list(TOPIC))[0]:
             with contextlib.suppress(*MALFORMED):  # the operator logs malformed Topics
@@ -308,8 +308,8 @@ async def find_capacity(broker: BrokerApi, wanted: int) -> PartitionCapacity:
                 if topic.cluster == view.cluster_name and not topic.deleting and rejection_of(topic) is None:
                     served = view.topic_by_name(topic.topic_name)
                     missing = topic.partitions - (served.partition_count if served is not None else 0)
-                    room.count(max(missing, 0), topic.replicas)
-    return room
+                    capacity.count(max(missing, 0), topic.replicas)
+    return capacity
 
 
 class Written(NamedTuple):
@@ -659,9 +659,9 @@ async def create_rules(broker: BrokerApi, rules: Collection[AclRule]) -> None:
 
     async def attempt() -> None:
         parts, names = await _rules_of_clients(broker)
-        known = {rule for part in parts for rule in part.rules}
-        added = [rule for rule in dict.fromkeys(rules) if rule not in known]
-        if len(known) + len(added) > MAX_RULES_OF_CLIENTS:
+        existing = {rule for part in parts for rule in part.rules}
+        added = [rule for rule in dict.fromkeys(rules) if rule not in existing]
+        if len(existing) + len(added) > MAX_RULES_OF_CLIENTS:
             raise LimitReached(
                 "access_rules",
                 ErrorCode.POLICY_VIOLATION,
@@ -677,9 +677,9 @@ async def create_rules(broker: BrokerApi, rules: Collection[AclRule]) -> None:
                 part = AccessRules(cluster, CREATED_BY_KAFKA_ADMIN, (), next(free))
             else:
                 parts.remove(part)
-            room = MAX_RULES - len(part.rules)
-            await _write_rules(broker, part, (*part.rules, *added[:room]))
-            added = added[room:]
+            capacity = MAX_RULES - len(part.rules)
+            await _write_rules(broker, part, (*part.rules, *added[:capacity]))
+            added = added[capacity:]
 
     try:
         await _change("The ACLs", attempt, _RULES_CHANGED)

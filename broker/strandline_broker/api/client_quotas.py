@@ -148,18 +148,18 @@ class ClientQuotas:
     def _metered(self, connection: Connection) -> _Metered:
         if self._generation is None:
             self._reload()
-        known: _Metered | None = connection.quotas
+        metered: _Metered | None = connection.quotas
         if (
-            known is None
-            or known.generation is not self._generation
-            or known.principal is not connection.principal
-            or known.client_id is not connection.client_id
+            metered is None
+            or metered.generation is not self._generation
+            or metered.principal is not connection.principal
+            or metered.client_id is not connection.client_id
         ):
-            known = connection.quotas = _Metered(self._registry, self._generation, connection)
+            metered = connection.quotas = _Metered(self._registry, self._generation, connection)
             tenant = tenant_of_user(self._tenants, connection.principal.partition(":")[2])
             if tenant is not None and not connection.listener.internal:
-                known.share(self._tenant_registry, tenant)
-        return known
+                metered.share(self._tenant_registry, tenant)
+        return metered
 
     def _delay_s(self, limit: Limit, meter: Meter | MeterPair | None, amount: float) -> float:
         if meter is None:

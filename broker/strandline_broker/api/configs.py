@@ -229,7 +229,7 @@ async def alter(
     times = Counter((change.resource_type, change.resource_name) for change in changes)
     gate = asyncio.Semaphore(_MAX_CONCURRENCY)
 
-    async def one(change: ConfigChange) -> dict[str, Any]:
+    async def alter_one(change: ConfigChange) -> dict[str, Any]:
         if times[change.resource_type, change.resource_name] > 1:
             why = "Each resource must appear at most once."
             return _row(change, KafkaError(ErrorCode.INVALID_REQUEST, why))
@@ -238,11 +238,11 @@ async def alter(
             try:
                 authorize_config(broker, connection, change.resource_type, change.resource_name, alter=True)
                 await _alter(broker, change, validate_only=validate_only)
-            except KafkaError as refusal:
-                return _row(change, refusal)
+            except KafkaError as error:
+                return _row(change, error)
             return _row(change, KafkaError(ErrorCode.NONE))
 
-    return list(await asyncio.gather(*(one(change) for change in changes)))
+    return list(await asyncio.gather(*(alter_one(change) for change in changes)))
 
 
 async def _alter(broker: BrokerApi, change: ConfigChange, *, validate_only: bool) -> None:
@@ -266,10 +266,10 @@ async def _alter(broker: BrokerApi, change: ConfigChange, *, validate_only: bool
             raise unsupported(change.resource_type)
 
 
-def _row(change: ConfigChange, refusal: KafkaError) -> dict[str, Any]:
+def _row(change: ConfigChange, error: KafkaError) -> dict[str, Any]:
     return {
-        "error_code": refusal.code,
-        "error_message": refusal.message or None,
+        "error_code": error.code,
+        "error_message": error.message or None,
         "resource_type": change.resource_type,
         "resource_name": change.resource_name,
     }
@@ -333,10 +333,10 @@ def changed_config(
     inherited = defaults.merged
 
     def list_default(name: str) -> str | None:
-        known = TOPIC_CONFIGS.get(name)
-        if known is None or known.type is not ConfigType.LIST:
+        definition = TOPIC_CONFIGS.get(name)
+        if definition is None or definition.type is not ConfigType.LIST:
             return None
-        return inherited.get(name, known.default)
+        return inherited.get(name, definition.default)
 
     new = change.apply(current, list_default)
     try:
@@ -422,8 +422,8 @@ def _broker_configs(
     return new
 
 
-def _list_default(known: TopicConfig | None) -> str | None:
-    return known.default if known is not None and known.type is ConfigType.LIST else None
+def _list_default(definition: TopicConfig | None) -> str | None:
+    return definition.default if definition is not None and definition.type is ConfigType.LIST else None
 
 
 class ConfigSource(IntEnum):
@@ -473,12 +473,12 @@ def topic_entries(configs: Mapping[str, str], defaults: ConfigDefaults) -> Itera
 def inherited_entries(defaults: ConfigDefaults) -> dict[str, ConfigEntry]:
     """Return the settings of a topic without overrides, by name."""
     entries = {}
-    for known in TOPIC_CONFIGS.values():
-        if not known.internal:
-            synonyms = list(_topic_default_synonyms(known, defaults))
-            fallback = Synonym(known.name, known.default, ConfigSource.DEFAULT_CONFIG)
+    for definition in TOPIC_CONFIGS.values():
+        if not definition.internal:
+            synonyms = list(_topic_default_synonyms(definition, defaults))
+            fallback = Synonym(definition.name, definition.default, ConfigSource.DEFAULT_CONFIG)
             first = synonyms[0] if synonyms else fallback
-            entries[known.name] = _entry(known, known.name, first, synonyms, read_only=False)
+            entries[definition.name] = _entry(definition, definition.name, first, synonyms, read_only=False)
     return entries
 
 
@@ -487,43 +487,43 @@ def own_entries(configs: Mapping[str, str], defaults: ConfigDefaults) -> dict[st
     entries = {}
     inherited = defaults.merged
     for name, value in configs.items():
-        known = TOPIC_CONFIGS.get(name)
-        if known is not None and value != inherited.get(name):
+        definition = TOPIC_CONFIGS.get(name)
+        if definition is not None and value != inherited.get(name):
             own = Synonym(name, value, ConfigSource.TOPIC_CONFIG)
-            synonyms = [own, *_topic_default_synonyms(known, defaults)]
-            entries[name] = _entry(known, name, own, synonyms, read_only=False)
+            synonyms = [own, *_topic_default_synonyms(definition, defaults)]
+            entries[name] = _entry(definition, name, own, synonyms, read_only=False)
     return entries
 
 
-def _topic_default_synonyms(known: TopicConfig, defaults: ConfigDefaults) -> Iterator[Synonym]:
-    name = known.broker_synonyms[0] if known.broker_synonyms else known.name
-    if known.name in defaults.dynamic:
-        yield Synonym(name, defaults.dynamic[known.name], ConfigSource.DYNAMIC_DEFAULT_BROKER_CONFIG)
-    if known.name in defaults.static:
-        yield Synonym(name, defaults.static[known.name], ConfigSource.STATIC_BROKER_CONFIG)
-    if known.broker_synonyms:
-        yield Synonym(name, known.default, ConfigSource.DEFAULT_CONFIG)
+def _topic_default_synonyms(definition: TopicConfig, defaults: ConfigDefaults) -> Iterator[Synonym]:
+    name = definition.broker_synonyms[0] if definition.broker_synonyms else definition.name
+    if definition.name in defaults.dynamic:
+        yield Synonym(name, defaults.dynamic[definition.name], ConfigSource.DYNAMIC_DEFAULT_BROKER_CONFIG)
+    if definition.name in defaults.static:
+        yield Synonym(name, defaults.static[definition.name], ConfigSource.STATIC_BROKER_CONFIG)
+    if definition.broker_synonyms:
+        yield Synonym(name, definition.default, ConfigSource.DEFAULT_CONFIG)
 
 
 def group_entries(configs: Mapping[str, str], settings: Settings) -> Iterator[ConfigEntry]:
     """Yield all settings of a group. `configs` holds the group's overrides, and `settings` this broker's defaults."""
-    for known in GROUP_CONFIGS.values():
-        synonyms = [Synonym(known.name, known.default, ConfigSource.DEFAULT_CONFIG)]
-        for name in known.broker_synonyms:
-            if name in settings and settings[name][0] != known.default:
+    for definition in GROUP_CONFIGS.values():
+        synonyms = [Synonym(definition.name, definition.default, ConfigSource.DEFAULT_CONFIG)]
+        for name in definition.broker_synonyms:
+            if name in settings and settings[name][0] != definition.default:
                 synonyms.insert(0, Synonym(name, settings[name][0], ConfigSource.STATIC_BROKER_CONFIG))
-        if known.name in configs:
-            synonyms.insert(0, Synonym(known.name, configs[known.name], ConfigSource.GROUP_CONFIG))
-        yield _entry(known, known.name, synonyms[0], synonyms, read_only=False)
+        if definition.name in configs:
+            synonyms.insert(0, Synonym(definition.name, configs[definition.name], ConfigSource.GROUP_CONFIG))
+        yield _entry(definition, definition.name, synonyms[0], synonyms, read_only=False)
 
 
 def default_broker_entries(for_all: Mapping[str, str]) -> Iterator[ConfigEntry]:
     """Yield the dynamic defaults that are set for all brokers."""
     for name, value in sorted(for_all.items()):
-        known = broker_config.DYNAMIC_CONFIGS.get(name)
-        if known is not None:
+        definition = broker_config.DYNAMIC_CONFIGS.get(name)
+        if definition is not None:
             synonym = Synonym(name, value, ConfigSource.DYNAMIC_DEFAULT_BROKER_CONFIG)
-            yield _entry(known, name, synonym, [synonym], read_only=False)
+            yield _entry(definition, name, synonym, [synonym], read_only=False)
 
 
 def broker_entries(
@@ -551,14 +551,14 @@ def broker_entries(
             read_only=not dynamic,
             synonyms=tuple(synonyms),
         )
-    for name, known in broker_config.THROTTLES.items():
+    for name, definition in broker_config.THROTTLES.items():
         synonyms = list(_dynamic_synonyms(name, own, for_all))
         if synonyms:
-            yield _entry(known, name, synonyms[0], synonyms, read_only=False)
-    for known in TOPIC_CONFIGS.values():
-        if known.broker_synonyms and known.broker_synonyms[0] not in settings:
-            synonyms = list(_topic_default_synonyms(known, defaults))
-            yield _entry(known, known.broker_synonyms[0], synonyms[0], synonyms, read_only=True)
+            yield _entry(definition, name, synonyms[0], synonyms, read_only=False)
+    for definition in TOPIC_CONFIGS.values():
+        if definition.broker_synonyms and definition.broker_synonyms[0] not in settings:
+            synonyms = list(_topic_default_synonyms(definition, defaults))
+            yield _entry(definition, definition.broker_synonyms[0], synonyms[0], synonyms, read_only=True)
 
 
 def _dynamic_synonyms(name: str, own: Mapping[str, str], for_all: Mapping[str, str]) -> Iterator[Synonym]:
@@ -569,8 +569,8 @@ def _dynamic_synonyms(name: str, own: Mapping[str, str], for_all: Mapping[str, s
 
 
 def _entry(
-    known: TopicConfig, name: str, first: Synonym, synonyms: list[Synonym], *, read_only: bool
+    definition: TopicConfig, name: str, first: Synonym, synonyms: list[Synonym], *, read_only: bool
 ) -> ConfigEntry:
     return ConfigEntry(
-        name, first.value, known.type, known.documentation, first.source, read_only, tuple(synonyms)
+        name, first.value, definition.type, definition.documentation, first.source, read_only, tuple(synonyms)
     )

@@ -270,7 +270,7 @@ class Dispatcher:
             return self._handle_timed(connection, frame)
         gate: SaslGate | None = connection.context
         if gate is not None and gate.intercepts(frame):
-            return gate.answer(frame)
+            return gate.handle_intercepted(frame)
         header = decode_request_header(frame)
         api_key = header.api_key
         if not self._accepts(api_key, header.api_version) and api_key != _API_VERSIONS:
@@ -351,12 +351,12 @@ class Dispatcher:
         ):
             return HOLD
         request = Request(key, version, header.correlation_id, header.client_id, connection, body)
-        answer = cold_handler(key)(self._broker, request)
-        if isinstance(answer, Pending):
-            return answer
-        if not inspect.isawaitable(answer):
+        result = cold_handler(key)(self._broker, request)
+        if isinstance(result, Pending):
+            return result
+        if not inspect.isawaitable(result):
             try:
-                return cold.encode_response(key, version, header.correlation_id, answer)
+                return cold.encode_response(key, version, header.correlation_id, result)
             except ResponseTooLarge as error:
                 _close_for_oversized_response(request, error)
                 return None
@@ -364,8 +364,8 @@ class Dispatcher:
         if len(self._waiting) >= self._max_waiting or (
             self._waiting_bytes and size > _SMALL_REQUEST and self._waiting_bytes + size > MAX_WAITING_BYTES
         ):
-            if inspect.iscoroutine(answer):
-                answer.close()  # not started yet; the request is retried when a task finishes
+            if inspect.iscoroutine(result):
+                result.close()  # not started yet; the request is retried when a task finishes
             note_reached(
                 "waiting_requests",
                 f"{len(self._waiting)} slow requests wait, with {self._waiting_bytes} bytes",
@@ -373,7 +373,7 @@ class Dispatcher:
             self._held_connections[connection] = None
             return HOLD
         pending = Pending(mute=True)
-        task = asyncio.get_running_loop().create_task(self._wait(request, answer, pending))
+        task = asyncio.get_running_loop().create_task(self._wait(request, result, pending))
         self._waiting[task] = size
         self._waiting_bytes += size
         task.add_done_callback(self._on_task_done)
@@ -395,9 +395,9 @@ class Dispatcher:
             connection.resume()
 
     @staticmethod
-    async def _wait(request: Request, answer: Awaitable[Mapping[str, Any]], pending: Pending) -> None:
+    async def _wait(request: Request, result: Awaitable[Mapping[str, Any]], pending: Pending) -> None:
         try:
-            body = await answer
+            body = await result
             response = cold.encode_response(request.api_key, request.version, request.correlation_id, body)
         except ResponseTooLarge as error:
             _close_for_oversized_response(request, error)

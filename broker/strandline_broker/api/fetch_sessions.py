@@ -124,12 +124,12 @@ class FetchSession:
         targets = self.targets
         for key, entries in request.topics:
             for entry in entries:
-                known = targets.get((key, entry[0]))
-                if known is None:
+                target = targets.get((key, entry[0]))
+                if target is None:
                     self.readable_by = None
                     targets[(key, entry[0])] = FetchTarget(key, entry)
                 else:
-                    known.update(entry)
+                    target.update(entry)
         for key, indexes in request.forgotten:
             for index in indexes:
                 targets.pop((key, index), None)

@@ -36,21 +36,21 @@ Body = Mapping[str, Any]
 class PendingGroupRequest(Pending):
     """Implements `machine.Ticket` for one request."""
 
-    __slots__ = ("_finish", "_refusal", "_request")
+    __slots__ = ("_error_response", "_finish", "_request")
 
     def __init__(
         self,
         request: Request,
-        refusal: Callable[[ErrorCode], Body],
+        error_response: Callable[[ErrorCode], Body],
         finish: Callable[[Body], Body] | None = None,
     ) -> None:
-        """`refusal` builds the response for an error code, and `finish` post-processes the coordinator's response."""
+        """`error_response` builds the response for an error code. `finish` post-processes the coordinator's response."""
         super().__init__(mute=True)
         self._request: Request | None = request
-        self._refusal: Callable[[ErrorCode], Body] | None = refusal
+        self._error_response: Callable[[ErrorCode], Body] | None = error_response
         self._finish = finish
 
-    def answer(self, body: Body) -> None:
+    def respond(self, body: Body) -> None:
         """Send `body`, unless a response was already sent or the connection has closed."""
         request, finish = self._request, self._finish
         if request is None:
@@ -68,10 +68,10 @@ class PendingGroupRequest(Pending):
             return
         self.complete(response)
 
-    def refuse(self, code: ErrorCode) -> None:
+    def reject(self, code: ErrorCode) -> None:
         """Send the error response for `code`, unless a response was already sent or the connection has closed."""
-        if self._refusal is not None:
-            self.answer(self._refusal(code))
+        if self._error_response is not None:
+            self.respond(self._error_response(code))
 
     def detach(self) -> None:
         """See `Pending.detach`."""
@@ -79,62 +79,62 @@ class PendingGroupRequest(Pending):
         self._forget()
 
     def _forget(self) -> None:
-        self._request = self._refusal = self._finish = None
+        self._request = self._error_response = self._finish = None
 
 
 class SharedTicket:
     """The ticket for one part of a response. The response is sent when its last part arrives."""
 
-    __slots__ = ("_answers", "_index", "_refusal", "_whole")
+    __slots__ = ("_collector", "_error_response", "_index", "_parts")
 
     def __init__(
         self,
-        whole: ResponseCollector,
+        collector: ResponseCollector,
         index: int,
-        answers: list[Body | None],
-        refusal: Callable[[ErrorCode], Body],
+        parts: list[Body | None],
+        error_response: Callable[[ErrorCode], Body],
     ) -> None:
-        self._whole = whole
+        self._collector = collector
         self._index = index
-        self._answers = answers
-        self._refusal = refusal
+        self._parts = parts
+        self._error_response = error_response
 
-    def answer(self, body: Body) -> None:
+    def respond(self, body: Body) -> None:
         """Record this part of the response. Later calls are ignored."""
-        if self._answers[self._index] is None:
-            self._answers[self._index] = body
-            self._whole.arrived()
+        if self._parts[self._index] is None:
+            self._parts[self._index] = body
+            self._collector.count_part()
 
-    def refuse(self, code: ErrorCode) -> None:
+    def reject(self, code: ErrorCode) -> None:
         """Record the error `code` as this part of the response. Later calls are ignored."""
-        self.answer(self._refusal(code))
+        self.respond(self._error_response(code))
 
 
 class ResponseCollector:
     """Combines the results of several shards into one response."""
 
-    __slots__ = ("_answers", "_assemble", "_missing", "_ticket")
+    __slots__ = ("_assemble", "_missing", "_parts", "_ticket")
 
     def __init__(
         self, ticket: PendingGroupRequest, count: int, assemble: Callable[[list[Body]], Body]
     ) -> None:
         """`assemble` receives the `count` results in order. If `count` is 0, the response is sent immediately."""
         self._ticket = ticket
-        self._answers: list[Body | None] = [None] * count
+        self._parts: list[Body | None] = [None] * count
         self._missing = count
         self._assemble = assemble
         if not count:
-            ticket.answer(assemble([]))
+            ticket.respond(assemble([]))
 
-    def ticket(self, index: int, refusal: Callable[[ErrorCode], Body]) -> SharedTicket:
+    def ticket(self, index: int, error_response: Callable[[ErrorCode], Body]) -> SharedTicket:
         """Return the ticket for the part at `index`."""
-        return SharedTicket(self, index, self._answers, refusal)
+        return SharedTicket(self, index, self._parts, error_response)
 
-    def arrived(self) -> None:
+    def count_part(self) -> None:
         """Count a completed part, and send the response after the last one. Called by `SharedTicket`."""
         self._missing -= 1
         if not self._missing:
-            self._ticket.answer(self._assemble([answer for answer in self._answers if answer is not None]))
+            self._ticket.respond(self._assemble([part for part in self._parts if part is not None]))
 
 
 def check_consumer_protocol(broker: BrokerApi, group_id: str) -> None:
@@ -156,8 +156,8 @@ def name_of(view: ClusterCache, topic: Any) -> str | None:
     if not hasattr(topic, "topic_id"):
         name: str = topic.name
         return name
-    known = view.topic_by_id(topic_id) if topic_id is not None else None
-    return known.topic_name if known is not None else None
+    found = view.topic_by_id(topic_id) if topic_id is not None else None
+    return found.topic_name if found is not None else None
 
 
 def id_of(topic: Any) -> UUID:
@@ -167,8 +167,8 @@ def id_of(topic: Any) -> UUID:
 
 def has_partition(view: ClusterCache, topic: str, index: int) -> bool:
     """Return whether the partition exists and is visible to clients."""
-    known = view.topic_by_name(topic)
-    return known is not None and known.partition(index) is not None
+    found = view.topic_by_name(topic)
+    return found is not None and found.partition(index) is not None
 
 
 def rejected_topic(topic: Any, name: str, rows: Iterable[Row]) -> Row:
@@ -181,18 +181,18 @@ def error_row(index: int, code: ErrorCode) -> Row:
     return {"partition_index": index, "error_code": code}
 
 
-def merge_topics(refused: list[Row]) -> Callable[[Mapping[str, Any]], Mapping[str, Any]] | None:
+def merge_topics(rejected: list[Row]) -> Callable[[Mapping[str, Any]], Mapping[str, Any]] | None:
     """Return a function that appends the rejected partitions to the coordinator's response, or None if there are none."""
-    if not refused:
+    if not rejected:
         return None
 
     def merge(body: Mapping[str, Any]) -> Mapping[str, Any]:
         topics = [{**topic, "partitions": list(topic["partitions"])} for topic in body["topics"]]
         by_topic = {(topic["name"], topic.get("topic_id", ZERO_UUID)): topic for topic in topics}
-        for entry in refused:
-            known = by_topic.get((entry["name"], entry["topic_id"]))
-            if known is not None:
-                known["partitions"] += entry["partitions"]
+        for entry in rejected:
+            existing = by_topic.get((entry["name"], entry["topic_id"]))
+            if existing is not None:
+                existing["partitions"] += entry["partitions"]
             else:
                 topics.append(entry)
         return {**body, "topics": topics}

@@ -5,8 +5,8 @@
 
 A fetch never waits longer than its client allows (design section 7.4). The response omits records that are still being
 read, the read continues, and the next fetch picks up the result. While the bucket is unavailable, partitions return no
-records. After `PATIENCE_S` of uninterrupted failures, each wait ends with KAFKA_STORAGE_ERROR, which makes clients refresh
-their metadata, retry and possibly log the cause.
+records. After `FAILURE_TIMEOUT_S` of uninterrupted failures, each wait ends with KAFKA_STORAGE_ERROR, which makes clients
+refresh their metadata, retry and possibly log the cause.
 
 Records are permanently lost if their objects were deleted externally. Apache Kafka then returns UNKNOWN_SERVER_ERROR
 forever, which consumers retry silently. Strandline returns an error that ends the wait without silently skipping records:
@@ -16,7 +16,7 @@ forever, which consumers retry silently. Strandline returns an error that ends t
   seek past it. A reset to the earliest offset would read the same records in an endless loop.
 
 At most `CONCURRENCY` reads run and `MAX_WAITING` are queued; further partitions return no records. Results are cached up to
-`MAX_KEPT_BYTES` and for `KEPT_S`, but the newest result is always kept.
+`MAX_CACHED_BYTES` and for `CACHE_TTL_S`, but the newest result is always kept.
 """
 
 from __future__ import annotations
@@ -43,9 +43,9 @@ MAX_WAITING = 1000
 MAX_PER_FETCH = 8
 """Most reads that one fetch, and therefore one connection, may start."""
 MAX_READ_BYTES = 4 << 20
-MAX_KEPT_BYTES = 32 << 20
-KEPT_S = 10.0
-PATIENCE_S = 30.0
+MAX_CACHED_BYTES = 32 << 20
+CACHE_TTL_S = 10.0
+FAILURE_TIMEOUT_S = 30.0
 
 _Key = tuple["Partition", int, int]
 
@@ -87,16 +87,16 @@ class RemoteReads:
         *,
         concurrency: int = CONCURRENCY,
         max_waiting: int = MAX_WAITING,
-        max_kept_bytes: int = MAX_KEPT_BYTES,
+        max_cached_bytes: int = MAX_CACHED_BYTES,
     ) -> None:
         self._clock = clock
         self._loop = loop
-        self._turn = asyncio.Semaphore(concurrency)
+        self._slots = asyncio.Semaphore(concurrency)
         self._max_open = concurrency + max_waiting
-        self._max_kept_bytes = max_kept_bytes
+        self._max_cached_bytes = max_cached_bytes
         self._open: dict[_Key, RemoteRead] = {}
-        self._kept: OrderedDict[_Key, RemoteRead] = OrderedDict()
-        self._kept_bytes = 0
+        self._cached: OrderedDict[_Key, RemoteRead] = OrderedDict()
+        self._cached_bytes = 0
         self._failing_since: float | None = None
         # Consumers retry constantly, so limit the log rate.
         self._log = RateLimitedLog(logger, clock.monotonic, burst=3, lines_per_s=1 / 60)
@@ -108,14 +108,17 @@ class RemoteReads:
     @property
     def is_failing(self) -> bool:
         """Whether reads have been failing for long enough that clients should receive an error."""
-        return self._failing_since is not None and self._clock.monotonic() - self._failing_since > PATIENCE_S
+        return (
+            self._failing_since is not None
+            and self._clock.monotonic() - self._failing_since > FAILURE_TIMEOUT_S
+        )
 
-    def ask(
+    def get_or_start(
         self, partition: Partition, remote: RemoteLog, offset: int, max_bytes: int, *, may_start: bool
     ) -> RemoteRead | None:
         """Return the cached or running read for these records, or start one. Return None if none can be started now."""
         key = (partition, offset, min(max_bytes, MAX_READ_BYTES))
-        read = self._kept.get(key) or self._open.get(key)
+        read = self._cached.get(key) or self._open.get(key)
         if read is not None or not may_start or len(self._open) >= self._max_open:
             return read
         read = self._open[key] = RemoteRead(key)
@@ -123,12 +126,12 @@ class RemoteReads:
         read.task.add_done_callback(_report)
         return read
 
-    def taken(self, read: RemoteRead) -> None:
+    def consume(self, read: RemoteRead) -> None:
         """Drop the result of a read from the cache, unless another fetch is waiting for it."""
         if not read.waiters:
             self._drop(read)
 
-    def left(self, read: RemoteRead, waiter: RemoteWaiter, *, lost: bool = False) -> None:
+    def remove_waiter(self, read: RemoteRead, waiter: RemoteWaiter, *, lost: bool = False) -> None:
         """Remove a waiter. If its connection was `lost`, cancel a queued read that has no other waiters."""
         read.waiters.pop(waiter, None)
         if lost and not read.waiters and not read.started and read.task is not None:
@@ -138,7 +141,7 @@ class RemoteReads:
     async def _run(self, read: RemoteRead, remote: RemoteLog) -> None:
         partition, offset, max_bytes = read.key
         try:
-            async with self._turn:
+            async with self._slots:
                 read.started = True
                 self.reads += 1
                 data = await remote.read(offset, max_bytes)
@@ -178,10 +181,10 @@ class RemoteReads:
             if aborted:
                 end = max(header.next_offset for _, header in iter_batches(data))
                 read.aborted = [
-                    (one.producer_id, one.first_offset) for one in aborted if one.first_offset < end
+                    (txn.producer_id, txn.first_offset) for txn in aborted if txn.first_offset < end
                 ]
         self._open.pop(read.key, None)
-        self._keep(read)
+        self._cache(read)
         for waiter in list(read.waiters):
             waiter.data_arrived(0)
 
@@ -193,20 +196,20 @@ class RemoteReads:
             self._failing_since = self._clock.monotonic()
             logger.warning("%r: cannot read offset %d from the bucket: %s", read.key[0], read.key[1], error)
 
-    def _keep(self, read: RemoteRead) -> None:
+    def _cache(self, read: RemoteRead) -> None:
         now = self._clock.monotonic()
         read.ended_at = now
-        self._kept[read.key] = read
-        self._kept_bytes += len(read.data or b"")
-        while len(self._kept) > 1:
-            oldest = next(iter(self._kept.values()))
-            if self._kept_bytes <= self._max_kept_bytes and now - oldest.ended_at <= KEPT_S:
+        self._cached[read.key] = read
+        self._cached_bytes += len(read.data or b"")
+        while len(self._cached) > 1:
+            oldest = next(iter(self._cached.values()))
+            if self._cached_bytes <= self._max_cached_bytes and now - oldest.ended_at <= CACHE_TTL_S:
                 break
             self._drop(oldest)
 
     def _drop(self, read: RemoteRead) -> None:
-        if self._kept.pop(read.key, None) is not None:
-            self._kept_bytes -= len(read.data or b"")
+        if self._cached.pop(read.key, None) is not None:
+            self._cached_bytes -= len(read.data or b"")
 
     async def close(self) -> None:
         """Cancel all reads and clear the cache."""
@@ -215,8 +218,8 @@ class RemoteReads:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
         self._open.clear()
-        self._kept.clear()
-        self._kept_bytes = 0
+        self._cached.clear()
+        self._cached_bytes = 0
 
 
 def _report(task: asyncio.Task[None]) -> None:

@@ -44,7 +44,9 @@ logger = logging.getLogger(__name__)
 _HANDSHAKE = int(ApiKey.SASL_HANDSHAKE)
 _API_VERSIONS = int(ApiKey.API_VERSIONS)
 _SASL_API_KEYS = frozenset((_HANDSHAKE, int(ApiKey.SASL_AUTHENTICATE)))
-_VERSIONS_KNOWN = next(known.max_version for known in KAFKA_RANGES if known.key is ApiKey.API_VERSIONS)
+_MAX_API_VERSIONS_VERSION = next(
+    known.max_version for known in KAFKA_RANGES if known.key is ApiKey.API_VERSIONS
+)
 _ANONYMOUS = "User:ANONYMOUS"
 # Time that a client has to read the error response before its connection is closed.
 _DRAIN_TIMEOUT_S = 5.0
@@ -129,7 +131,7 @@ class SaslGate:
         self._check: asyncio.Future[Success | Failure] | None = None
         self._versions_left = 2
         self._max_frame_bytes = connection.max_frame_bytes
-        connection.await_login()
+        connection.require_authentication()
         connection.max_frame_bytes = min(connection.max_frame_bytes, settings.max_receive_bytes)
         self._session = SaslSession(
             mechanisms,
@@ -147,17 +149,17 @@ class SaslGate:
     # --- called by api.dispatch --------------------------------------------------------------------------------------
 
     def intercepts(self, frame: memoryview) -> bool:
-        """Return whether a frame must go to `answer` instead of a handler."""
+        """Return whether a frame must go to `handle_intercepted` instead of a handler."""
         state = self._session.state
         if state is SessionState.AUTHENTICATED:
             return self._session.expired(self._now()) and _api_key(frame) != _HANDSHAKE
         if state is SessionState.NEW and _api_key(frame) == _API_VERSIONS and self._versions_left:
-            known = int.from_bytes(frame[2:4], signed=True) <= _VERSIONS_KNOWN
-            self._versions_left = 0 if known else self._versions_left - 1
+            is_supported = int.from_bytes(frame[2:4], signed=True) <= _MAX_API_VERSIONS_VERSION
+            self._versions_left = 0 if is_supported else self._versions_left - 1
             return False
         return state is SessionState.RAW_TOKENS or _api_key(frame) not in _SASL_API_KEYS
 
-    def answer(self, frame: memoryview) -> Response | Pending | None:
+    def handle_intercepted(self, frame: memoryview) -> Response | Pending | None:
         """Handle an intercepted frame, which is either a raw token or a request that is not allowed in this state."""
         session = self._session
         if session.state is SessionState.AUTHENTICATED:
@@ -184,25 +186,25 @@ class SaslGate:
 
     def handshake(self, header: RequestHeader, mechanism: str) -> Response | Pending:
         """Handle a SaslHandshake request."""
-        answer = self._session.handshake(mechanism, version=header.api_version, now=self._now())
-        response = encode_sasl_handshake_response(header.correlation_id, answer.error, answer.mechanisms)
-        if answer.closing is None:
+        result = self._session.handshake(mechanism, version=header.api_version, now=self._now())
+        response = encode_sasl_handshake_response(header.correlation_id, result.error, result.mechanisms)
+        if result.closing is None:
             return response
         pending = Pending(mute=True)
-        self._fail(pending, response, CloseReason.AUTHENTICATION_FAILED, answer.closing)
+        self._fail(pending, response, CloseReason.AUTHENTICATION_FAILED, result.closing)
         return pending
 
     def authenticate(self, header: RequestHeader, token: bytes) -> Response | Pending | None:
         """Handle a SaslAuthenticate request."""
 
-        def encode(answer: TokenResult) -> bytes:
+        def encode(result: TokenResult) -> bytes:
             return encode_sasl_authenticate_response(
                 header.api_version,
                 header.correlation_id,
-                answer.error,
-                answer.message,
-                answer.token,
-                answer.session_lifetime_ms,
+                result.error,
+                result.message,
+                result.token,
+                result.session_lifetime_ms,
             )
 
         return self._token(token, encode)
@@ -213,21 +215,21 @@ class SaslGate:
         return self._authenticator.clock.monotonic()
 
     def _token(self, token: bytes, encode: _Encode) -> Response | Pending | None:
-        answer = self._session.token(token, now=self._now())
-        if isinstance(answer, Check):
-            return self._start_check(answer, encode)
-        if answer.closing is None:
-            return self._accept(answer, encode)
+        result = self._session.token(token, now=self._now())
+        if isinstance(result, Check):
+            return self._start_check(result, encode)
+        if result.closing is None:
+            return self._accept(result, encode)
         pending = Pending(mute=True)
-        self._fail(pending, encode(answer), CloseReason.AUTHENTICATION_FAILED, answer.closing)
+        self._fail(pending, encode(result), CloseReason.AUTHENTICATION_FAILED, result.closing)
         return pending
 
     def _start_check(self, check: Check, encode: _Encode) -> Pending | None:
         authenticator = self._authenticator
         address = self._connection.peer[0]
-        most, from_here = authenticator.settings.max_waiting_checks, authenticator.checks_from[address]
-        if authenticator.checks >= most or from_here >= most // 2:
-            text = f"{authenticator.checks} authentications are already queued, {from_here} of them from this address"
+        limit, from_address = authenticator.settings.max_waiting_checks, authenticator.checks_from[address]
+        if authenticator.checks >= limit or from_address >= limit // 2:
+            text = f"{authenticator.checks} authentications are already queued, {from_address} of them from this address"
             self._connection.close(text, CloseReason.LOGIN_LIMIT)
             return None
         pending = Pending(mute=True)
@@ -253,13 +255,13 @@ class SaslGate:
             logger.error("checking a login failed", exc_info=error)
             self._connection.close("checking the login failed", CloseReason.HANDLER_ERROR)
             return
-        answer = self._session.checked(future.result(), now=self._now())
-        if answer.closing is None:
-            pending.complete(self._accept(answer, encode))
+        result = self._session.checked(future.result(), now=self._now())
+        if result.closing is None:
+            pending.complete(self._accept(result, encode))
         else:
-            self._fail(pending, encode(answer), CloseReason.AUTHENTICATION_FAILED, answer.closing)
+            self._fail(pending, encode(result), CloseReason.AUTHENTICATION_FAILED, result.closing)
 
-    def _accept(self, answer: TokenResult, encode: _Encode) -> bytes | None:
+    def _accept(self, result: TokenResult, encode: _Encode) -> bytes | None:
         """Encode the response to an accepted token, and admit the connection if the exchange is complete."""
         session = self._session
         connection = self._connection
@@ -269,13 +271,13 @@ class SaslGate:
                 connection.close(f"user {session.name!r} was removed", CloseReason.USER_REMOVED)
                 return None
             self._timer.cancel()
-            connection.logged_in()
+            connection.mark_authenticated()
             connection.max_frame_bytes = self._max_frame_bytes
             connection.principal = f"User:{session.name}"
             if session.endless:
                 connection.context = None
             logger.debug("%r is %s by %s", connection, connection.principal, session.mechanism)
-        return encode(answer)
+        return encode(result)
 
     def _fail(self, pending: Pending, response: bytes | None, kind: CloseReason, reason: str) -> None:
         """Respond and close after a delay, which slows down password guessing without affecting other connections."""
@@ -296,11 +298,11 @@ class SaslGate:
         self._connection.close(text, CloseReason.AUTHENTICATION_TIMEOUT)
 
 
-def _encode_raw(answer: TokenResult) -> bytes | None:
+def _encode_raw(result: TokenResult) -> bytes | None:
     """Encode a raw token for SaslHandshake v0. That version reports a failure only by closing the connection."""
-    if answer.closing is not None:
+    if result.closing is not None:
         return None
-    return INT32.pack(len(answer.token)) + answer.token
+    return INT32.pack(len(result.token)) + result.token
 
 
 def _api_key(frame: memoryview) -> int:

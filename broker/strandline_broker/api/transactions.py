@@ -11,23 +11,24 @@ from strandline_broker.errors import ErrorCode
 from strandline_broker.machine import TxnPartition
 
 Codes = Mapping[TxnPartition, ErrorCode]
-PATIENCE_S: Final = 0.1
-RETRY_S: Final = 0.01
+RETRY_TIMEOUT_S: Final = 0.1
+RETRY_INTERVAL_S: Final = 0.01
 
 
-async def retry_while_concurrent(ask: Callable[[], Awaitable[Codes]]) -> Codes:
-    """Call `ask` until it no longer returns CONCURRENT_TRANSACTIONS, for at most `PATIENCE_S`.
+async def retry_while_concurrent(verify: Callable[[], Awaitable[Codes]]) -> Codes:
+    """Call `verify` until it no longer returns CONCURRENT_TRANSACTIONS, for at most `RETRY_TIMEOUT_S`.
 
     With transaction version 2, a client continues immediately after EndTxn, while the markers are still in flight. Waiting
-    here saves the client a retry. `ask` must start a new verification each time, because a marker invalidates earlier ones.
+    here saves the client a retry. `verify` must start a new verification each time, because a marker invalidates earlier
+    ones.
     """
     loop = asyncio.get_running_loop()
-    deadline = loop.time() + PATIENCE_S
+    deadline = loop.time() + RETRY_TIMEOUT_S
     while True:
-        codes = await ask()
+        codes = await verify()
         if ErrorCode.CONCURRENT_TRANSACTIONS not in codes.values() or loop.time() >= deadline:
             return codes
-        await asyncio.sleep(RETRY_S)
+        await asyncio.sleep(RETRY_INTERVAL_S)
 
 
 def partition_named(request: Request, topic: str, index: int) -> TxnPartition:

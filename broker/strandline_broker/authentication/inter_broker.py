@@ -90,7 +90,7 @@ class InterBroker:
         self._rng = rng
         # The salt is not secret. Keeping it for the life of the process lets peers derive their keys only once.
         self._salt = rng.randbytes(_SALT_BYTES)
-        self._spare_secret = rng.randbytes(_SECRET_BYTES)
+        self._fallback_secret = rng.randbytes(_SECRET_BYTES)
         self._authenticator: SaslAuthenticator | None = None
         self._mechanisms: tuple[str, ...] = ()
         self._users: tuple[tuple[str, ...], Users] | None = None
@@ -190,7 +190,7 @@ class InterBroker:
 
         tokens = self._tokens()
         if self._users is None or self._users[0] != tokens:
-            self._users = (tokens, BrokerUsers(tokens, self._salt, self._spare_secret))
+            self._users = (tokens, BrokerUsers(tokens, self._salt, self._fallback_secret))
         return self._users[1]
 
 

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 KEY_FILE: Final = "inter-broker.pem"
-LOOK_INTERVAL_S: Final = 10.0
+MIN_RELIST_INTERVAL_S: Final = 10.0
 """Minimum interval between relists of the Leases, which unauthenticated peers can trigger."""
 _MAX_FILE_BYTES: Final = 64 * 1024
 _MFD_CLOEXEC: Final = 1
@@ -77,7 +77,7 @@ class PeerTls:
         self.client_context.verify_mode = ssl.CERT_NONE
         self._trusted: frozenset[str] = frozenset()
         self._server_context = self._make_server_context(self._trusted)
-        self._looked_at = float("-inf")
+        self._relisted_at = float("-inf")
 
     @property
     def current(self) -> ssl.SSLContext:
@@ -98,23 +98,23 @@ class PeerTls:
         """See `TlsSource.check`."""
         return False
 
-    def refused(self, error: OSError) -> str:
-        """See `TlsSource.refused`."""
+    def handshake_failed(self, error: OSError) -> str:
+        """See `TlsSource.handshake_failed`."""
         if isinstance(error, NotTlsError):
-            self.look_again()
+            self.refresh_leases()
             return (
                 "it does not encrypt, and all brokers of this cluster do; clients must use another listener"
             )
         if isinstance(error, ssl.SSLCertVerificationError):
-            self.look_again()
+            self.refresh_leases()
             return "its certificate is in no Lease of this cluster; a new broker is accepted once its Lease is visible"
         return f"TLS handshake failed: {error}"
 
-    def look_again(self) -> None:
+    def refresh_leases(self) -> None:
         """Relist the Leases, because a peer does not match them and the watch may be lagging."""
         now = asyncio.get_running_loop().time()
-        if now - self._looked_at >= LOOK_INTERVAL_S:
-            self._looked_at = now
+        if now - self._relisted_at >= MIN_RELIST_INTERVAL_S:
+            self._relisted_at = now
             self._tasks.spawn(self._list_leases())
 
     async def _list_leases(self) -> None:

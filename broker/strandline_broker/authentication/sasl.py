@@ -50,7 +50,7 @@ _Signature = tuple[int, int, int]
 
 USERS_CHECK_INTERVAL_S = 2.0
 _MAX_THREADS = 4
-LOOK_INTERVAL_S: Final = 30.0
+RELOAD_INTERVAL_S: Final = 30.0
 """Interval at which the cluster's users are reloaded even without a change notification."""
 _RETRY_S: Final = 2.0
 # How long startup waits for the cluster store before it falls back to the copy mounted in the pod.
@@ -63,7 +63,7 @@ class SaslService:
     def __init__(
         self,
         config: BrokerConfig,
-        users: KnownUsers,
+        users: UserDirectory,
         issuer: TokenIssuer | None,
         *,
         clock: Clock,
@@ -98,15 +98,15 @@ class SaslService:
         store: ClusterStore,
         view: ClusterView,
         on_removed: Callable[[frozenset[str]], None],
-        objection: Callable[[str], str],
+        login_rejection: Callable[[str], str],
         clock: Clock,
         rng: random.Random,
         threads: Threads,
     ) -> SaslService:
         """Load the users. Raises OSError with a user-facing message if the users file is unusable.
 
-        `on_removed` is called with the names of deleted users. `objection` returns the reason why a token's subject may
-        not authenticate, or an empty string.
+        `on_removed` is called with the names of deleted users. `login_rejection` returns the reason why a token's subject
+        may not authenticate, or an empty string.
         """
         file = None
         if config.sasl_users_file is not None:
@@ -114,11 +114,11 @@ class SaslService:
                 file = await asyncio.to_thread(UsersFile, config.sasl_users_file, rng)
             except UsersError as error:
                 raise OSError(f"sasl_users_file: {error}") from None
-        users = KnownUsers(
+        users = UserDirectory(
             file, store, view, rng.randbytes(SECRET_BYTES), config.sasl_users_directory, on_removed
         )
         await users.begin()
-        issuer = await _open_issuer(config, clock, objection)
+        issuer = await _open_issuer(config, clock, login_rejection)
         return cls(config, users, issuer, clock=clock, rng=rng, threads=threads)
 
     def guard_of(self, listener: ResolvedListener) -> Callable[[Connection], None]:
@@ -155,7 +155,7 @@ class SaslService:
 
 
 async def _open_issuer(
-    config: BrokerConfig, clock: Clock, objection: Callable[[str], str]
+    config: BrokerConfig, clock: Clock, login_rejection: Callable[[str], str]
 ) -> TokenIssuer | None:
     if not any(OAUTHBEARER in listener.sasl_mechanisms for listener in config.resolve_listeners()):
         return None
@@ -169,12 +169,12 @@ async def _open_issuer(
         config.sasl_oauthbearer_sub_claim_name,
         ca_file=config.sasl_oauthbearer_ca_file,
     )
-    issuer = TokenIssuer(settings, Path(config.data_dir), clock.monotonic, objection)
+    issuer = TokenIssuer(settings, Path(config.data_dir), clock.monotonic, login_rejection)
     await issuer.open()
     return issuer
 
 
-class KnownUsers:
+class UserDirectory:
     """Merges the users of the file and of the cluster into `current`."""
 
     def __init__(
@@ -182,7 +182,7 @@ class KnownUsers:
         file: UsersFile | None,
         store: ClusterStore,
         view: ClusterView,
-        spare_secret: bytes,
+        fallback_secret: bytes,
         backup: str | None,
         on_removed: Callable[[frozenset[str]], None],
     ) -> None:
@@ -190,11 +190,11 @@ class KnownUsers:
         self._file = file
         self._store = store
         self._view = view
-        self._spare_secret = spare_secret
+        self._fallback_secret = fallback_secret
         self._backup = Path(backup) if backup else None
         self._on_removed = on_removed
         self._data: Mapping[str, str] | None = None
-        self._of_cluster = Users({}, spare_secret)
+        self._of_cluster = Users({}, fallback_secret)
         self.current = self._joined()
 
     async def begin(self) -> None:
@@ -218,7 +218,7 @@ class KnownUsers:
         unavailable = False
         while True:
             version = self._version()
-            wait_s = LOOK_INTERVAL_S
+            wait_s = RELOAD_INTERVAL_S
             try:
                 await self._read_cluster()
                 unavailable = False
@@ -242,7 +242,7 @@ class KnownUsers:
             await self._load(data)
 
     async def _load(self, data: Mapping[str, str]) -> None:
-        self._of_cluster, problems = await asyncio.to_thread(_users_in, data, self._spare_secret)
+        self._of_cluster, problems = await asyncio.to_thread(_users_in, data, self._fallback_secret)
         for problem in problems:
             logger.error("one of the cluster's users cannot log in: %s", problem)
         self._data = data
@@ -260,10 +260,10 @@ class KnownUsers:
             self._on_removed(removed)
 
 
-def _users_in(data: Mapping[str, str], spare_secret: bytes) -> tuple[Users, list[str]]:
+def _users_in(data: Mapping[str, str], fallback_secret: bytes) -> tuple[Users, list[str]]:
     """Return the valid users in a Secret's `data` and the errors of the others. User resources take precedence."""
     entries = sorted(entries_of(data).items())  # "client." comes before "user."
-    secret = base64.b64decode(data[SALT_SECRET]) if SALT_SECRET in data else spare_secret
+    secret = base64.b64decode(data[SALT_SECRET]) if SALT_SECRET in data else fallback_secret
     return stored_users(((entry.name, entry.credentials) for _, entry in entries), secret)
 
 
@@ -283,7 +283,7 @@ class UsersFile:
     def __init__(self, path: str, rng: random.Random) -> None:
         """Read the file. Raises OSError, or UsersError with a user-facing message."""
         self._path = Path(path)
-        self._spare_secret = rng.randbytes(SECRET_BYTES)
+        self._fallback_secret = rng.randbytes(SECRET_BYTES)
         self._signature: _Signature | None = self._stat()
         document = self._read()
         if "users" not in document:
@@ -329,7 +329,7 @@ class UsersFile:
 
     def _users(self, document: dict[str, Any]) -> Users:
         try:
-            users = users_of(document, self._spare_secret)
+            users = users_of(document, self._fallback_secret)
         except UsersError as error:
             raise UsersError("\n".join(f"{self._path}: {line}" for line in str(error).splitlines())) from None
         users, reserved = users.without_reserved()

@@ -67,26 +67,26 @@ class TokenIssuer:
         settings: IssuerSettings,
         directory: Path,
         monotonic: Callable[[], float],
-        objection: Callable[[str], str] = lambda _: "",
+        login_rejection: Callable[[str], str] = lambda _: "",
     ) -> None:
-        """`objection`: see `Verifier`."""
+        """`login_rejection`: see `Verifier`."""
         self._settings = settings
-        self._objection = objection
+        self._login_rejection = login_rejection
         self._file = KEYS_FILE
         self._disk = LocalDisk(directory)
         self._monotonic = monotonic
         self._fetched_at = float("-inf")
         self._on_unknown_key = False
-        self._known: dict[str, Any] = {}
+        self._cached: dict[str, Any] = {}
         self.verifier: Verifier | None = None
 
     async def open(self) -> None:
         """Load the cached keys, and then refresh them from the issuer."""
         try:
-            known = orjson.loads(await asyncio.to_thread(self._disk.read_bytes, self._file))
-            if known["for"] == self._identity():
-                self._use(known)
-                self._known = known
+            cached = orjson.loads(await asyncio.to_thread(self._disk.read_bytes, self._file))
+            if cached["for"] == self._identity():
+                self._use(cached)
+                self._cached = cached
         except FileNotFoundError:
             pass
         except (OSError, ValueError, KeyError, TypeError) as error:
@@ -110,8 +110,8 @@ class TokenIssuer:
             )
             logger.warning("cannot fetch the token issuer's keys; %s: %s", until, error)
             return
-        if found != self._known:
-            self._known = found
+        if found != self._cached:
+            self._cached = found
             try:
                 await asyncio.to_thread(self._disk.write_atomic, self._file, orjson.dumps(found))
             except OSError as error:
@@ -123,7 +123,7 @@ class TokenIssuer:
     def _use(self, found: Mapping[str, Any]) -> None:
         """Verify tokens with this issuer and these keys from now on. Raises ValueError."""
         keys = parse_keys(found["keys"])
-        if self.verifier is None or self._known.get("issuer") != found["issuer"]:
+        if self.verifier is None or self._cached.get("issuer") != found["issuer"]:
             logger.info("clients log in with tokens of %s for %s", found["issuer"], self._settings.audience)
             self.verifier = Verifier(
                 found["issuer"],
@@ -131,7 +131,7 @@ class TokenIssuer:
                 keys,
                 name_claim=self._settings.name_claim,
                 on_unknown_key=self._request_refresh,
-                objection=self._objection,
+                login_rejection=self._login_rejection,
             )
         self.verifier.keys = keys
 

@@ -141,18 +141,18 @@ def check_minimums(configs: Mapping[str, str]) -> None:
     """Raise InvalidTopicConfig for an otherwise valid value that would lock other clients out."""
     for name, minimum in CLIENT_MINIMUMS.items():
         if name in configs and int(configs[name]) < minimum:
-            raise DYNAMIC_CONFIGS[name].refusal(
+            raise DYNAMIC_CONFIGS[name].invalid_value(
                 configs[name],
                 f"Value must be at least {minimum}; lower values can only be set in the broker's own configuration",
             )
 
 
 def _normalise(name: str, text: str) -> str:
-    known = DYNAMIC_CONFIGS[name]
+    definition = DYNAMIC_CONFIGS[name]
     try:
-        return known.normalise(text)
+        return definition.normalise(text)
     except InvalidTopicConfig as error:
-        if name == known.name:
+        if name == definition.name:
             raise
         raise InvalidTopicConfig(f"{name}: {error}") from error
 
@@ -180,11 +180,11 @@ def for_broker(state: ClusterState | None, broker_id: int) -> dict[str, str]:
         return {}
     given = {**state.broker_configs.get(ALL_BROKERS, {}), **state.broker_configs.get(str(broker_id), {})}
     settings = {}
-    for name, known in (*RUNNING.items(), *THROTTLES.items()):
-        if name not in given or not known.supported:
+    for name, definition in (*RUNNING.items(), *THROTTLES.items()):
+        if name not in given or not definition.supported:
             continue
         try:
-            settings[name] = known.normalise(given[name])
+            settings[name] = definition.normalise(given[name])
         except InvalidTopicConfig:
             continue
     return settings

@@ -162,8 +162,8 @@ def topic_defaults(cluster_config: Mapping[str, str]) -> dict[str, str]:
 
 def setting(cluster_config: Mapping[str, str], name: str) -> int:
     """Return the value of a cluster setting, with booleans as 1 and 0. Raises InvalidTopicConfig."""
-    known = CLUSTER_SETTINGS[name]
-    value = known.parse(cluster_config.get(name, known.default))
+    definition = CLUSTER_SETTINGS[name]
+    value = definition.parse(cluster_config.get(name, definition.default))
     assert isinstance(value, int)
     return value
 
@@ -193,7 +193,7 @@ class ConfigDefaults:
         return {**self.static, **self.dynamic}
 
 
-class Known(Protocol):
+class ClusterObjects(Protocol):
     """A source of the cluster's objects, such as a broker's view or the controller's world."""
 
     @property
@@ -205,18 +205,20 @@ class Known(Protocol):
         """The ClusterState object."""
 
 
-def config_defaults(known: Known) -> ConfigDefaults:
+def config_defaults(objects: ClusterObjects) -> ConfigDefaults:
     """Return the defaults that topics inherit. Invalid ones are skipped, and the Cluster's status reports them."""
-    tiering = has_tiering(known)
-    given = topic_defaults(known.cluster.config) if known.cluster is not None else {}
+    tiering = has_tiering(objects)
+    given = topic_defaults(objects.cluster.config) if objects.cluster is not None else {}
     static = topic_config.usable(given, tiering=tiering)
-    dynamic = topic_config.usable(broker_config.topic_defaults(known.state), defaults=static, tiering=tiering)
+    dynamic = topic_config.usable(
+        broker_config.topic_defaults(objects.state), defaults=static, tiering=tiering
+    )
     return ConfigDefaults(static, dynamic)
 
 
-def has_tiering(known: Known) -> bool:
+def has_tiering(objects: ClusterObjects) -> bool:
     """Return whether the cluster has a bucket."""
-    return known.cluster is not None and known.cluster.spec.get("tiering") is not None
+    return objects.cluster is not None and objects.cluster.spec.get("tiering") is not None
 
 
 def count_replicas(part: PartitionSet) -> int:

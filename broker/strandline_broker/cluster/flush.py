@@ -85,7 +85,7 @@ class FlushReport(NamedTuple):
     changed: bool = False
     problems: tuple[str, ...] = ()
 
-    def answers(self, flush: FlushState) -> bool:
+    def belongs_to(self, flush: FlushState) -> bool:
         """Whether this report belongs to the flush's current phase."""
         return (self.id, self.phase) == (flush.id, flush.phase)
 
@@ -185,7 +185,7 @@ def duties(sets: Iterable[PartitionSet]) -> dict[int, list[Duty]]:
     leader is omitted, so that a deleted topic cannot fail a flush by being offline.
     """
     found: dict[int, list[Duty]] = {}
-    for part in sorted(sets, key=lambda one: one.name):
+    for part in sorted(sets, key=lambda candidate: candidate.name):
         has_data = uploads_records(part) or part.topic_name == CONSUMER_OFFSETS
         for index, state in enumerate(part.partitions, part.first_partition):
             if (has_data or index == 0) and not (part.deleting and state.leader == NO_LEADER):
@@ -206,7 +206,7 @@ def finished_reports(
     reports = []
     for broker_id, own in assigned.items():
         report = report_of(leases.get(broker_id))
-        if not report.answers(flush) or report.covered != coverage(own):
+        if not report.belongs_to(flush) or report.covered != coverage(own):
             return None
         reports.append(report)
     return reports or None
@@ -235,7 +235,7 @@ def problems(
     for broker_id in sorted((leases.keys() | assigned.keys()) - {NO_LEADER}):
         lease, own = leases.get(broker_id), assigned.get(broker_id, [])
         report = report_of(lease)
-        if not report.answers(flush):
+        if not report.belongs_to(flush):
             report = FlushReport()
         if lease is not None and lease.format_version < FLUSH_VERSION:
             reason = f"broker {broker_id} runs an earlier version that cannot flush; finish the upgrade"

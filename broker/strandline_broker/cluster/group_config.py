@@ -119,22 +119,22 @@ def validate(configs: Mapping[str, str]) -> dict[str, str]:
     """
     checked = {}
     for name, text in configs.items():
-        known = GROUP_CONFIGS.get(name)
-        if known is None:
+        definition = GROUP_CONFIGS.get(name)
+        if definition is None:
             raise InvalidTopicConfig(f"Unknown group config name: {name}{suggest(name, GROUP_CONFIGS)}")
-        checked[name] = known.normalise(text)
+        checked[name] = definition.normalise(text)
         if name == _AUTO_OFFSET_RESET:
-            _check_auto_offset_reset(known, checked[name])
+            _check_auto_offset_reset(definition, checked[name])
     return checked
 
 
 def effective(configs: Mapping[str, str]) -> dict[str, str]:
     """Return the value of every group config: the one in `configs`, or else the default."""
-    return {name: configs.get(name, known.default) for name, known in GROUP_CONFIGS.items()}
+    return {name: configs.get(name, definition.default) for name, definition in GROUP_CONFIGS.items()}
 
 
-def _check_auto_offset_reset(known: ConfigKey, text: str) -> None:
+def _check_auto_offset_reset(definition: ConfigKey, text: str) -> None:
     if text not in ("earliest", "latest") and not _BY_DURATION.fullmatch(text):
-        raise known.refusal(
+        raise definition.invalid_value(
             text, "must be 'earliest', 'latest' or 'by_duration:<PnDTnHnMn.nS>' with a duration above zero"
         )

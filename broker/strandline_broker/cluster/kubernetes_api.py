@@ -131,7 +131,7 @@ class ApiLimits:
 
     More than 16 concurrent requests gain little, and 1,000 provoke 429 responses. The timeouts apply to queueing,
     connecting, one request, and a watch that receives no bytes. Lease watches have a shorter idle timeout: brokers renew
-    every 3 s, and a stalled server must be detected before all brokers appear dead. `answer_bytes` limits the size of a
+    every 3 s, and a stalled server must be detected before all brokers appear dead. `response_bytes` limits the size of a
     response.
     """
 
@@ -142,7 +142,7 @@ class ApiLimits:
     request_s: float = 5.0
     watch_idle_timeout_s: float = 75.0
     lease_idle_timeout_s: float = 3.5
-    answer_bytes: int = 64 << 20
+    response_bytes: int = 64 << 20
 
 
 class KubernetesApi:
@@ -185,18 +185,18 @@ class KubernetesApi:
             async with self._slot(self._requests):
                 async with asyncio.timeout(self.limits.request_s if timeout_s is None else timeout_s):
                     async with self._send(method, path, query, headers, body) as response:
-                        answer = await self._read(response)
+                        content = await self._read(response)
         except (aiohttp.ClientError, OSError, ValueError, AccessError) as error:
             raise self._unavailable(method, path, error) from None
         try:
-            return orjson.loads(answer)
+            return orjson.loads(content)
         except orjson.JSONDecodeError:
-            raise Unavailable(f"{method} {path}: the response of {len(answer)} bytes is not JSON") from None
+            raise Unavailable(f"{method} {path}: the response of {len(content)} bytes is not JSON") from None
 
     async def stream(
-        self, path: str, query: Mapping[str, str], *, silence_s: float
+        self, path: str, query: Mapping[str, str], *, idle_timeout_s: float
     ) -> AsyncGenerator[bytes, None]:
-        """Yield the chunks of a streaming response until the connection closes or is idle for `silence_s` seconds.
+        """Yield the chunks of a streaming response until the connection closes or is idle for `idle_timeout_s` seconds.
 
         A closed stream is not an error, because servers restart and also close streams deliberately. Raises the same errors
         as `request`, but only before the first chunk.
@@ -208,7 +208,7 @@ class KubernetesApi:
                     response = await stack.enter_async_context(self._send("GET", path, query, {}, None))
                 begun = True
                 while True:
-                    async with asyncio.timeout(silence_s):
+                    async with asyncio.timeout(idle_timeout_s):
                         chunk = await response.content.readany()
                     if not chunk:
                         return
@@ -220,9 +220,9 @@ class KubernetesApi:
     async def close(self) -> None:
         """Close all connections. Open streams end, and current and future requests fail."""
         self._closed = True
-        for answer in self._responses:
+        for response in self._responses:
             # Closing the session closes the connections, but does not wake their readers.
-            answer.content.set_exception(aiohttp.ClientConnectionError("closed"))
+            response.content.set_exception(aiohttp.ClientConnectionError("closed"))
         if self._session is not None:
             await self._session.close()
 
@@ -284,7 +284,7 @@ class KubernetesApi:
         return error_of(response.status, response.headers, body[:_MAX_ERROR_BYTES])
 
     async def _read(self, response: aiohttp.ClientResponse) -> bytes:
-        limit = self.limits.answer_bytes
+        limit = self.limits.response_bytes
         chunks: list[bytes] = []
         size = 0
         async for chunk in response.content.iter_any():

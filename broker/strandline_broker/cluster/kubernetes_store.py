@@ -139,8 +139,10 @@ class KubernetesStore:
         }
         lines = LineSplitter()
         limits = self._api.limits
-        silence_s = limits.lease_idle_timeout_s if kind == LEASE else limits.watch_idle_timeout_s
-        chunks = self._api.stream(objects.collection_path(kind, self._namespace), query, silence_s=silence_s)
+        idle_timeout_s = limits.lease_idle_timeout_s if kind == LEASE else limits.watch_idle_timeout_s
+        chunks = self._api.stream(
+            objects.collection_path(kind, self._namespace), query, idle_timeout_s=idle_timeout_s
+        )
         try:
             async with contextlib.aclosing(chunks):
                 async for chunk in chunks:

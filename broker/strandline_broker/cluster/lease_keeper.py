@@ -298,22 +298,26 @@ class Pulse:
     """Distinguishes a busy event loop from a hung one.
 
     A loop that runs a scheduled probe is healthy. A loop that does not, but uses CPU time, is busy with a long computation,
-    which is tolerated for `patience_s`. A loop that uses no CPU time is blocked, for example on a hung disk, and cannot
+    which is tolerated for `max_busy_s`. A loop that uses no CPU time is blocked, for example on a hung disk, and cannot
     serve clients. All times are seconds on one monotonic clock.
     """
 
     def __init__(
-        self, ask: Callable[[Callable[[], None]], object], used_s: Callable[[], float], *, patience_s: float
+        self,
+        schedule: Callable[[Callable[[], None]], object],
+        used_s: Callable[[], float],
+        *,
+        max_busy_s: float,
     ) -> None:
-        """`ask` schedules a callback on the loop. `used_s` returns the CPU time of the loop's thread."""
-        self._schedule = ask
+        """`schedule` schedules a callback on the loop. `used_s` returns the CPU time of the loop's thread."""
+        self._schedule = schedule
         self._used_s = used_s
-        self._patience_s = patience_s
+        self._max_busy_s = max_busy_s
         self._probe_sent_at: float | None = None
         self._last_used_s = -1.0
         self._worked_at = 0.0
 
-    def look(self, now: float) -> None:
+    def probe(self, now: float) -> None:
         """Send a probe unless one is outstanding, and sample the loop's CPU time. Call this about once per second."""
         if self._probe_sent_at is None:
             self._probe_sent_at = now
@@ -322,14 +326,14 @@ class Pulse:
         if used_s > self._last_used_s:
             self._last_used_s, self._worked_at = used_s, now
 
-    def silent_s(self, now: float) -> float:
+    def unresponsive_s(self, now: float) -> float:
         """Return how long the current probe has been outstanding."""
         sent_at = self._probe_sent_at
         return now - sent_at if sent_at is not None else 0.0
 
-    def lives(self, now: float, *, idle_s: float) -> bool:
+    def is_alive(self, now: float, *, idle_s: float) -> bool:
         """Return whether the loop is healthy or busy. It is neither once its thread has used no CPU time for `idle_s`."""
-        return self.silent_s(now) <= self._patience_s and now - self._worked_at <= idle_s
+        return self.unresponsive_s(now) <= self._max_busy_s and now - self._worked_at <= idle_s
 
     def _acknowledge_probe(self) -> None:
         self._probe_sent_at = None
@@ -355,7 +359,7 @@ class LeaseThread:
         pulse = Pulse(
             asyncio.get_running_loop().call_soon_threadsafe,
             thread_cpu_clock(),
-            patience_s=_MAX_BUSY_LEASE_DURATIONS * keeper.lease.lease_duration_ms / 1000,
+            max_busy_s=_MAX_BUSY_LEASE_DURATIONS * keeper.lease.lease_duration_ms / 1000,
         )
         self._thread = threading.Thread(target=self._work, args=(keeper, pulse), name="lease", daemon=True)
         self._thread.start()
@@ -387,11 +391,11 @@ class LeaseThread:
             while not keeper.lost:
                 await asyncio.sleep(interval_s / _CHECKS_PER_INTERVAL)
                 now = self._loop.time()
-                pulse.look(now)
+                pulse.probe(now)
                 due = max(keeper.renewed_at + (1 + _LATE_FRACTION) * interval_s, repeated_at + interval_s)
                 if not keeper.lease.uid or now < due:
                     continue
-                was_hung, is_hung = is_hung, not pulse.lives(now, idle_s=interval_s)
+                was_hung, is_hung = is_hung, not pulse.is_alive(now, idle_s=interval_s)
                 if is_hung:
                     if not was_hung:
                         logger.warning("the event loop hangs: its lease %s is not renewed", keeper.lease.name)

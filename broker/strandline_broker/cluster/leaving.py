@@ -41,7 +41,9 @@ def retirement_round(
     `partition_sets` must include those of deleted topics, because these can be undeleted with their records.
     """
     entry = state.leaving.get(broker_id) if state is not None else None
-    if entry is None or any(names(one, broker_id) for part in partition_sets for one in part.partitions):
+    if entry is None or any(
+        names(partition, broker_id) for part in partition_sets for partition in part.partitions
+    ):
         return 0
     return entry.round
 

@@ -779,19 +779,19 @@ class PartitionSet:
         if not self._groups:
             counted: dict[object, int] = {}
             first: dict[object, PartitionState] = {}
-            for one in self.partitions:
-                moves = (one.adding, one.removing, one.target, one.overrides_factor)
+            for state in self.partitions:
+                moves = (state.adding, state.removing, state.target, state.overrides_factor)
                 key = (
-                    one.leader,
-                    one.leader_incarnation,
-                    one.replicas,
-                    one.isr,
-                    one.elr,
+                    state.leader,
+                    state.leader_incarnation,
+                    state.replicas,
+                    state.isr,
+                    state.elr,
                     moves,
-                    one.recovering,
+                    state.recovering,
                 )
                 counted[key] = counted.get(key, 0) + 1
-                first.setdefault(key, one)
+                first.setdefault(key, state)
             groups = tuple((first[key], number) for key, number in counted.items())
             # Caching is safe because the instance is immutable. A changed slice is a new instance.
             object.__setattr__(self, "_groups", groups)
@@ -931,15 +931,15 @@ class StorageReport:
     `bucket` is `Ready`, or a one-word reason why the bucket is unusable. It is empty without a bucket and before the first
     check. `message` is the human-readable explanation. `conditional_writes` is whether the bucket supports them.
 
-    While the bucket is unreachable, `away_since` is the time of its last response. `unprotected_since` is the write time of
-    the oldest record that was overdue for upload when the delay was detected. `stuck` counts the partitions led by this
-    broker whose tiering needs manual intervention. `producers` is `free`, `throttled` or `refused`.
+    While the bucket is unreachable, `unreachable_since` is the time of its last response. `unprotected_since` is the write
+    time of the oldest record that was overdue for upload when the delay was detected. `stuck` counts the partitions led by
+    this broker whose tiering needs manual intervention. `producers` is `free`, `throttled` or `refused`.
     """
 
     bucket: str = ""
     message: str = ""
     conditional_writes: bool = False
-    away_since: str = ""
+    unreachable_since: str = ""
     unprotected_since: str = ""
     stuck: int = 0
     producers: str = PRODUCERS_FREE
@@ -961,7 +961,7 @@ class StorageReport:
             bucket=_text(document, "bucket"),
             message=_text(document, "message")[:MAX_MESSAGE],
             conditional_writes=document.get("conditionalWrites") is True,
-            away_since=_text(document, "awaySince"),
+            unreachable_since=_text(document, "awaySince"),
             unprotected_since=_text(document, "unprotectedSince"),
             stuck=stuck if type(stuck) is int and stuck > 0 else 0,
             producers=_text(document, "producers") or PRODUCERS_FREE,
@@ -975,7 +975,7 @@ class StorageReport:
             "bucket": self.bucket,
             "message": self.message[:MAX_MESSAGE],
             "conditionalWrites": self.conditional_writes,
-            "awaySince": self.away_since,
+            "awaySince": self.unreachable_since,
             "unprotectedSince": self.unprotected_since,
             "stuck": self.stuck,
             "producers": self.producers,
@@ -1496,8 +1496,8 @@ class AccessRules:
             managed_by=str(spec.get("managedBy", "")),
             rules=tuple(
                 rule
-                for one in (rules if isinstance(rules, list) else [None])
-                for rule in read_fail_closed(one)
+                for stored in (rules if isinstance(rules, list) else [None])
+                for rule in read_fail_closed(stored)
             ),
             part=spec.get("part", 0),
             quotas=tuple(quotas),

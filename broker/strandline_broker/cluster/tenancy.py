@@ -127,7 +127,9 @@ def recorded_tenants(state: ClusterState | None) -> Tenants:
 
 def encode_tenants(tenants: Tenants) -> str:
     """Return the record of these grants."""
-    entries = {name: {"prefix": one.prefix, "limits": dict(one.limits)} for name, one in tenants.items()}
+    entries = {
+        name: {"prefix": tenant.prefix, "limits": dict(tenant.limits)} for name, tenant in tenants.items()
+    }
     return json.dumps(entries, sort_keys=True, separators=(",", ":")) if entries else ""
 
 
@@ -213,7 +215,7 @@ def _requests(
     for entry in entries:
         if "namespace" in entry:
             found.setdefault(entry["namespace"], (_tenant(entry["namespace"], entry), True))
-    for entry in (one for one in entries if "namespace" not in one):
+    for entry in (candidate for candidate in entries if "namespace" not in candidate):
         if namespaces is None:  # Absence proves nothing, so the recorded tenants are assumed to match.
             names = [name for name, old in recorded.items() if _tenant(name, entry).prefix == old.prefix]
         else:
@@ -317,8 +319,8 @@ def topic_rejection(tenants: Tenants, topic: Topic, owner: TopicOwner | None) ->
     tenant = tenants.get(topic.meta.namespace)
     if tenant is None:
         return f"namespace {topic.meta.namespace} is not a tenant of the Cluster"
-    if wrong := name_rejection(tenant, "the topic name", name):
-        return f"{wrong} in a new Topic, as metadata.name or spec.topicName"
+    if rejection := name_rejection(tenant, "the topic name", name):
+        return f"{rejection} in a new Topic, as metadata.name or spec.topicName"
     if tenant_of_topic(tenants, name) not in (None, tenant) or not tenant.may_own(owner):
         return f"the topic {name} belongs to another namespace; only the Cluster's author can transfer it"
     return ""
@@ -382,7 +384,11 @@ def username_rejection(tenant: Tenant, username: str) -> str:
         if username == "ANONYMOUS":
             return "ANONYMOUS stands for every unauthenticated client; choose another username"
         return name_rejection(tenant, "the username", username)
-    names = [one.removeprefix("CN=") for one in _ATTRIBUTE.findall(username) if one.startswith("CN=")]
+    names = [
+        attribute.removeprefix("CN=")
+        for attribute in _ATTRIBUTE.findall(username)
+        if attribute.startswith("CN=")
+    ]
     if not names:
         return f'the certificate\'s subject needs a CN that starts with "{tenant.prefix}"'
     return next(filter(None, (name_rejection(tenant, "the certificate's CN", name) for name in names)), "")
@@ -391,14 +397,15 @@ def username_rejection(tenant: Tenant, username: str) -> str:
 def tenant_of_user(tenants: Tenants, username: str) -> Tenant | None:
     """Return the tenant that a username belongs to."""
     return next(
-        (one for one in tenants.values() if one.prefix and not username_rejection(one, username)), None
+        (tenant for tenant in tenants.values() if tenant.prefix and not username_rejection(tenant, username)),
+        None,
     )
 
 
 def identity_rejection(confinement: Confinement, username: str) -> str:
     """Return why a tenant's User may not have this username."""
-    if wrong := username_rejection(confinement.tenant, username):
-        return wrong
+    if rejection := username_rejection(confinement.tenant, username):
+        return rejection
     if f"User:{username}" in confinement.super_users:
         return f'"{username}" is reserved by the Cluster; choose another username'
     return ""
@@ -415,8 +422,8 @@ def rule_rejection(confinement: Confinement, rule: AclRule) -> str:
         return f'the topic "{rule.resource_name}" is shared for Read, Describe and DescribeConfigs only'
     if rule.resource_name == "*":
         return f'a tenant cannot use "*"; use the name "{confinement.tenant.prefix}" with patternType prefix'
-    wrong = name_rejection(confinement.tenant, f"the {rule.resource_type.text} name", rule.resource_name)
-    return f"{wrong}, or ask its owner to share the topic" if wrong and is_one_topic else wrong
+    rejection = name_rejection(confinement.tenant, f"the {rule.resource_type.text} name", rule.resource_name)
+    return f"{rejection}, or ask its owner to share the topic" if rejection and is_one_topic else rejection
 
 
 def tenant_rules(confinement: Confinement, username: str) -> Iterator[AclRule]:

@@ -163,7 +163,7 @@ class TopicConfig:
             return ",".join(value)
         return str(value)
 
-    def refusal(self, text: str, why: str) -> InvalidTopicConfig:
+    def invalid_value(self, text: str, why: str) -> InvalidTopicConfig:
         """Return the error for a bad value, in Kafka's words."""
         return InvalidTopicConfig(f"Invalid value {text} for configuration {self.name}: {why}")
 
@@ -171,20 +171,20 @@ class TopicConfig:
         if self.also_valid is not None and value == self.also_valid:
             return
         if self.minimum is not None and not value >= self.minimum:
-            raise self.refusal(text, f"Value must be at least {self.minimum}")
+            raise self.invalid_value(text, f"Value must be at least {self.minimum}")
         if self.maximum is not None and not value <= self.maximum:
-            raise self.refusal(text, f"Value must be no more than {self.maximum}")
+            raise self.invalid_value(text, f"Value must be no more than {self.maximum}")
 
     def _check_choices(self, value: Value) -> None:
         for item in value if isinstance(value, tuple) else (value,):
             if item not in self.choices:
-                raise self.refusal(str(item), f"String must be one of: {', '.join(self.choices)}")
+                raise self.invalid_value(str(item), f"String must be one of: {', '.join(self.choices)}")
 
 
 def _parse_boolean(config: TopicConfig, text: str) -> Value:
     lowered = text.lower()
     if lowered not in ("true", "false"):
-        raise config.refusal(text, "Expected value to be either true or false")
+        raise config.invalid_value(text, "Expected value to be either true or false")
     return lowered == "true"
 
 
@@ -193,15 +193,15 @@ def _parse_integer(config: TopicConfig, text: str) -> Value:
     try:
         number = parse_whole_number(text, Unit.of(config.name))
     except ValueError as advice:
-        raise config.refusal(text, f"Not a number of type {config.type.name}; {advice}") from None
+        raise config.invalid_value(text, f"Not a number of type {config.type.name}; {advice}") from None
     if not -limit - 1 <= number <= limit:
-        raise config.refusal(text, f"Not a number of type {config.type.name}; the largest is {limit}")
+        raise config.invalid_value(text, f"Not a number of type {config.type.name}; the largest is {limit}")
     return number
 
 
 def _parse_double(config: TopicConfig, text: str) -> Value:
     if not _FLOAT.fullmatch(text) or not math.isfinite(float(text)):
-        raise config.refusal(text, "Not a number of type DOUBLE")
+        raise config.invalid_value(text, "Not a number of type DOUBLE")
     return float(text)
 
 
@@ -214,7 +214,7 @@ def _parse_list(config: TopicConfig, text: str) -> Value:
     if config.name.endswith(".throttled.replicas") and items != ("*",):
         for item in items:
             if not _THROTTLED_REPLICA.fullmatch(item):
-                raise config.refusal(
+                raise config.invalid_value(
                     text,
                     "must be the literal '*' or a list of [partitionId]:[brokerId],...",
                 )
@@ -627,9 +627,13 @@ def _check_local_retention(values: Mapping[str, str], unit: str) -> None:
         return
     config = TOPIC_CONFIGS[name]
     if total > -1 and local == -1:
-        raise config.refusal(str(local), f"Value must not be -1 as {total_name} value is set as {total}.")
+        raise config.invalid_value(
+            str(local), f"Value must not be -1 as {total_name} value is set as {total}."
+        )
     if total > -1 and local > total:
-        raise config.refusal(str(local), f"Value must not be more than {total_name} property value: {total}")
+        raise config.invalid_value(
+            str(local), f"Value must not be more than {total_name} property value: {total}"
+        )
     if values["remote.log.copy.disable"] == "true" and local != total:
         raise InvalidTopicConfig(
             f"With remote.log.copy.disable=true, {name} and {total_name} must be equal: "

@@ -14,7 +14,7 @@ capped at the partition's replication factor.
 moves between these states:
 
     outside ──grow_isr: caught up in this epoch──▶ in sync
-    in sync ──fence, step_down or shrink_isr (it lags, or is spared), ISR stays at the minimum──▶ outside
+    in sync ──fence, step_down or shrink_isr (it lags or drains), ISR stays at the minimum──▶ outside
     in sync ──fence, step_down or shrink_isr, ISR falls below the minimum──▶ eligible (ELR)
     eligible ──grow_isr──▶ in sync
     eligible ──the ISR is back at the minimum──▶ outside
@@ -291,7 +291,7 @@ def shrink_isr(
     return with_isr(state, members, min_isr=min_isr, rules=rules)
 
 
-def spared(state: PartitionState, *, live: Live, min_isr: int) -> tuple[int, ...]:
+def removable_followers(state: PartitionState, *, live: Live, min_isr: int) -> tuple[int, ...]:
     """Return the draining followers that can leave the ISR without taking it below the minimum.
 
     The leader removes them while they still replicate (`shrink_isr`), so that no write waits for them when they stop. A
@@ -474,8 +474,8 @@ def react(
 ) -> Election:
     """Respond to a change of the live brokers by applying `fence` and then `elect` as one change.
 
-    A new leader starts without the draining ISR members that it does not need (`spared`, ADR 0007). It would remove them
-    immediately anyway, and its commits would depend on them until that write was stored.
+    A new leader starts without the draining ISR members that it does not need (`removable_followers`, ADR 0007). It would
+    remove them immediately anyway, and its commits would depend on them until that write was stored.
     """
     fenced = fence(state, live=live, min_isr=min_isr, rules=rules)
     election = elect(
@@ -492,7 +492,7 @@ def react(
         return election
     new = election.state
     if new.leader_epoch > state.leader_epoch:
-        leaving = spared(new, live=live, min_isr=min_isr)
+        leaving = removable_followers(new, live=live, min_isr=min_isr)
         if leaving:
             new = shrink_isr(new, out_of_sync=leaving, min_isr=min_isr, rules=rules)
     return replace(election, state=replace(new, partition_epoch=state.partition_epoch + 1))

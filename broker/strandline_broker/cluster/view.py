@@ -282,7 +282,11 @@ class ClusterCache:
     def hidden_named(self, name: str) -> list[TopicView]:
         """Return the hidden topics with that name that have not been purged."""
         ids = self._ids_by_name.get(name, ())
-        return [self._hidden[one] for one in ids if one in self._hidden and one not in self.purged_ids]
+        return [
+            self._hidden[topic_id]
+            for topic_id in ids
+            if topic_id in self._hidden and topic_id not in self.purged_ids
+        ]
 
     def is_deleted(self, topic_id: UUID) -> bool:
         """Whether a topic is known to be deleted, that is, in its grace period or purged."""
@@ -432,7 +436,9 @@ class ClusterCache:
         """Return the changes after `version`, newest first, or None if the history does not reach back that far."""
         if version < self._evicted_version:
             return None
-        return list(itertools.takewhile(lambda one: one.version > version, reversed(self._changed.values())))
+        return list(
+            itertools.takewhile(lambda change: change.version > version, reversed(self._changed.values()))
+        )
 
     def _index_lease(self, broker_id: int) -> None:
         for lease in self._objects[LEASE].values():
@@ -460,7 +466,7 @@ class ClusterCache:
         if not same_name:
             del self._ids_by_name[name]
         self._count(name, -1)
-        if candidates := [self._by_id[one] for one in same_name if one in self._by_id]:
+        if candidates := [self._by_id[candidate] for candidate in same_name if candidate in self._by_id]:
             # Two visible topics share a name only by mistake. All brokers must then choose the same one, the oldest.
             self._by_name[name] = min(candidates, key=lambda t: (t.slices[0].creation_timestamp, t.topic_id))
         else:

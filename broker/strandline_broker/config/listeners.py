@@ -245,9 +245,9 @@ def resolve(settings: ListenerSettings, default_host: str) -> tuple[ResolvedList
             raise ValueError(
                 f"listener {name} is {protocols[name]}: set ssl_certificate_file and ssl_key_file for it"
             )
-        asked = client_auth.get(name, "none")
-        if asked != "none" and not authorities.get(name):
-            raise ValueError(f"ssl_client_auth={asked}: set ssl_client_ca_file for listener {name}")
+        auth_mode = client_auth.get(name, "none")
+        if auth_mode != "none" and not authorities.get(name):
+            raise ValueError(f"ssl_client_auth={auth_mode}: set ssl_client_ca_file for listener {name}")
         shown = advertised[name]
         result.append(
             ResolvedListener(
@@ -261,7 +261,7 @@ def resolve(settings: ListenerSettings, default_host: str) -> tuple[ResolvedList
                 certificate_file=certificates.get(name) if tls else None,
                 key_file=keys.get(name) if tls else None,
                 client_ca_file=authorities.get(name) if tls else None,
-                client_auth=asked,
+                client_auth=auth_mode,
                 sasl_mechanisms=mechanisms.get(name, ()),
             )
         )

@@ -113,7 +113,7 @@ class GroupCoordinator:
             if reserve is not None:
                 reserve(self._limits, slot.machine)
         except KafkaError as error:
-            ticket.refuse(error.code)
+            ticket.reject(error.code)
             return
         self._runtime.run(slot, operation, verification)
 

@@ -91,11 +91,11 @@ class _LocalTicket:
     def __init__(self, done: Callable[[ErrorCode], None]) -> None:
         self._done: Callable[[ErrorCode], None] | None = done
 
-    def answer(self, _body: Body) -> None:
+    def respond(self, _body: Body) -> None:
         """Report that the marker is committed."""
-        self.refuse(ErrorCode.NONE)
+        self.reject(ErrorCode.NONE)
 
-    def refuse(self, code: ErrorCode) -> None:
+    def reject(self, code: ErrorCode) -> None:
         """Report the outcome. Later calls have no effect."""
         done, self._done = self._done, None
         if done is not None:
@@ -115,9 +115,9 @@ class _Append:
     def partition_done(self, row: ProduceResult) -> None:
         """Pass the outcome on."""
         if row.error_code:
-            self._ticket.refuse(ErrorCode(row.error_code))
+            self._ticket.reject(ErrorCode(row.error_code))
         else:
-            self._ticket.answer({})
+            self._ticket.respond({})
 
 
 class MarkerWriter:
@@ -141,7 +141,7 @@ class MarkerWriter:
             row = new_result(index)
             partition.write_marker(_Append(ticket), row, marker, self._clock.now_ms())
         except KafkaError as error:
-            ticket.refuse(error.code)
+            ticket.reject(error.code)
             return
         if partition.commit():
             partition.log.sync_soon()

@@ -155,7 +155,7 @@ class CoordinatorRuntime(Generic[M]):
             for note in effects.notes:
                 self._notes.log(logging.INFO, "note", f"{self._topic}-{slot.partition.index}: {note}")
             for ticket, body in effects.replies:
-                ticket.answer(body)
+                ticket.respond(body)
             if effects.timers:
                 now_s, now_ms = self._loop.time(), self._clock.now_ms()
                 for key, deadline_ms in effects.timers:
@@ -226,7 +226,7 @@ class CoordinatorRuntime(Generic[M]):
             slot.partition.write_marker(append, row, marker, self._clock.now_ms())
         except KafkaError as error:
             is_ours = error.code in (ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)
-            ticket.refuse(ErrorCode.NOT_LEADER_OR_FOLLOWER if is_ours else error.code)
+            ticket.reject(ErrorCode.NOT_LEADER_OR_FOLLOWER if is_ours else error.code)
             return
         self._commit(append)
 
@@ -269,7 +269,7 @@ class CoordinatorRuntime(Generic[M]):
                 self._settle_marker(slot, append, append.token)
             elif append.error is ErrorCode.NONE:
                 for ticket, body in append.committed:
-                    ticket.answer(body)
+                    ticket.respond(body)
                 self._execute(slot, slot.machine.append_committed(append.token, now_ms))
             else:
                 self._execute(slot, slot.machine.append_failed(append.token, append.error, now_ms))
@@ -280,9 +280,9 @@ class CoordinatorRuntime(Generic[M]):
             slot.machine.replay_end_transaction(marker.producer_id, committed=marker.committed)
         for ticket, body in append.committed:
             if append.error is ErrorCode.NONE:
-                ticket.answer(body)
+                ticket.respond(body)
             else:
-                ticket.refuse(append.error)
+                ticket.reject(append.error)
 
     def expire(self) -> None:
         """Fail the requests whose records were not committed in time. Call this a few times per second.
@@ -295,7 +295,7 @@ class CoordinatorRuntime(Generic[M]):
                 if append.deadline > now:
                     break
                 for ticket, _ in append.committed:
-                    ticket.refuse(ErrorCode.COORDINATOR_NOT_AVAILABLE)
+                    ticket.reject(ErrorCode.COORDINATOR_NOT_AVAILABLE)
 
     # -- loading and unloading -----------------------------------------------------------------------------------------
 
@@ -406,12 +406,12 @@ class CoordinatorRuntime(Generic[M]):
             self._recoveries.cancel(slot)
         if active:
             for ticket in slot.machine.unload():
-                ticket.refuse(ErrorCode.NOT_COORDINATOR)
+                ticket.reject(ErrorCode.NOT_COORDINATOR)
             self._on_unloaded(slot)
         for append in slot.appends:
             if isinstance(append.token, Marker):
                 for ticket, _ in append.committed:
-                    ticket.refuse(ErrorCode.NOT_LEADER_OR_FOLLOWER)
+                    ticket.reject(ErrorCode.NOT_LEADER_OR_FOLLOWER)
         slot.appends.clear()
 
     async def close(self) -> None:

@@ -13,21 +13,21 @@ from strandline_broker.machine import Body
 class AwaitedTicket:
     """A `machine.Ticket` that a coroutine can await."""
 
-    __slots__ = ("_answer", "_refusal")
+    __slots__ = ("_error_response", "_response")
 
-    def __init__(self, refusal: Callable[[ErrorCode], Body]) -> None:
-        """`refusal` builds the response for an error code."""
-        self._answer: asyncio.Future[Body] = asyncio.get_running_loop().create_future()
-        self._refusal = refusal
+    def __init__(self, error_response: Callable[[ErrorCode], Body]) -> None:
+        """`error_response` builds the response for an error code."""
+        self._response: asyncio.Future[Body] = asyncio.get_running_loop().create_future()
+        self._error_response = error_response
 
-    def answer(self, body: Body) -> None:
+    def respond(self, body: Body) -> None:
         """Complete the ticket with a response. Later calls have no effect."""
-        if not self._answer.done():
-            self._answer.set_result(body)
+        if not self._response.done():
+            self._response.set_result(body)
 
-    def refuse(self, code: ErrorCode) -> None:
+    def reject(self, code: ErrorCode) -> None:
         """Complete the ticket with the error response for `code`."""
-        self.answer(self._refusal(code))
+        self.respond(self._error_response(code))
 
     def __await__(self) -> Generator[Any, None, Body]:
-        return self._answer.__await__()
+        return self._response.__await__()

@@ -107,7 +107,7 @@ class TransactionCoordinator:
         try:
             slot = self._runtime.slot(self.partition_of(transactional_id))
         except KafkaError as error:
-            ticket.refuse(error.code)
+            ticket.reject(error.code)
             return
         self._runtime.run(slot, operation)
 

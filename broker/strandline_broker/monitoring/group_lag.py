@@ -2,8 +2,8 @@
 
 The coordinator has its groups' committed offsets. It takes each partition's high watermark from the local replica, which
 receives it with every fetch. Without a local replica it queries the leader, using one connection and one ListOffsets
-request per thousand partitions. Lag is computed on demand, at most every `KEPT_S`, and adds no work to produce, fetch or
-commit requests.
+request per thousand partitions. Lag is computed on demand, at most every `CACHE_TTL_S`, and adds no work to produce, fetch
+or commit requests.
 
 Lag is the number of records that a consumer has yet to receive, summed over the partitions for which the group has
 committed an offset. Leaders count the records that follow each committed offset (`replica.record_count`), and any offsets
@@ -36,11 +36,11 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-KEPT_S: Final = 5.0
+CACHE_TTL_S: Final = 5.0
 """How long the result is cached. Computing it takes about a second per million committed offsets."""
 MAX_LAGS: Final = 10_000
 """Maximum number of (group, topic) pairs reported. The largest lags are kept."""
-ANSWER_S: Final = 2.0
+REQUEST_TIMEOUT_S: Final = 2.0
 """Timeout for querying a leader. After a timeout, its previous response is used."""
 _SLICE = 1_000  # committed offsets processed before yielding to the event loop, about a millisecond
 _PARTITIONS_PER_REQUEST = 1_000
@@ -124,11 +124,11 @@ class GroupLags:
 
     def _distances(self, topic: str, offsets: Mapping[int, int]) -> Iterator[tuple[_Position, int]]:
         """Yield each position that is not at the end of its partition, with that end; -1 if the end is unknown."""
-        known = self._broker.view.topic_by_name(topic)
+        view = self._broker.view.topic_by_name(topic)
         for index, offset in offsets.items():
             end = self._end(topic, index)
-            if known is not None and not 0 <= end <= offset:
-                yield _Position(topic, known.topic_id, index, max(offset, 0)), end
+            if view is not None and not 0 <= end <= offset:
+                yield _Position(topic, view.topic_id, index, max(offset, 0)), end
 
     def _lag(self, topic: str, offsets: Mapping[int, int]) -> int | None:
         lag = 0
@@ -158,17 +158,19 @@ class GroupLags:
             state = self._broker.view.partition(position.topic, position.partition)
             if state is not None and state.leader >= 0:
                 by_leader[state.leader].append(position)
-        await asyncio.gather(*(self._count_at(leader, some) for leader, some in by_leader.items()))
+        await asyncio.gather(*(self._count_at(leader, subset) for leader, subset in by_leader.items()))
 
     async def _count_at(self, leader: int, positions: list[_Position]) -> None:
         # A count that fails also takes its turn, so that it does not keep others waiting.
-        for one in positions:
-            last = self._counted.get(one, _Counted(one.offset, 0, one.offset, 0))
-            self._counted[one] = last._replace(round=self._round)
+        for entry in positions:
+            last = self._counted.get(entry, _Counted(entry.offset, 0, entry.offset, 0))
+            self._counted[entry] = last._replace(round=self._round)
         if leader == self._broker.config.broker_id:
             await self._count_here(positions)
             return
-        wanted = [(one.topic, one.partition, COUNT_FROM - self._counted[one].start) for one in positions]
+        wanted = [
+            (entry.topic, entry.partition, COUNT_FROM - self._counted[entry].start) for entry in positions
+        ]
         for position, row in zip(
             positions, await self._list_offsets(leader, wanted, MAX_COUNTS), strict=False
         ):
@@ -178,13 +180,18 @@ class GroupLags:
     async def _count_here(self, positions: list[_Position]) -> None:
         max_batches = batch_limit(len(positions))
         try:
-            async with asyncio.timeout(ANSWER_S):
-                for one in positions:
+            async with asyncio.timeout(REQUEST_TIMEOUT_S):
+                for position in positions:
                     try:
-                        partition = self._broker.partition(one.topic, one.partition)
-                        self._note(one, await partition.count_records(self._counted[one].start, max_batches))
+                        partition = self._broker.partition(position.topic, position.partition)
+                        self._note(
+                            position,
+                            await partition.count_records(self._counted[position].start, max_batches),
+                        )
                     except KafkaError as error:
-                        logger.debug("cannot count the records of %s-%d: %r", one.topic, one.partition, error)
+                        logger.debug(
+                            "cannot count the records of %s-%d: %r", position.topic, position.partition, error
+                        )
                     await asyncio.sleep(0)
         except TimeoutError:
             logger.debug("counting records for the lag of groups timed out")
@@ -218,12 +225,12 @@ class GroupLags:
             if processed >= _SLICE:
                 processed = 0
                 await asyncio.sleep(0)
-        asked = set().union(*wanted.values())
-        self._remote_ends = {key: end for key, end in self._remote_ends.items() if key in asked}
-        await asyncio.gather(*(self._fetch_ends(leader, sorted(some)) for leader, some in wanted.items()))
+        requested = set().union(*wanted.values())
+        self._remote_ends = {key: end for key, end in self._remote_ends.items() if key in requested}
+        await asyncio.gather(*(self._fetch_ends(leader, sorted(subset)) for leader, subset in wanted.items()))
 
     async def _fetch_ends(self, leader: int, wanted: list[_Partition]) -> None:
-        rows = await self._list_offsets(leader, [(*one, LATEST) for one in wanted], _PARTITIONS_PER_REQUEST)
+        rows = await self._list_offsets(leader, [(*key, LATEST) for key in wanted], _PARTITIONS_PER_REQUEST)
         for partition, row in zip(wanted, rows, strict=False):
             if row.error_code is ErrorCode.NONE:
                 self._remote_ends[partition] = row.offset
@@ -232,7 +239,7 @@ class GroupLags:
         """Return the response rows for (topic, partition, timestamp), in order, as far as the leader responds in time."""
         rows: list[Any] = []
         try:
-            async with asyncio.timeout(ANSWER_S):
+            async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 connection = await self._broker.replication.fetchers.connect(leader)
                 try:
                     for start in range(0, len(wanted), at_once):
@@ -260,8 +267,8 @@ def _plan_round(
     return kept, sorted(position for *_, position in heapq.nsmallest(MAX_COUNTS, candidates))
 
 
-def _most_behind(one: GroupLag) -> tuple[int, str, str]:
-    return -one.lag, one.group, one.topic
+def _most_behind(lag: GroupLag) -> tuple[int, str, str]:
+    return -lag.lag, lag.group, lag.topic
 
 
 def _request(wanted: Sequence[tuple[str, int, int]]) -> bytes:

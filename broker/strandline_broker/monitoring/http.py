@@ -44,7 +44,7 @@ _T = TypeVar("_T")
 MAX_HTTP_CONNECTIONS: Final = 64
 HTTP_IDLE_S: Final = 60.0
 """Idle timeout of a connection, both before its first request and between requests."""
-KEPT_S: Final = 1.0
+CACHE_TTL_S: Final = 1.0
 """How long a response is cached."""
 _SAMPLE_INTERVAL_S = 5.0
 # Partitions processed before yielding to the event loop. A slice takes less than a millisecond.
@@ -61,16 +61,16 @@ class _Cached(Generic[_T]):
 
     def __init__(
         self,
-        make: Callable[[], Awaitable[_T]],
+        compute: Callable[[], Awaitable[_T]],
         now: Callable[[], float],
-        kept_s: float,
-        rest_s: Callable[[], float] = lambda: 0.0,
+        ttl_s: float,
+        min_ttl_s: Callable[[], float] = lambda: 0.0,
     ) -> None:
-        """Cache the response for `kept_s` seconds, or for `rest_s()` seconds if that is longer."""
-        self._make = make
+        """Cache the response for `ttl_s` seconds, or for `min_ttl_s()` seconds if that is longer."""
+        self._compute = compute
         self._now = now
-        self._kept_s = kept_s
-        self._rest_s = rest_s
+        self._ttl_s = ttl_s
+        self._min_ttl_s = min_ttl_s
         self._until = float("-inf")
         self._value: _T | None = None
         self._lock = asyncio.Lock()
@@ -79,15 +79,15 @@ class _Cached(Generic[_T]):
         """Return the cached response, and recompute it if it has expired."""
         async with self._lock:
             if self._value is None or self._now() >= self._until:
-                self._value = await self._make()
-                self._until = self._now() + max(self._kept_s, self._rest_s())
+                self._value = await self._compute()
+                self._until = self._now() + max(self._ttl_s, self._min_ttl_s())
             return self._value
 
 
 class HttpServer:
     """The HTTP server of one broker."""
 
-    def __init__(self, broker: Broker, *, kept_s: float = KEPT_S) -> None:
+    def __init__(self, broker: Broker, *, ttl_s: float = CACHE_TTL_S) -> None:
         self._broker = broker
         self._metrics = MetricsRegistry()
         self._sampler = RateSampler()
@@ -95,19 +95,21 @@ class HttpServer:
         self._listening: asyncio.Server | None = None
         self._sampling: asyncio.Task[None] | None = None
         # Connections that have not sent a request yet, with the time at which they were opened.
-        self._silent: dict[web.RequestHandler, float] = {}
+        self._awaiting_request: dict[web.RequestHandler, float] = {}
         now = broker.clock.monotonic
-        self._reasons = _Cached(self._find_reasons, now, kept_s)
-        self._lags = _Cached(group_lag.GroupLags(broker).compute, now, group_lag.KEPT_S if kept_s else 0.0)
-        self._rendered = _Cached(self._render, now, kept_s)
-        self._rows = _Cached(self._report, now, kept_s)
+        self._reasons = _Cached(self._find_reasons, now, ttl_s)
+        self._lags = _Cached(
+            group_lag.GroupLags(broker).compute, now, group_lag.CACHE_TTL_S if ttl_s else 0.0
+        )
+        self._rendered = _Cached(self._render, now, ttl_s)
+        self._rows = _Cached(self._report, now, ttl_s)
         self._overview = Overview(broker, self._sampler, self._lags.get, _slices, self._report)
-        self._shares = _Cached(self._overview.share, now, kept_s)
-        self._overviews = _Cached(self._overview.build, now, kept_s, lambda: self._overview.rest_s)
-        self._topics = _Cached(self._report_topics, now, kept_s)
+        self._shares = _Cached(self._overview.share, now, ttl_s)
+        self._overviews = _Cached(self._overview.build, now, ttl_s, lambda: self._overview.min_ttl_s)
+        self._topics = _Cached(self._report_topics, now, ttl_s)
         per_topic = functools.lru_cache(_CACHED_TOPICS)
-        self._details = per_topic(lambda name: _Cached(lambda: self._overview.topic(name), now, kept_s))
-        self._topic_rows = per_topic(lambda name: _Cached(lambda: self._report(name), now, kept_s))
+        self._details = per_topic(lambda name: _Cached(lambda: self._overview.topic(name), now, ttl_s))
+        self._topic_rows = per_topic(lambda name: _Cached(lambda: self._report(name), now, ttl_s))
 
     async def start(self, host: str, port: int) -> tuple[str, int]:
         """Listen (port 0: any free one) and return the address. Raises OSError."""
@@ -153,12 +155,12 @@ class HttpServer:
         for oldest in connections[: max(0, too_many)]:
             oldest.force_close()
         handler = server()
-        self._silent[handler] = asyncio.get_running_loop().time()
+        self._awaiting_request[handler] = asyncio.get_running_loop().time()
         return handler
 
     @web.middleware
     async def _mark_active(self, request: web.Request, handler: _Handle) -> web.StreamResponse:
-        self._silent.pop(request.protocol, None)
+        self._awaiting_request.pop(request.protocol, None)
         return await handler(request)
 
     async def stop(self) -> None:
@@ -179,19 +181,19 @@ class HttpServer:
             except Exception:
                 # Rates are only informational, so continue with the next sample.
                 logger.exception("rates of partitions could not be sampled")
-            self._close_silent()
+            self._close_unused()
             await asyncio.sleep(_SAMPLE_INTERVAL_S)
 
-    def _close_silent(self) -> None:
+    def _close_unused(self) -> None:
         """Close connections that sent no first request in time, and stop tracking closed ones."""
         server = self._runner.server if self._runner is not None else None
         open_now = frozenset(server.connections) if server is not None else frozenset()
         begun_by = asyncio.get_running_loop().time() - HTTP_IDLE_S
-        for handler, since in tuple(self._silent.items()):
+        for handler, since in tuple(self._awaiting_request.items()):
             if since < begun_by and handler in open_now:
                 handler.force_close()
             if since < begun_by or handler not in open_now:
-                del self._silent[handler]
+                del self._awaiting_request[handler]
 
     async def _show_session(self, _: web.Request) -> web.Response:
         return web.json_response({"server": "broker", "views": []}, headers=_RESPONSE_HEADERS)
@@ -199,7 +201,7 @@ class HttpServer:
     async def _show_overview(self, request: web.Request) -> web.Response:
         found = await self._overviews.get()
         headers = {**_RESPONSE_HEADERS, "Vary": "Accept-Encoding", "ETag": f'"{found.tag}"'}
-        if any(one.value == found.tag for one in request.if_none_match or ()):
+        if any(etag.value == found.tag for etag in request.if_none_match or ()):
             return web.Response(status=304, headers=headers)
         if "gzip" not in request.headers.get("Accept-Encoding", ""):
             return web.Response(body=found.plain, content_type="application/json", headers=headers)
@@ -273,8 +275,8 @@ class HttpServer:
             # The other metrics are needed most when something is wrong.
             logger.exception("cannot compute consumer lag")
         snapshot = begin_snapshot(self._broker)
-        async for some in _slices(self._broker.replicas):
-            count_partitions(snapshot, some)
+        async for partitions_slice in _slices(self._broker.replicas):
+            count_partitions(snapshot, partitions_slice)
         if lags is not None:
             snapshot.add_lags(lags)
         return await asyncio.to_thread(self._metrics.render, snapshot)
@@ -292,9 +294,9 @@ class HttpServer:
         broker = self._broker
         wanted = (partition for partition in broker.replicas if topic in (None, partition.topic))
         partitions = sorted(wanted, key=lambda partition: (partition.topic, partition.index))
-        async for some in _slices(partitions):
+        async for partitions_slice in _slices(partitions):
             now = broker.clock.monotonic()
-            rows += report(some, self._sampler, now, broker.tiering, broker.replication.copying)
+            rows += report(partitions_slice, self._sampler, now, broker.tiering, broker.replication.copying)
         return rows
 
     async def _storage(self, _: web.Request) -> web.Response:
@@ -312,8 +314,8 @@ class HttpServer:
             self._broker.disk_watch.pressure.room_bytes,
             self._broker.transaction_watch.hanging,
         )
-        async for some in _slices(self._broker.replicas):
-            found.add(some)
+        async for partitions_slice in _slices(self._broker.replicas):
+            found.add(partitions_slice)
         return orjson.dumps(found.body())
 
 

@@ -74,7 +74,7 @@ _Histogram = tuple[list[tuple[str, float]], float]
 
 def _durations(metrics: NetMetrics) -> dict[str, _Histogram]:
     """Return a histogram for each API that has received requests, with only every second bucket exported."""
-    return {ApiKey(key).display_name: _histogram(one, 2) for key, one in metrics.durations.items()}
+    return {ApiKey(key).display_name: _histogram(counts, 2) for key, counts in metrics.durations.items()}
 
 
 def _histogram(durations: Durations, bucket_step: int = 1) -> _Histogram:
@@ -98,8 +98,8 @@ _BROKER: Final[tuple[_Row[Broker], ...]] = (
         _GAUGE,
         "Age of a hanging transaction, which blocks its partition's last stable offset.",
         lambda broker: {
-            (one.topic, str(one.partition), str(one.producer_id)): one.open_s
-            for one in broker.transaction_watch.hanging
+            (txn.topic, str(txn.partition), str(txn.producer_id)): txn.open_s
+            for txn in broker.transaction_watch.hanging
         },
         ("topic", "partition", "producer_id"),
     ),
@@ -437,7 +437,8 @@ _SERVICE: Final[tuple[_Row[Broker], ...]] = (
         _COUNTER,
         "Bytes copied by replicas that were not in sync.",
         lambda broker: {
-            direction: one.copied_bytes for direction, one in broker.replication.copying.directions.items()
+            direction: limiter.copied_bytes
+            for direction, limiter in broker.replication.copying.directions.items()
         },
         "direction",
     ),
@@ -446,7 +447,8 @@ _SERVICE: Final[tuple[_Row[Broker], ...]] = (
         _COUNTER,
         "Times that the automatic rate limit delayed an out-of-sync replica.",
         lambda broker: {
-            direction: one.held_back for direction, one in broker.replication.copying.directions.items()
+            direction: limiter.held_back
+            for direction, limiter in broker.replication.copying.directions.items()
         },
         "direction",
     ),
@@ -455,9 +457,9 @@ _SERVICE: Final[tuple[_Row[Broker], ...]] = (
         _GAUGE,
         "Limit for throttled replicas, if set.",
         lambda broker: {
-            direction: one.rate
-            for direction, one in broker.replication.throttles._asdict().items()
-            if one.rate is not None
+            direction: limiter.rate
+            for direction, limiter in broker.replication.throttles._asdict().items()
+            if limiter.rate is not None
         },
         "direction",
     ),
@@ -466,7 +468,8 @@ _SERVICE: Final[tuple[_Row[Broker], ...]] = (
         _COUNTER,
         "Bytes transferred for throttled replicas.",
         lambda broker: {
-            direction: one.passed_bytes for direction, one in broker.replication.throttles._asdict().items()
+            direction: limiter.passed_bytes
+            for direction, limiter in broker.replication.throttles._asdict().items()
         },
         "direction",
     ),
@@ -475,7 +478,8 @@ _SERVICE: Final[tuple[_Row[Broker], ...]] = (
         _COUNTER,
         "Times that a throttled replica had to wait.",
         lambda broker: {
-            direction: one.held_back for direction, one in broker.replication.throttles._asdict().items()
+            direction: limiter.held_back
+            for direction, limiter in broker.replication.throttles._asdict().items()
         },
         "direction",
     ),
@@ -848,7 +852,7 @@ _GROUPS: Final[tuple[_Row[Lags], ...]] = (
         "strandline_group_lag_records",
         _GAUGE,
         "Records of a topic after a group's committed offsets, without transaction markers and aborted records.",
-        lambda lags: {(one.group, one.topic): one.lag for one in lags.shown},
+        lambda lags: {(row.group, row.topic): row.lag for row in lags.shown},
         ("group", "topic"),
     ),
     _Row(

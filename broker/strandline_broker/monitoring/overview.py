@@ -57,12 +57,12 @@ logger = logging.getLogger(__name__)
 _T = TypeVar("_T")
 
 CONDITIONS_S: Final = 5.0
-_CONDITIONS_REST: Final = 100
-ANSWER_S: Final = 2.0
+_INTERVAL_PER_LIST_TIME: Final = 100
+REQUEST_TIMEOUT_S: Final = 2.0
 """Timeout for fetching another broker's share."""
-SILENT_S: Final = 0.5
+UNRESPONSIVE_TIMEOUT_S: Final = 0.5
 """Shorter timeout for a broker that failed to respond last time, so that it cannot stall the page during a failover."""
-REST: Final = 10
+TTL_PER_BUILD_TIME: Final = 10
 """An overview is cached for this multiple of the time that it took to build."""
 MAX_SHARE_BYTES: Final = 16 << 20
 MAX_LAGS: Final = 500
@@ -222,8 +222,8 @@ class Overview:
         self._lags = lags
         self._slices = slices
         self._session: aiohttp.ClientSession | None = None
-        self._silent: set[int] = set()
-        self.rest_s = 0.0
+        self._unresponsive: set[int] = set()
+        self.min_ttl_s = 0.0
         """How long to cache the last overview, based on its build time without the wait for other brokers."""
         self._layout = _Layout()
         self._conditions: list[dict[str, str]] = []
@@ -240,9 +240,9 @@ class Overview:
         broker = self._broker
         lags = await self._lags()
         sums: dict[str, list[float]] = defaultdict(lambda: [0.0] * 5)
-        async for some in self._slices(broker.replicas):
+        async for partitions in self._slices(broker.replicas):
             now = broker.clock.monotonic()
-            for partition in some:
+            for partition in partitions:
                 row = sums[partition.topic]
                 rates = self._sampler.rates(partition, now)
                 row[0] += partition.log.size_bytes
@@ -256,7 +256,7 @@ class Overview:
         return Share(
             (pressure.total_bytes, pressure.free_bytes),
             {topic: TopicShare(*map(round, row)) for topic, row in sums.items()},
-            [(one.group, one.topic, one.lag) for one in lags.shown[:MAX_LAGS]],
+            [(lag.group, lag.topic, lag.lag) for lag in lags.shown[:MAX_LAGS]],
             lags.left_out + max(0, len(lags.shown) - MAX_LAGS),
         )
 
@@ -268,17 +268,19 @@ class Overview:
         others = [lease for lease in leases if lease.broker_id != own]
         began = broker.clock.monotonic()
         own_share = await self.share()
-        asked = broker.clock.monotonic()
+        sent_at = broker.clock.monotonic()
         responses = await asyncio.gather(*map(self._fetch_share, others))
-        answered = broker.clock.monotonic()
-        told = {lease.broker_id: share for lease, share in zip(others, responses, strict=True) if share}
-        shares: dict[int, Share] = {own: own_share, **told}
+        received_at = broker.clock.monotonic()
+        other_shares = {
+            lease.broker_id: share for lease, share in zip(others, responses, strict=True) if share
+        }
+        shares: dict[int, Share] = {own: own_share, **other_shares}
         await self._refresh_objects()
         if self._layout.version != broker.view.version:
             self._layout = await self._lay_out()
         # Use a thread, because encoding thousands of topics would block the event loop.
         encoded = await asyncio.to_thread(_encode, self._body(shares), self._layout.topics, shares)
-        self.rest_s = REST * (broker.clock.monotonic() - answered + asked - began)
+        self.min_ttl_s = TTL_PER_BUILD_TIME * (broker.clock.monotonic() - received_at + sent_at - began)
         return encoded
 
     async def _fetch_share(self, lease: BrokerLease) -> Share | None:
@@ -296,7 +298,9 @@ class Overview:
             self._session = aiohttp.ClientSession()
         url = f"http://{_address(endpoint)}{path}"
         try:
-            timeout = aiohttp.ClientTimeout(total=SILENT_S if lease.broker_id in self._silent else ANSWER_S)
+            timeout = aiohttp.ClientTimeout(
+                total=UNRESPONSIVE_TIMEOUT_S if lease.broker_id in self._unresponsive else REQUEST_TIMEOUT_S
+            )
             async with self._session.get(url, allow_redirects=False, timeout=timeout) as response:
                 if response.status != 200:
                     raise ValueError(f"status {response.status}")
@@ -308,13 +312,15 @@ class Overview:
             parsed = await asyncio.to_thread(parse, body)
         except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:
             logger.debug("broker %d did not return %s: %r", lease.broker_id, path, error)
-            self._silent.add(lease.broker_id)
+            self._unresponsive.add(lease.broker_id)
             return None
-        self._silent.discard(lease.broker_id)
+        self._unresponsive.discard(lease.broker_id)
         return parsed
 
     def _internal_listener(self) -> str:
-        return next((one.name for one in self._broker.config.resolve_listeners() if one.internal), "")
+        return next(
+            (listener.name for listener in self._broker.config.resolve_listeners() if listener.internal), ""
+        )
 
     async def topic(self, name: str) -> bytes | None:
         """Return the details of a topic as JSON, or None if it does not exist."""
@@ -367,7 +373,7 @@ class Overview:
         if rebalances is not None:
             self._rebalances = list(_active_rebalances(rebalances))
         ended = clock.monotonic()
-        self._conditions_until = ended + max(CONDITIONS_S, _CONDITIONS_REST * (ended - began))
+        self._conditions_until = ended + max(CONDITIONS_S, _INTERVAL_PER_LIST_TIME * (ended - began))
 
     async def _list(self, kind: str) -> list[Object] | None:
         """List this cluster's objects of a kind, or return None if the store is unavailable."""
@@ -383,23 +389,23 @@ class Overview:
 
     async def _lay_out(self) -> _Layout:
         view = self._broker.view
-        made = _Layout(view.version)
+        layout = _Layout(view.version)
         processed = 0
         for name, topic in sorted(view.topics.items()):
             leaders, short = [], []
             for index, state in topic.partitions():
                 leaders.append(state.leader)
-                made.leads[state.leader] += 1
-                made.replicas.update(state.replicas)
+                layout.leads[state.leader] += 1
+                layout.replicas.update(state.replicas)
                 if len(state.isr) < len(state.replicas) - len(state.adding):
                     short.append(index)
                 if transitions.is_reassigning(state):
-                    made.moving += 1
-                    if len(made.moves) < MAX_MOVES:
+                    layout.moving += 1
+                    if len(layout.moves) < MAX_MOVES:
                         target = transitions.target_of(state)
-                        missing = [one for one in target if one not in state.isr_ids]
-                        before = [one for one in state.replicas if one not in state.adding]
-                        made.moves.append(
+                        missing = [broker_id for broker_id in target if broker_id not in state.isr_ids]
+                        before = [broker_id for broker_id in state.replicas if broker_id not in state.adding]
+                        layout.moves.append(
                             {
                                 "topic": name,
                                 "partition": index,
@@ -409,19 +415,19 @@ class Overview:
                                 "begun": transitions.is_moving(state),
                             }
                         )
-            made.topics.append({"name": name, "leaders": leaders, "short": short})
+            layout.topics.append({"name": name, "leaders": leaders, "short": short})
             processed += len(leaders)
             if processed >= _SLICE:
                 processed = 0
                 await asyncio.sleep(0)
-        return made
+        return layout
 
     def _body(self, shares: Mapping[int, Share]) -> dict[str, Any]:
         broker, layout = self._broker, self._layout
         status = broker.view.cluster.status if broker.view.cluster is not None else {}
         conditions = [*problems(f"Cluster {broker.config.cluster_name}", status), *self._conditions]
         lags = self._current_lags(shares)
-        shown = heapq.nlargest(MAX_LAGS, lags, key=lambda one: one[2])
+        shown = heapq.nlargest(MAX_LAGS, lags, key=lambda entry: entry[2])
         left_out = sum(share.lags_left_out for share in shares.values()) + len(lags) - len(shown)
         return {
             "cluster": broker.config.cluster_name,
@@ -436,28 +442,30 @@ class Overview:
             "offline": layout.leads[NO_LEADER],
             "groups": [{"group": group, "topic": topic, "lag": lag} for group, topic, lag in shown],
             "groupsLeftOut": left_out,
-            "rebalances": [self._rebalance_row(one) for one in self._rebalances[:MAX_REBALANCES]],
+            "rebalances": [self._rebalance_row(entry) for entry in self._rebalances[:MAX_REBALANCES]],
             "moves": layout.moves,
             "movesLeftOut": layout.moving - len(layout.moves),
             "conditions": conditions[:MAX_CONDITIONS],
             "conditionsLeftOut": max(0, len(conditions) - MAX_CONDITIONS),
         }
 
-    def _rebalance_row(self, one: Rebalance) -> dict[str, Any]:
+    def _rebalance_row(self, rebalance: Rebalance) -> dict[str, Any]:
         """Return a Rebalance's progress. It is counted from the partitions, because the status lags behind them."""
-        states = [(move, self._broker.view.partition(move.topic, move.partition)) for move in one.plan or ()]
-        there = sum(
+        states = [
+            (move, self._broker.view.partition(move.topic, move.partition)) for move in rebalance.plan or ()
+        ]
+        completed = sum(
             state is None or (state.replicas == move.after and not transitions.is_reassigning(state))
             for move, state in states
         )
-        told = ("phase", "message", "toCopy", "inBucket", "estimatedSeconds", "startTime", "later")
+        reported = ("phase", "message", "toCopy", "inBucket", "estimatedSeconds", "startTime", "later")
         return {
-            "name": one.name,
-            "leaving": sorted(one.leaving),
-            "planned": one.plan is not None,
+            "name": rebalance.name,
+            "leaving": sorted(rebalance.leaving),
+            "planned": rebalance.plan is not None,
             "moves": len(states),
-            "moved": max(there, one.status.get("moved", 0)),
-            **{name: one.status[name] for name in told if name in one.status},
+            "moved": max(completed, rebalance.status.get("moved", 0)),
+            **{name: rebalance.status[name] for name in reported if name in rebalance.status},
         }
 
     def _current_lags(self, shares: Mapping[int, Share]) -> list[tuple[str, str, int]]:
@@ -488,7 +496,9 @@ class Overview:
             "id": lease.broker_id,
             "state": state if lease.writable else f"{state}, cannot write",
             "rack": lease.rack or "",
-            "addresses": [_address(one) for name, one in lease.listeners.items() if name != internal],
+            "addresses": [
+                _address(endpoint) for name, endpoint in lease.listeners.items() if name != internal
+            ],
             "leads": self._layout.leads[lease.broker_id],
             "replicas": self._layout.replicas[lease.broker_id],
             "answers": share is not None,
@@ -506,7 +516,7 @@ def _offsets(rows: Iterable[Mapping[str, Any]]) -> dict[int, dict[str, int]]:
     """Select the offsets and sizes from the leaders' rows of `/v1/partitions`, by partition."""
     return {
         row["partition"]: {name: int(row[source]) for name, source in _OFFSET_FIELDS.items() if source in row}
-        for row in ({**one, **one.get("tier", {})} for one in rows if one["role"] == "leader")
+        for row in ({**report, **report.get("tier", {})} for report in rows if report["role"] == "leader")
     }
 
 
@@ -532,21 +542,25 @@ def _active_rebalances(objects: Iterable[Object]) -> Iterator[Rebalance]:
 def problems(name: str, status: Mapping[str, Any]) -> Iterator[dict[str, str]]:
     """Yield each distinct problem in an object's conditions, with advice."""
     conditions: list[Object] = list(status.get("conditions") or ())
-    wrong = [one for one in conditions if one.get("type") == "Ready" and one.get("status") == "False"]
-    said = {one.get("reason") for one in wrong}
-    wrong += [
-        one
-        for one in conditions
-        if one.get("type") not in _SUMMARIES
-        and one.get("status") == ("False" if one.get("type") in POSITIVE else "True")
-        and one.get("reason") not in said
+    failing = [
+        condition
+        for condition in conditions
+        if condition.get("type") == "Ready" and condition.get("status") == "False"
     ]
-    for one in wrong:
-        kind, reason = str(one.get("type", "")), str(one.get("reason", ""))
+    reasons = {condition.get("reason") for condition in failing}
+    failing += [
+        condition
+        for condition in conditions
+        if condition.get("type") not in _SUMMARIES
+        and condition.get("status") == ("False" if condition.get("type") in POSITIVE else "True")
+        and condition.get("reason") not in reasons
+    ]
+    for condition in failing:
+        kind, reason = str(condition.get("type", "")), str(condition.get("reason", ""))
         yield {
             "object": name,
             "reason": reason if kind == "Ready" else kind,
-            "message": str(one.get("message", "")),
+            "message": str(condition.get("message", "")),
             "step": NEXT_STEPS.get(kind) or NEXT_STEPS.get(reason, ""),
         }
 
@@ -554,11 +568,11 @@ def problems(name: str, status: Mapping[str, Any]) -> Iterator[dict[str, str]]:
 def _sum(shares: Iterable[TopicShare | None]) -> dict[str, float]:
     found = [share for share in shares if share is not None]
     return {
-        "volumeBytes": sum(one.volume_bytes for one in found),
-        "bucketBytes": sum(one.bucket_bytes for one in found),
-        "unprotectedBytes": sum(one.unprotected_bytes for one in found),
-        "received": sum(one.received for one in found),
-        "sent": sum(one.sent for one in found),
+        "volumeBytes": sum(entry.volume_bytes for entry in found),
+        "bucketBytes": sum(entry.bucket_bytes for entry in found),
+        "unprotectedBytes": sum(entry.unprotected_bytes for entry in found),
+        "received": sum(entry.received for entry in found),
+        "sent": sum(entry.sent for entry in found),
     }
 
 

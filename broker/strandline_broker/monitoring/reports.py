@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from strandline_broker.tiering.bucket import Tiering, TierProblem, TierStats
 
 _UNKNOWN = -1
-MAX_TOPIC_TROUBLES = 5
+MAX_TOPIC_PROBLEMS = 5
 """Maximum number of problems reported per topic."""
 
 _Counts = tuple[int, int, int, int]
@@ -160,8 +160,13 @@ def _leadership(partition: Partition) -> dict[str, Any]:
         "partitionEpoch": state.partition_epoch,
         "recovering": state.recovering,
         "followers": [
-            {"broker": one.broker_id, "logEndOffset": one.log_end, "lag": one.lag, "inSync": one.in_sync}
-            for one in followers_of(partition)
+            {
+                "broker": follower.broker_id,
+                "logEndOffset": follower.log_end,
+                "lag": follower.lag,
+                "inSync": follower.in_sync,
+            }
+            for follower in followers_of(partition)
         ],
     }
 
@@ -183,7 +188,7 @@ def _tier(partition: Partition, tiering: Tiering | None) -> dict[str, Any]:
             "unprotectedBytes": stats.unprotected_bytes,
             "unprotectedAgeMs": stats.unprotected_age_ms,
             **({"problem": stats.problem} if stats.problem else {}),
-            **({"troubles": [one.row() for one in stats.troubles]} if stats.troubles else {}),
+            **({"troubles": [problem.row() for problem in stats.problems]} if stats.problems else {}),
         }
     return shown
 
@@ -212,13 +217,13 @@ class TopicTier:
     not_loaded: int = 0
     stuck: int = 0
     lost: int = 0
-    troubles: list[TierProblem] = field(default_factory=list)
+    problems: list[TierProblem] = field(default_factory=list)
 
     def add(self, stats: TierStats) -> None:
         """Count a partition."""
         self.stuck += stats.phase == ArchiverPhase.STUCK.value
-        self.lost += bool(stats.troubles) and stats.phase != ArchiverPhase.STUCK.value
-        self.troubles += stats.troubles[: MAX_TOPIC_TROUBLES - len(self.troubles)]
+        self.lost += bool(stats.problems) and stats.phase != ArchiverPhase.STUCK.value
+        self.problems += stats.problems[: MAX_TOPIC_PROBLEMS - len(self.problems)]
         self.unprotected_age_s = max(self.unprotected_age_s, stats.unprotected_age_ms / 1000)
         if stats.remote_end < 0:
             self.not_loaded += 1
@@ -239,7 +244,7 @@ class TopicTier:
             "storedBytes": self.object_bytes,
             "unprotectedBytes": self.unprotected_bytes,
             "unprotectedAgeMs": round(self.unprotected_age_s * 1000),
-            **({"troubles": [trouble.row() for trouble in self.troubles]} if self.troubles else {}),
+            **({"troubles": [problem.row() for problem in self.problems]} if self.problems else {}),
         }
 
 
@@ -258,15 +263,15 @@ class TierReport:
     ) -> None:
         """`room_bytes` is how much the volume can accept before producers are throttled, if known."""
         self._hanging: dict[tuple[str, UUID], list[dict[str, Any]]] = {}
-        for one in hanging:
+        for transaction in hanging:
             row = {
-                "partition": one.partition,
+                "partition": transaction.partition,
                 "kind": "Hanging",
-                "startOffset": one.first_offset,
-                "endOffset": one.high_watermark,
-                "message": one.advice,
+                "startOffset": transaction.first_offset,
+                "endOffset": transaction.high_watermark,
+                "message": transaction.advice,
             }
-            self._hanging.setdefault((one.topic, one.topic_id), []).append(row)
+            self._hanging.setdefault((transaction.topic, transaction.topic_id), []).append(row)
         self._broker_id = broker_id
         self._room_bytes = room_bytes
         self._tiering = tiering
@@ -292,10 +297,10 @@ class TierReport:
             key: {"partitions": count, "sizeBytes": size} for key, (count, size) in self._untiered.items()
         }
         tiered = {key: tier.row() for key, tier in self._tiered.items()}
-        for key, troubles in self._hanging.items():
+        for key, problems in self._hanging.items():
             row = tiered.get(key, untiered.get(key))
             if row is not None:
-                row["troubles"] = [*row.get("troubles", ()), *troubles][:MAX_TOPIC_TROUBLES]
+                row["troubles"] = [*row.get("troubles", ()), *problems][:MAX_TOPIC_PROBLEMS]
         return {
             "broker": self._broker_id,
             "topics": _by_name(tiered),

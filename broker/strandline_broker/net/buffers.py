@@ -65,7 +65,7 @@ _FIRST_RECV_BYTES = 16 * 1024
 _SHORT_RECV_BYTES = 1024
 _GATHERED_FRAME_BYTES = 256 * 1024
 """Largest frame for which a partial copy costs less than handling each frame in a burst of its own."""
-_MODEST_BYTES = 1024 * 1024 + 64 * 1024
+_TYPICAL_REQUEST_BYTES = 1024 * 1024 + 64 * 1024
 """The largest size class that uses the reserved memory and the queue for typical produce requests."""
 _EMPTY = memoryview(b"")
 
@@ -175,21 +175,21 @@ class BufferPool:
     @property
     def contended(self) -> bool:
         """Whether any connection is waiting for a buffer or for permission to read."""
-        return any(ticket.granted is not None for line in self._queues for ticket in line)
+        return any(request.granted is not None for queue in self._queues for request in queue)
 
     def try_acquire(self, size: int) -> PoolBuffer | None:
         """Return a buffer of at least `size` bytes, or None if the caller must `wait`. Queued requests have priority.
 
         Raises OSError when the system has no memory.
         """
-        line = self._queues[capacity_for(size) > _MODEST_BYTES]
-        if _has_waiters(line):
+        queue = self._queues[capacity_for(size) > _TYPICAL_REQUEST_BYTES]
+        if _has_waiters(queue):
             return None
         return self._take(size)
 
     def _take(self, size: int) -> PoolBuffer | None:
         capacity = capacity_for(size)
-        is_huge = capacity > _MODEST_BYTES
+        is_huge = capacity > _TYPICAL_REQUEST_BYTES
         if self._large + capacity > self._large_limit:
             return None
         if is_huge:
@@ -220,7 +220,7 @@ class BufferPool:
             self._low.setdefault(capacity, 0)
             self._cached += capacity
         self._large -= capacity
-        self._huge -= capacity * (capacity > _MODEST_BYTES)
+        self._huge -= capacity * (capacity > _TYPICAL_REQUEST_BYTES)
         assert self._large >= 0, "a buffer was given back twice"
         self._schedule_grants()
 
@@ -244,37 +244,37 @@ class BufferPool:
 
         `granted` gets the buffer (None for size 0, or when the system has no memory), in a later turn of the loop.
         """
-        ticket = MemoryRequest(size, granted)
-        self._queues[capacity_for(size) > _MODEST_BYTES if size else 2].append(ticket)
-        return ticket
+        request = MemoryRequest(size, granted)
+        self._queues[capacity_for(size) > _TYPICAL_REQUEST_BYTES if size else 2].append(request)
+        return request
 
     def _grant(self) -> None:
         self._granting = False
-        modest, huge, gate = self._queues
-        self._grant_buffers(modest)
+        typical, huge, gate = self._queues
+        self._grant_buffers(typical)
         self._grant_buffers(huge)
         for _ in range(len(gate)):
             if self.full:
                 break
-            ticket = gate.popleft()
-            if ticket.granted is not None:
-                ticket.granted(None)
+            request = gate.popleft()
+            if request.granted is not None:
+                request.granted(None)
 
     def _grant_buffers(self, large: deque[MemoryRequest]) -> None:
         while large:
-            ticket = large[0]
+            request = large[0]
             buffer = None
-            if ticket.granted is not None:
+            if request.granted is not None:
                 try:
-                    buffer = self._take(ticket.size)
+                    buffer = self._take(request.size)
                 except OSError:
                     pass  # out of memory, which the waiter recognizes by receiving None
                 else:
                     if buffer is None:
                         break
             large.popleft()
-            if ticket.granted is not None:
-                ticket.granted(buffer)
+            if request.granted is not None:
+                request.granted(buffer)
 
     def trim(self) -> None:
         """Free the cached buffers that were not needed since the last call."""
@@ -285,11 +285,11 @@ class BufferPool:
             self._low[capacity] = len(free)
 
 
-def _has_waiters(line: deque[MemoryRequest]) -> bool:
+def _has_waiters(queue: deque[MemoryRequest]) -> bool:
     """Drop cancelled requests from the head of a queue, and return whether any request is still waiting."""
-    while line and line[0].granted is None:
-        line.popleft()
-    return bool(line)
+    while queue and queue[0].granted is None:
+        queue.popleft()
+    return bool(queue)
 
 
 class ReceiveBuffer:

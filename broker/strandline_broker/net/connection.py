@@ -69,7 +69,7 @@ from strandline_broker.net.buffers import (
     SendQueue,
     response_size,
 )
-from strandline_broker.net.limits import LOGIN_FRAME_BYTES, Limits, Newcomers
+from strandline_broker.net.limits import LOGIN_FRAME_BYTES, Limits, UnauthenticatedConnections
 from strandline_broker.net.metrics import CloseReason, Durations, NetMetrics
 from strandline_broker.seams.network import Address, Stream
 
@@ -134,13 +134,13 @@ class Pending:
     The class may be subclassed.
     """
 
-    __slots__ = ("_lost", "_owner", "counts_for", "done", "durations", "mute", "response", "since")
+    __slots__ = ("_lost", "_owner", "done", "durations", "mute", "request_count", "response", "since")
 
     def __init__(self, mute: bool = False) -> None:
         self.mute = mute
         self.response: Response | None = None
         self.durations: Durations | None = None
-        self.counts_for = 0
+        self.request_count = 0
         """The histogram for this response's latency (None if not measured), and the number of requests it represents."""
         self.since = 0.0
         """Loop time at which the measurement starts. A handler resets it to exclude time spent waiting for an event."""
@@ -222,6 +222,7 @@ class Connection:
         "_inbox",
         "_last_active",
         "_lingering",
+        "_memory_request",
         "_outbox",
         "_pool",
         "_queue",
@@ -229,7 +230,6 @@ class Connection:
         "_reading",
         "_reported_unsent_bytes",
         "_stream",
-        "_ticket",
         "_writing",
         "client_id",
         "client_software",
@@ -283,7 +283,7 @@ class Connection:
         self._pool = hub.broker_pool if listener.internal else hub.pool
         self._inbox = Inbox(hub.receive_buffer, self._pool)
         self._bursting = False
-        self._ticket: MemoryRequest | None = None
+        self._memory_request: MemoryRequest | None = None
 
     def __repr__(self) -> str:
         client = "" if self.client_id is None else f" client.id={quoted(self.client_id)}"
@@ -294,20 +294,22 @@ class Connection:
         self._reading = True
         self._stream.set_reader(self._on_readable)
 
-    def await_login(self) -> None:
-        """Apply the limits for unauthenticated connections until `logged_in` is called."""
+    def require_authentication(self) -> None:
+        """Apply the limits for unauthenticated connections until `mark_authenticated` is called."""
         hub = self._hub
         self.max_frame_bytes = min(self.max_frame_bytes, hub.limits.max_broker_frame_bytes)
         self._use(hub.login_pool)
-        newcomers = hub.newcomers[self.listener.internal]
-        newcomers.add(self, self.peer[0], hub.now(), lambda why: self.close(why, CloseReason.LOGIN_LIMIT))
+        unauthenticated = hub.unauthenticated[self.listener.internal]
+        unauthenticated.add(
+            self, self.peer[0], hub.now(), lambda why: self.close(why, CloseReason.LOGIN_LIMIT)
+        )
 
-    def logged_in(self) -> None:
+    def mark_authenticated(self) -> None:
         """Move the connection to its regular memory pool, because it has authenticated."""
         hub = self._hub
         internal = self.listener.internal
         self._use(hub.broker_pool if internal else hub.pool)
-        hub.newcomers[internal].forget(self)
+        hub.unauthenticated[internal].forget(self)
 
     def _use(self, pool: BufferPool) -> None:
         self._pool = pool
@@ -387,7 +389,7 @@ class Connection:
         arrived = hub.now()
         measured: Response | Pending | None = None
         measured_key = -1
-        alike = 0
+        run_length = 0
         view = inbox.view
         position = inbox.start
         end = inbox.end
@@ -424,9 +426,9 @@ class Connection:
                     self._enqueue(response)
                 if response is not None:
                     if api_key != measured_key:
-                        self._measure(measured, measured_key, alike, arrived)
-                        measured, measured_key, alike = response, api_key, 0
-                    alike += 1
+                        self._measure(measured, measured_key, run_length, arrived)
+                        measured, measured_key, run_length = response, api_key, 0
+                    run_length += 1
                 if self._blocked:
                     handled += 1
                     break
@@ -437,25 +439,25 @@ class Connection:
             handled += 1
             self._reject_request(error)
         finally:
-            self._measure(measured, measured_key, alike, arrived)
+            self._measure(measured, measured_key, run_length, arrived)
             self._end_burst(handled)
         if self._settle(position, need, fresh=handled > 0) and not self._blocked:
             self._read()  # the rest of a large frame has probably arrived already
 
     def _measure(
-        self, answer: Response | Pending | None, api_key: int, requests: int, arrived: float
+        self, response: Response | Pending | None, api_key: int, requests: int, arrived: float
     ) -> None:
         """Record the latency of consecutive requests of one API, using the latency of the first for all of them.
 
         Inter-broker requests are excluded, because they are mostly long polls and would hide the clients' latency.
         """
-        if answer is None or self.listener.internal:
+        if response is None or self.listener.internal:
             return
         durations = self._hub.metrics.durations[api_key]
-        if isinstance(answer, Pending) and not answer.done:
-            answer.durations = durations
-            answer.counts_for = requests
-            answer.since = arrived
+        if isinstance(response, Pending) and not response.done:
+            response.durations = durations
+            response.request_count = requests
+            response.since = arrived
         else:
             durations.add(self._hub.now() - arrived, requests)
 
@@ -514,9 +516,9 @@ class Connection:
         if end - position > LOGIN_FRAME_BYTES:
             self.close(f"an HTTP request of more than {LOGIN_FRAME_BYTES} bytes", CloseReason.TOO_LARGE)
             return True
-        answer = self.http(bytes(view[position:end]))
-        if answer is not None:
-            self._outbox.add(answer)
+        response = self.http(bytes(view[position:end]))
+        if response is not None:
+            self._outbox.add(response)
             self.close("an HTTP request was answered", CloseReason.HTTP_ANSWERED)
         return True
 
@@ -588,7 +590,7 @@ class Connection:
         queue = self._queue
         first = queue[0]
         if pending.durations is not None and response is not None:
-            pending.durations.add(self._hub.now() - pending.since, pending.counts_for)
+            pending.durations.add(self._hub.now() - pending.since, pending.request_count)
         if pending.mute:
             self._unblock(MUTED)
         if first is not pending:
@@ -744,16 +746,16 @@ class Connection:
             return
         self._blocked |= MEMORY
         self._hub.metrics.memory_waits += 1
-        self._ticket = self._pool.wait(size, self._on_memory)
+        self._memory_request = self._pool.wait(size, self._on_memory)
 
     def _on_memory(self, buffer: PoolBuffer | None) -> None:
-        ticket = self._ticket
-        self._ticket = None
+        request = self._memory_request
+        self._memory_request = None
         if buffer is not None:
             inbox = self._inbox
             inbox.begin_large(buffer, inbox.start, inbox.need)
-        elif ticket is not None and ticket.size:
-            self.close(f"no memory for a request of {ticket.size} bytes", CloseReason.INTERNAL_ERROR)
+        elif request is not None and request.size:
+            self.close(f"no memory for a request of {request.size} bytes", CloseReason.INTERNAL_ERROR)
             return
         self._unblock(MEMORY)
 
@@ -829,9 +831,9 @@ class Connection:
         hub = self._hub
         self._stream.close()
         self._reading = self._writing = False
-        if self._ticket is not None:
-            self._ticket.cancel()
-            self._ticket = None
+        if self._memory_request is not None:
+            self._memory_request.cancel()
+            self._memory_request = None
         self._inbox.clear()
         self._outbox.clear()
         self._queued_bytes = 0
@@ -841,7 +843,7 @@ class Connection:
                 entry.detach()
         self._queue.clear()
         hub.frame_started.pop(self, None)
-        hub.newcomers[self.listener.internal].forget(self)
+        hub.unauthenticated[self.listener.internal].forget(self)
         hub.metrics.closed[kind] += 1
         hub.log.log(_LOG_LEVELS.get(kind, logging.WARNING), kind, f"closed {self}: {reason}")
         hub.removed(self)
@@ -872,11 +874,11 @@ class Hub:
         "max_frame_bytes",
         "max_unsent",
         "metrics",
-        "newcomers",
         "now",
         "pool",
         "receive_buffer",
         "removed",
+        "unauthenticated",
         "unsent",
     )
 
@@ -905,8 +907,9 @@ class Hub:
         self.login_pool = BufferPool(
             before_login + limits.broker_memory_bytes, 0, loop.call_soon, small_bytes=before_login
         )
-        self.newcomers = {
-            internal: Newcomers(limits.max_connections_before_login) for internal in (False, True)
+        self.unauthenticated = {
+            internal: UnauthenticatedConnections(limits.max_connections_before_login)
+            for internal in (False, True)
         }
         self.unsent = 0
         """Memory used by the unsent responses of all connections, in bytes."""

@@ -91,30 +91,31 @@ class Limits:
             )
 
 
-BUSY_S: Final = 2.0
+EVICTION_GRACE_S: Final = 2.0
 """How long an unauthenticated connection is protected from eviction by a new one."""
 
 
-class _Newcomer(NamedTuple):
+class _Unauthenticated(NamedTuple):
     address: str
     since: float
     close: Callable[[str], None]
 
 
-class Newcomers:
-    """Limits the connections that are in their TLS handshake or not yet authenticated to `most`.
+class UnauthenticatedConnections:
+    """Limits the connections that are in their TLS handshake or not yet authenticated to `limit`.
 
     Any host that can reach the port can open such connections, so they get a small share of all connections, and one
     address may use half of that share. At the limit, a new connection evicts the oldest. If the oldest is younger than
-    `BUSY_S`, the new connection is rejected instead. A legitimate client authenticates long before it can be evicted.
-    Clients and brokers have separate instances, so neither can lock out the other. Any hashable can identify a connection.
+    `EVICTION_GRACE_S`, the new connection is rejected instead. A legitimate client authenticates long before it can be
+    evicted. Clients and brokers have separate instances, so neither can lock out the other. Any hashable can identify a
+    connection.
     """
 
-    __slots__ = ("_waiting", "most")
+    __slots__ = ("_waiting", "limit")
 
-    def __init__(self, most: int) -> None:
-        self.most = most
-        self._waiting: dict[object, _Newcomer] = {}
+    def __init__(self, limit: int) -> None:
+        self.limit = limit
+        self._waiting: dict[object, _Unauthenticated] = {}
 
     def __len__(self) -> int:
         return len(self._waiting)
@@ -122,27 +123,29 @@ class Newcomers:
     def make_room(self, address: str, now: float) -> bool:
         """Evict a connection if necessary. Return whether a new connection from `address` can be admitted."""
         waiting = self._waiting
-        share = max(1, self.most // 2)
-        rivals = (
-            [who for who, one in waiting.items() if one.address == address] if len(waiting) >= share else []
+        share = max(1, self.limit // 2)
+        candidates = (
+            [connection for connection, entry in waiting.items() if entry.address == address]
+            if len(waiting) >= share
+            else []
         )
-        if len(rivals) < share:
-            if len(waiting) < self.most:
+        if len(candidates) < share:
+            if len(waiting) < self.limit:
                 return True
-            rivals = [next(iter(waiting))]
-        oldest = waiting[rivals[0]]
-        if now - oldest.since < BUSY_S:
+            candidates = [next(iter(waiting))]
+        oldest = waiting[candidates[0]]
+        if now - oldest.since < EVICTION_GRACE_S:
             return False
-        self.forget(rivals[0])
+        self.forget(candidates[0])
         oldest.close(
             f"{len(waiting) + 1} connections are not logged in yet, the limit: the oldest makes room"
         )
         return True
 
-    def add(self, who: object, address: str, now: float, close: Callable[[str], None]) -> None:
+    def add(self, connection: object, address: str, now: float, close: Callable[[str], None]) -> None:
         """Track a connection. If it is evicted, `close` is called with the reason."""
-        self._waiting[who] = _Newcomer(address, now, close)
+        self._waiting[connection] = _Unauthenticated(address, now, close)
 
-    def forget(self, who: object) -> None:
+    def forget(self, connection: object) -> None:
         """Stop tracking a connection that has authenticated or closed."""
-        self._waiting.pop(who, None)
+        self._waiting.pop(connection, None)

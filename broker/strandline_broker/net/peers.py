@@ -76,7 +76,7 @@ _MAX_AUTH_RESPONSE_BYTES = 16 * 1024
 _MAX_ITERATIONS = 16_384
 _MAX_CACHED_KEYS = 64
 # The fraction of the session lifetime after which a connection reauthenticates.
-_LOG_IN_AGAIN = (0.7, 0.9)
+_REAUTHENTICATE_AFTER = (0.7, 0.9)
 _MAX_MESSAGE_CHARACTERS = 200
 
 
@@ -84,7 +84,7 @@ class PeerError(Exception):
     """The connection failed, was rejected or timed out, or a response was invalid. The caller should reconnect later."""
 
 
-class TokenRefused(PeerError):  # noqa: N818 - names the event
+class PeerTokenRejected(PeerError):  # noqa: N818 - names the event
     """The other broker has a different token."""
 
 
@@ -123,7 +123,7 @@ class PeerTls(Protocol):
         """A context that presents our certificate and accepts any other. `SocketPeers` verifies the peer's."""
         ...
 
-    def look_again(self) -> None:
+    def refresh_leases(self) -> None:
         """Handle a mismatch: a broker's certificate is not the announced one, or the broker does not know ours."""
         ...
 
@@ -181,7 +181,7 @@ class SocketPeers:
         newest, *former = self._tokens()
         try:
             return await self._connect_by(newest, name, host, port, certificate)
-        except TokenRefused:
+        except PeerTokenRejected:
             if not former:
                 raise
             # The new token has not reached that broker yet.
@@ -206,7 +206,7 @@ class SocketPeers:
             stream.close()
             raise
 
-        async def log_in_again() -> None:
+        async def reauthenticate() -> None:
             # Reuse the token that this peer accepted, as long as it is valid.
             tokens = self._tokens()
             try:
@@ -220,7 +220,7 @@ class SocketPeers:
         except BaseException:
             connection.close()
             raise
-        connection.log_in_again = log_in_again
+        connection.reauthenticate = reauthenticate
         connection.max_response_bytes = self._max_response_bytes
         return connection
 
@@ -237,7 +237,7 @@ class SocketPeers:
             if error is not None:
                 raise PeerError(f"{name}: no TLS: {error}")
             if base64.b64encode(stream.peer_certificate_bytes).decode() != certificate:
-                tls.look_again()
+                tls.refresh_leases()
                 raise PeerError(
                     f"{name}: it has another certificate than its Lease names, so it is not that broker, or the Lease has "
                     "just changed"
@@ -274,9 +274,9 @@ class SocketPeers:
         login.verify(response.token)
         if response.session_lifetime_ms > 0:
             # Jitter spreads the reauthentications, and all of them happen before the session expires.
-            share = self._rng.uniform(*_LOG_IN_AGAIN)
+            share = self._rng.uniform(*_REAUTHENTICATE_AFTER)
             now = asyncio.get_running_loop().time()
-            connection.session_ends = now + share * response.session_lifetime_ms / 1000
+            connection.reauthenticate_at = now + share * response.session_lifetime_ms / 1000
 
     async def _keys_of(self, token: str, salt: bytes, iterations: int) -> ClientKeys:
         from strandline_broker.security.scram import derive_client_keys
@@ -302,7 +302,7 @@ async def _exchange(name: str, connection: SocketPeerConnection, token: bytes) -
     )
     if response.error_code:
         message = (response.error_message or _name_of(response.error_code))[:_MAX_MESSAGE_CHARACTERS]
-        raise TokenRefused(f"{name}: it does not accept our token: {message!r}")
+        raise PeerTokenRejected(f"{name}: it does not accept our token: {message!r}")
     return response
 
 
@@ -330,9 +330,9 @@ class SocketPeerConnection:
         "_unsent",
         "_waiter",
         "_writing",
-        "log_in_again",
         "max_response_bytes",
-        "session_ends",
+        "reauthenticate",
+        "reauthenticate_at",
     )
 
     def __init__(
@@ -360,9 +360,9 @@ class SocketPeerConnection:
         self._unsent: list[Buffer] = []
         self._writing = False
         self._failure: PeerError | None = None
-        self.session_ends = float("inf")
-        """The loop time from which the next request must call `log_in_again` first."""
-        self.log_in_again: Callable[[], Awaitable[None]] | None = None
+        self.reauthenticate_at = float("inf")
+        """The loop time from which the next request must call `reauthenticate` first."""
+        self.reauthenticate: Callable[[], Awaitable[None]] | None = None
         stream.set_reader(self._on_readable)
 
     @property
@@ -372,9 +372,9 @@ class SocketPeerConnection:
 
     async def request(self, api_key: ApiKey, version: int, body: bytes) -> memoryview:
         """See `PeerConnection.request`."""
-        if self.log_in_again is not None and self._loop.time() >= self.session_ends:
-            self.session_ends = float("inf")  # reauthentication calls this method recursively
-            await self.log_in_again()
+        if self.reauthenticate is not None and self._loop.time() >= self.reauthenticate_at:
+            self.reauthenticate_at = float("inf")  # reauthentication calls this method recursively
+            await self.reauthenticate()
         if self._failure is not None:
             raise PeerError(str(self._failure))
         if self._waiter is not None:
@@ -441,7 +441,7 @@ class SocketPeerConnection:
         except DecodeError as error:
             self._fail(str(error))
         except OSError as error:
-            self._fail(_why_not_received(error))
+            self._fail(_receive_failure(error))
         except Exception as error:  # noqa: BLE001 - only this connection fails
             self._fail_unexpectedly(error)
 
@@ -515,7 +515,7 @@ class SocketPeerConnection:
             waiter.set_exception(PeerError(str(self._failure)))
 
 
-def _why_not_received(error: OSError) -> str:
+def _receive_failure(error: OSError) -> str:
     # With TLS 1.3, a client learns only after the handshake that its certificate was rejected.
     if isinstance(error, ssl.SSLError) and error.reason == "TLSV1_ALERT_UNKNOWN_CA":
         return "it does not know our certificate: it has not seen our newest Lease yet, or it belongs to another cluster"

@@ -38,7 +38,7 @@ class ListenerConfig:
     """A listener to open. An `internal` listener serves brokers, whose connections are counted separately from clients'.
 
     `connected` is called for each new connection before the first read, and may require authentication
-    (`Connection.await_login`).
+    (`Connection.require_authentication`).
     """
 
     name: str
@@ -85,7 +85,7 @@ class Server:
         self._clients = 0
         self._address_counts: dict[str, int] = {}
         self._stopping = False
-        self._all_gone = asyncio.Event()
+        self._all_closed = asyncio.Event()
         limit = self.limits
         frames_s = min(limit.frame_timeout_ms, limit.slow_frame_grace_ms) / 4000
         times_s = min(limit.idle_timeout_ms, limit.half_close_timeout_ms) / 4000
@@ -143,7 +143,7 @@ class Server:
         listener = entry.listener
         self.metrics.connections_accepted += 1
         if self._stopping:
-            self._refuse(listener, stream, CloseReason.SHUTDOWN, "the broker stops", counted=False)
+            self._reject(listener, stream, CloseReason.SHUTDOWN, "the broker stops", counted=False)
             return
         address = stream.peer[0]
         delay_s = 0.0
@@ -151,11 +151,11 @@ class Server:
             at_address = self._address_counts.get(address, 0)
             if self._clients >= self.limits.max_connections:
                 text = f"{self._clients} connections are open, the limit"
-                self._refuse(listener, stream, CloseReason.CONNECTION_LIMIT, text, counted=False)
+                self._reject(listener, stream, CloseReason.CONNECTION_LIMIT, text, counted=False)
                 return
             if at_address >= self.limits.max_connections_per_address:
                 text = f"{at_address} connections of this address are open, the limit"
-                self._refuse(listener, stream, CloseReason.ADDRESS_LIMIT, text, counted=False)
+                self._reject(listener, stream, CloseReason.ADDRESS_LIMIT, text, counted=False)
                 return
             self._clients += 1
             self._address_counts[address] = at_address + 1
@@ -185,10 +185,10 @@ class Server:
     def _begin(self, entry: _Open, stream: Stream) -> None:
         listener = entry.listener
         if entry.tls is not None or entry.connected is not None:
-            newcomers = self._hub.newcomers[listener.internal]
-            if not newcomers.make_room(stream.peer[0], self._loop.time()):
-                text = f"{len(newcomers)} connections are not logged in yet, the limit"
-                self._refuse(listener, stream, CloseReason.LOGIN_LIMIT, text)
+            unauthenticated = self._hub.unauthenticated[listener.internal]
+            if not unauthenticated.make_room(stream.peer[0], self._loop.time()):
+                text = f"{len(unauthenticated)} connections are not logged in yet, the limit"
+                self._reject(listener, stream, CloseReason.LOGIN_LIMIT, text)
                 return
         if entry.tls is None:
             self._serve(entry, Connection(self._hub, stream, listener))
@@ -204,7 +204,7 @@ class Server:
         except OSError as error:  # the selector is out of memory or watches
             connection.close(str(error), CloseReason.INTERNAL_ERROR)
 
-    def _refuse(
+    def _reject(
         self, listener: Listener, stream: Stream, kind: CloseReason, text: str, *, counted: bool = True
     ) -> None:
         """Close a stream that never became a connection."""
@@ -232,7 +232,7 @@ class Server:
         self._hub.connections.pop(connection, None)
         self._uncount(connection.listener, connection.peer)
         if self._stopping and not self._hub.connections:
-            self._all_gone.set()
+            self._all_closed.set()
 
     # --- TLS ------------------------------------------------------------------------------------------------
 
@@ -243,28 +243,28 @@ class Server:
         try:
             stream = TlsStream(raw, tls.current, self._scratch, self._loop)
         except OSError as error:
-            self._refuse(listener, raw, CloseReason.INTERNAL_ERROR, f"cannot begin TLS: {error}")
+            self._reject(listener, raw, CloseReason.INTERNAL_ERROR, f"cannot begin TLS: {error}")
             return
         timeout_ms = self.limits.tls_handshake_timeout_ms
-        newcomers = self._hub.newcomers[listener.internal]
+        unauthenticated = self._hub.unauthenticated[listener.internal]
 
         def give_up(text: str, kind: CloseReason = CloseReason.LOGIN_LIMIT) -> None:
             self._handshakes.pop(stream)[1].cancel()
-            newcomers.forget(stream)
-            self._refuse(listener, stream, kind, text)
+            unauthenticated.forget(stream)
+            self._reject(listener, stream, kind, text)
 
         def expired() -> None:
             give_up(f"no TLS handshake within {timeout_ms} ms", CloseReason.TLS_TIMEOUT)
 
         def done(error: OSError | None) -> None:
             self._handshakes.pop(stream)[1].cancel()
-            newcomers.forget(stream)
+            unauthenticated.forget(stream)
             if error is None:
                 try:
                     principal = principal_of(stream.peer_certificate_bytes, stream.peer_certificate)
                 except (ValueError, OSError) as malformed:
                     text = f"cannot read the subject of the client certificate: {malformed}"
-                    self._refuse(listener, stream, CloseReason.TLS_FAILED, text)
+                    self._reject(listener, stream, CloseReason.TLS_FAILED, text)
                     return
                 self.metrics.tls_handshakes += 1
                 self._serve(entry, Connection(self._hub, stream, listener, principal))
@@ -272,12 +272,12 @@ class Server:
                 if tls.accepts_plain:
                     self._serve(entry, Connection(self._hub, raw, replace(listener, tls=False)))
                 else:
-                    self._refuse(listener, stream, CloseReason.PLAIN_ON_TLS, tls.refused(error))
+                    self._reject(listener, stream, CloseReason.PLAIN_ON_TLS, tls.handshake_failed(error))
             else:
-                self._refuse(listener, stream, CloseReason.TLS_FAILED, tls.refused(error))
+                self._reject(listener, stream, CloseReason.TLS_FAILED, tls.handshake_failed(error))
 
         self._handshakes[stream] = (listener, self._loop.call_later(timeout_ms / 1000, expired))
-        newcomers.add(stream, stream.peer[0], self._loop.time(), give_up)
+        unauthenticated.add(stream, stream.peer[0], self._loop.time(), give_up)
         try:
             stream.handshake(done)
         except OSError as error:
@@ -335,7 +335,7 @@ class Server:
     async def close(self, grace_ms: int = 5_000) -> None:
         """Stop accepting and reading, send outstanding responses for up to `grace_ms`, then close all connections."""
         if self._stopping:
-            await self._all_gone.wait()
+            await self._all_closed.wait()
             return
         self._stopping = True
         for entry in self._open.values():
@@ -345,7 +345,7 @@ class Server:
             ticker.stop()
         for stream, (listener, timer) in [*self._handshakes.items(), *self._waiting.items()]:
             timer.cancel()
-            self._refuse(listener, stream, CloseReason.SHUTDOWN, "the broker stops")
+            self._reject(listener, stream, CloseReason.SHUTDOWN, "the broker stops")
         self._handshakes.clear()
         self._waiting.clear()
         for connection in list(self._hub.connections):
@@ -354,14 +354,14 @@ class Server:
         try:
             if self._hub.connections:
                 async with asyncio.timeout(grace_ms / 1000):
-                    await self._all_gone.wait()
+                    await self._all_closed.wait()
         except TimeoutError:
             pass  # the grace period is over; the remaining connections are closed below
         finally:
             watch.stop()
             for connection in list(self._hub.connections):
                 connection.close("the broker stops", CloseReason.SHUTDOWN)
-            self._all_gone.set()
+            self._all_closed.set()
 
 
 class Ticker:

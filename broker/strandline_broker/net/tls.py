@@ -70,7 +70,7 @@ class TlsSource(Protocol):
         """Reload the certificate files, if any, and return whether they have changed. Raises OSError."""
         ...
 
-    def refused(self, error: OSError) -> str:
+    def handshake_failed(self, error: OSError) -> str:
         """Handle a failed handshake and return the message to log."""
         ...
 
@@ -106,8 +106,8 @@ class ReloadingContext:
         self._signature = signature
         return True
 
-    def refused(self, error: OSError) -> str:
-        """See `TlsSource.refused`."""
+    def handshake_failed(self, error: OSError) -> str:
+        """See `TlsSource.handshake_failed`."""
         return str(error) if isinstance(error, NotTlsError) else f"TLS handshake failed: {error}"
 
 

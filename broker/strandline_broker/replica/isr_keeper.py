@@ -36,9 +36,9 @@ from strandline_broker.cluster.transitions import (
     depose,
     grow_isr,
     recovered,
+    removable_followers,
     renew_epoch,
     shrink_isr,
-    spared,
     step_down,
 )
 
@@ -239,7 +239,7 @@ class IsrKeeper:
         end, high_watermark, now = partition.log.end_offset, partition.high_watermark, self._clock.monotonic()
         min_isr = slice_.min_insync_replicas
         lagging = leadership.lagging(end, high_watermark, now, self._lag_max_s())
-        leaving = lagging or spared(state, live=live, min_isr=min_isr)
+        leaving = lagging or removable_followers(state, live=live, min_isr=min_isr)
         if leaving:
             new = shrink_isr(state, out_of_sync=leaving, min_isr=min_isr)
         else:

@@ -288,7 +288,7 @@ def read_fail_closed(obj: object) -> list[AclRule]:
         pattern,
         host or WILDCARD,
     )
-    denials = [AclRule(one, name, *widest) for one in ([kind] if kind else ResourceType)]
+    denials = [AclRule(resource_type, name, *widest) for resource_type in ([kind] if kind else ResourceType)]
     return [placeholder(rule) for rule in denials] if permission is Permission.ALLOW else denials
 
 

@@ -93,18 +93,18 @@ class Verifier:
         *,
         name_claim: str = "sub",
         on_unknown_key: Callable[[], None] = lambda: None,
-        objection: Callable[[str], str] = lambda _: "",
+        login_rejection: Callable[[str], str] = lambda _: "",
     ) -> None:
         """`on_unknown_key` is called for a token with an unknown key id, because the issuer may have rotated its keys.
 
-        `objection` returns the reason why a principal may not authenticate, or an empty string.
+        `login_rejection` returns the reason why a principal may not authenticate, or an empty string.
         """
         assert audience, "without an audience, tokens for other services would be accepted"
         self._issuer = issuer
         self._audience = audience
         self._name_claim = name_claim
         self._on_unknown_key = on_unknown_key
-        self._objection = objection
+        self._login_rejection = login_rejection
         self.keys = keys
         """The issuer's keys by id. Replaced as a whole when they change."""
 
@@ -125,9 +125,9 @@ class Verifier:
             raise TokenRejected(f"the token's claim {self._name_claim!r} is not a valid name")
         if len(name.encode()) > MAX_NAME_BYTES:
             raise TokenRejected(f"the name in the token has more than {MAX_NAME_BYTES} bytes")
-        objection = self._objection(name)
-        if objection:
-            raise TokenRejected(objection)
+        login_rejection = self._login_rejection(name)
+        if login_rejection:
+            raise TokenRejected(login_rejection)
         return Identity(name, expires)
 
     def _claims(self, token: str) -> dict[str, Any]:
@@ -194,8 +194,8 @@ class OAuthExchange:
         now = self._now()
         try:
             identity = self._verifier.verify(value.strip(), now)
-        except TokenRejected as refused:
-            return Failure(str(refused), f"Authentication failed: {refused}")
+        except TokenRejected as error:
+            return Failure(str(error), f"Authentication failed: {error}")
         wanted = (match["identity"] or "").replace("=2C", ",").replace("=3D", "=")
         if wanted not in ("", identity.name):
             return Failure("the authorization id differs from the token's principal", _OTHER_IDENTITY)
@@ -240,8 +240,8 @@ def handle_token_request(request: bytes, verifier: Verifier | None, now: float) 
     token = "".join(form.get("assertion", ())).strip()
     try:
         identity = verifier.verify(token, now)
-    except TokenRejected as refused:
-        return _error_response(HTTPStatus.BAD_REQUEST, "invalid_grant", str(refused))
+    except TokenRejected as error:
+        return _error_response(HTTPStatus.BAD_REQUEST, "invalid_grant", str(error))
     seconds = max(0, int(identity.expires - now))
     return _http(HTTPStatus.OK, {"access_token": token, "token_type": "Bearer", "expires_in": seconds})
 

@@ -228,7 +228,7 @@ class Bucket:
         return delay_s
 
 
-_Kept = TypeVar("_Kept", Meter, Bucket)
+_Tracker = TypeVar("_Tracker", Meter, Bucket)
 
 
 class QuotaRegistry:
@@ -259,20 +259,20 @@ class QuotaRegistry:
 
     def meter(self, limit: Limit, user: str, client_id: str, aliases: Sequence[str] = ()) -> Meter | None:
         """Return the meter of a client, or None if it has no such limit. `aliases` are other spellings of `user`."""
-        return self._keep(self._meters[limit], Meter, limit, (user, *aliases), client_id)
+        return self._find_or_create(self._meters[limit], Meter, limit, (user, *aliases), client_id)
 
     def bucket(self, user: str, client_id: str, aliases: Sequence[str] = ()) -> Bucket | None:
         """Return the bucket of a client, or None if it may create and delete any number of partitions."""
-        return self._keep(self._buckets, Bucket, Limit.MUTATION, (user, *aliases), client_id)
+        return self._find_or_create(self._buckets, Bucket, Limit.MUTATION, (user, *aliases), client_id)
 
-    def _keep(
+    def _find_or_create(
         self,
-        kept: dict[Entity, _Kept],
-        make: Callable[[], _Kept],
+        trackers: dict[Entity, _Tracker],
+        create: Callable[[], _Tracker],
         limit: Limit,
         users: Sequence[str],
         client_id: str,
-    ) -> _Kept | None:
+    ) -> _Tracker | None:
         """Return the meter or bucket of a client, set to the limit of the most specific matching quota."""
         limits = self._limits[limit]
         if not limits:
@@ -280,12 +280,12 @@ class QuotaRegistry:
         for named, sharing in _precedence(users, client_id):
             value = limits.get(named)
             if value is not None:
-                found = kept.pop(sharing, None)
+                found = trackers.pop(sharing, None)
                 if found is None:
-                    if len(kept) >= MAX_METERS:
-                        del kept[next(iter(kept))]
-                    found = make()
-                kept[sharing] = found  # reinsert as the most recent entry
+                    if len(trackers) >= MAX_METERS:
+                        del trackers[next(iter(trackers))]
+                    found = create()
+                trackers[sharing] = found  # reinsert as the most recent entry
                 if value > found.limit:
                     found.paused_until = 0.0  # raising a quota ends the pause that the lower one caused
                 found.limit, found.entity = value, named

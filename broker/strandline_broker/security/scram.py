@@ -139,7 +139,7 @@ class ScramExchange:
             correct = _proves(self._mechanism, credential, signed, match["proof"])
         signature = self._mechanism.hmac(credential.server_key, signed)
         if not (correct and found.known):
-            return Failure(found.why_not())
+            return Failure(found.failure_reason())
         return Success(found.name, b"v=" + base64.b64encode(signature))
 
 

@@ -241,7 +241,7 @@ class FoundUser(NamedTuple):
     former: ScramCredential | None = None
     """A recently rotated credential that is still accepted. It has the same salt and iteration count."""
 
-    def why_not(self) -> str:
+    def failure_reason(self) -> str:
         """Return the failure reason for the log. Unknown names are omitted, because they may be mistyped passwords."""
         return f"wrong password for user {self.name!r}" if self.known else "no such user"
 
@@ -377,15 +377,15 @@ def parse_document(text: str, *, is_json: bool = False) -> dict[str, Any]:
     return document
 
 
-def users_of(document: Mapping[str, Any], spare_secret: bytes) -> Users:
-    """Return the users of a document. `spare_secret` is used if the document has no `salt_secret`.
+def users_of(document: Mapping[str, Any], fallback_secret: bytes) -> Users:
+    """Return the users of a document. `fallback_secret` is used if the document has no `salt_secret`.
 
     Deriving keys takes milliseconds per clear-text password, so run this in a thread. Raises UsersError.
     """
     problems: list[str] = []
-    secret = spare_secret
+    secret = fallback_secret
     try:
-        secret = secret_of(document) or spare_secret
+        secret = secret_of(document) or fallback_secret
     except UsersError as error:
         problems.append(str(error))
     credentials = {}
@@ -513,10 +513,10 @@ class BrokerUsers(Users):
 
     __slots__ = ("_former",)
 
-    def __init__(self, tokens: Sequence[str], salt: bytes, spare_secret: bytes) -> None:
+    def __init__(self, tokens: Sequence[str], salt: bytes, fallback_secret: bytes) -> None:
         """`tokens` holds the current token and, during a rotation, the previous one. Each takes 2 ms of CPU time."""
         credential, *former = (derive(BROKER_MECHANISM, token, salt, MIN_ITERATIONS) for token in tokens)
-        super().__init__({BROKER_USER: {BROKER_MECHANISM: credential}}, spare_secret)
+        super().__init__({BROKER_USER: {BROKER_MECHANISM: credential}}, fallback_secret)
         self._former = former[0] if former else None
 
     def find(self, name: str, mechanism: ScramMechanism) -> FoundUser:

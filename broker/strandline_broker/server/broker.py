@@ -389,7 +389,7 @@ class Broker:
             store=self.store,
             view=self.view,
             inter_broker=self._inter_broker,
-            objection=self.access.objection,
+            login_rejection=self.access.login_rejection,
             tasks=self.tasks,
             clock=self.clock,
             rng=self.rng,

@@ -73,7 +73,7 @@ class Endpoints:
         store: ClusterStore,
         view: ClusterView,
         inter_broker: InterBroker | None,
-        objection: Callable[[str], str],
+        login_rejection: Callable[[str], str],
         tasks: Tasks,
         clock: Clock,
         rng: random.Random,
@@ -83,8 +83,8 @@ class Endpoints:
         """Wait for the placement file, then open all listeners. Credentials are refreshed on `tasks`.
 
         `inter_broker` authenticates connections to the inter-broker listener. Without it, they are accepted unchecked.
-        `objection` is passed to `SaslService.open`. Raises OSError with a message for the user if an address is in use,
-        or if users or certificates cannot be loaded.
+        `login_rejection` is passed to `SaslService.open`. Raises OSError with a message for the user if an address is in
+        use, or if users or certificates cannot be loaded.
         """
         placement = PlacementFile(config.placement_file, run_blocking)
         await placement.wait(config.placement_wait_ms / 1000)
@@ -99,7 +99,7 @@ class Endpoints:
                 store=store,
                 view=view,
                 on_removed=lambda users: _end_sessions(server, names, users),
-                objection=objection,
+                login_rejection=login_rejection,
                 clock=clock,
                 rng=rng,
                 threads=threads,

@@ -14,7 +14,7 @@ from uuid import UUID
 from strandline_broker.api.fetch_sessions import FetchSessionCache
 from strandline_broker.api.handlers.fetch_replica import ReplicaFetchHandler
 from strandline_broker.cluster.model import ReplicaRef
-from strandline_broker.cluster.transitions import effective_min_isr, is_available_without, spared
+from strandline_broker.cluster.transitions import effective_min_isr, is_available_without, removable_followers
 from strandline_broker.replica.copying import Copying, CopyLimit, Standing, standing
 from strandline_broker.replica.fetcher import Fetchers, FetchSettings
 from strandline_broker.replica.former_copies import FormerCopies
@@ -309,7 +309,7 @@ class Replication:
             if not partition.hidden
         )
         followed = sum(
-            own in spared(state, live=live, min_isr=slice_.min_insync_replicas)
+            own in removable_followers(state, live=live, min_isr=slice_.min_insync_replicas)
             for topic in self._view.topics.values()
             for index, state in topic.partitions()
             if (slice_ := topic.partition_set(index)) is not None

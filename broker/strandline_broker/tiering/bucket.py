@@ -121,7 +121,7 @@ class TierStats(NamedTuple):
     unprotected_bytes: int
     unprotected_age_ms: int
     problem: str
-    troubles: tuple[TierProblem, ...] = ()
+    problems: tuple[TierProblem, ...] = ()
     compacted_bytes: int | None = None
 
 

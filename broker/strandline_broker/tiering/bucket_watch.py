@@ -106,7 +106,7 @@ class BucketFindings:
             bucket=reason,
             message=message,
             conditional_writes=capabilities is not None and capabilities.conditional_writes,
-            away_since=self._unavailable_since,
+            unreachable_since=self._unavailable_since,
             unprotected_since=self._unprotected_since,
             stuck=self.stuck,
             producers=producers,
@@ -185,9 +185,9 @@ class BucketWatch:
         self.findings.oldest_unprotected(oldest_ms, self._clock.now_ms())
 
     def _log(self, former: StorageReport, report: StorageReport) -> None:
-        if report.away_since and not former.away_since:
-            logger.error("no response from the bucket since %s: %s", report.away_since, report.message)
-        elif former.away_since and not report.away_since:
+        if report.unreachable_since and not former.unreachable_since:
+            logger.error("no response from the bucket since %s: %s", report.unreachable_since, report.message)
+        elif former.unreachable_since and not report.unreachable_since:
             logger.warning("the bucket is reachable again")
         if report.unprotected_since and not former.unprotected_since:
             logger.error(

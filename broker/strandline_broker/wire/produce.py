@@ -258,11 +258,11 @@ def _encode_flexible(
 ) -> bytes:
     if len(topics) == 1 and not node_endpoints:
         key, results = topics[0]
-        if len(results) == 1 and (one := results[0]).rejection is None:
+        if len(results) == 1 and (only := results[0]).rejection is None:
             pack, size, topic = _single_partition_layout(version, key)
             return pack(
-                size, correlation_id, topic, one.index, one.error_code, one.base_offset, one.append_time_ms,
-                one.log_start_offset, _NOT_REJECTED, throttle_time_ms,
+                size, correlation_id, topic, only.index, only.error_code, only.base_offset, only.append_time_ms,
+                only.log_start_offset, _NOT_REJECTED, throttle_time_ms,
             )  # fmt: skip
     parts = [encode_uvarint(len(topics) + 1)]
     append = parts.append

@@ -119,7 +119,7 @@ def _status(
     if flush.phase in (PENDING, FlushPhase.UPLOADING):
         for broker_id, own in assigned.items():
             report = report_of(leases.get(broker_id))
-            pending += report.pending if report.answers(flush) else len(own)
+            pending += report.pending if report.belongs_to(flush) else len(own)
     return FlushStatus(flush, pending, tuple(problems(flush, leases, assigned)))
 
 

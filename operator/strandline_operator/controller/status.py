@@ -412,7 +412,9 @@ def _reachable(world: World) -> Finding:
         )
         return Finding(REACHABLE, "BucketAnswers", message, holds=True)
     first = reports[failing[0]]
-    since = min((reports[one].away_since for one in failing if reports[one].away_since), default="")
+    since = min(
+        (reports[one].unreachable_since for one in failing if reports[one].unreachable_since), default=""
+    )
     message = (
         f"{name_brokers(failing)} cannot use the bucket{f' since {since}' if since else ''} ({first.message}). "
         "Records stay on the volumes until it responds: check the bucket, spec.tiering, its credentials and the network"

@@ -140,7 +140,7 @@ class KubernetesClient:
             **_selector("labelSelector", labels),
         }
         lines = LineSplitter()
-        stream = self._api.stream(_path(kind, namespace), query, silence_s=_IDLE_TIMEOUT_S)
+        stream = self._api.stream(_path(kind, namespace), query, idle_timeout_s=_IDLE_TIMEOUT_S)
         async with contextlib.aclosing(stream) as chunks:
             async for chunk in chunks:
                 for line in lines.feed(chunk):

@@ -161,7 +161,7 @@ class FakeBroker:
 
     def write_marker(self, partition: TxnPartition, marker: Marker, ticket: Ticket) -> None:
         self.markers.append((partition.topic, partition.partition, marker))
-        ticket.answer({})
+        ticket.respond({})
 
     async def describe_log_dirs(self) -> list[LogDir]:
         return self.log_dirs

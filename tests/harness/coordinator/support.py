@@ -77,10 +77,10 @@ class FakeTicket:
         self.name = name
         self.answers: list[Any] = []
 
-    def answer(self, body: Mapping[str, Any]) -> None:
+    def respond(self, body: Mapping[str, Any]) -> None:
         self.answers.append(body)
 
-    def refuse(self, code: ErrorCode) -> None:
+    def reject(self, code: ErrorCode) -> None:
         self.answers.append(code)
 
 

@@ -52,7 +52,7 @@ class Handler:
     def handle(self, connection: Connection, frame: memoryview, /) -> Response | Pending | None:
         gate = connection.context
         if gate is not None and gate.intercepts(frame):
-            answered: Response | Pending | None = gate.answer(frame)
+            answered: Response | Pending | None = gate.handle_intercepted(frame)
             return answered
         header = decode_request_header(frame)
         if header.api_key == ApiKey.SASL_HANDSHAKE:

@@ -440,7 +440,7 @@ def test_a_server_that_does_not_listen_is_unavailable() -> None:
 
 def test_an_answer_without_end_is_not_kept() -> None:
     async def body() -> None:
-        async with fake(answer(200, "x" * 2000), limits=ApiLimits(answer_bytes=1000)) as (_, store):
+        async with fake(answer(200, "x" * 2000), limits=ApiLimits(response_bytes=1000)) as (_, store):
             with pytest.raises(Unavailable, match="1000 bytes"):
                 await store.get(TOPIC, "a")
 

@@ -22,7 +22,7 @@ from strandline_broker.cluster.model import (
 )
 from strandline_broker.monitoring import http
 from strandline_broker.monitoring.group_lag import GroupLag, Lags
-from strandline_broker.monitoring.http import KEPT_S, HttpServer
+from strandline_broker.monitoring.http import CACHE_TTL_S, HttpServer
 from strandline_broker.monitoring.metrics import MetricsRegistry, take_snapshot
 from strandline_broker.monitoring.reports import RateSampler, report
 from strandline_broker.net.metrics import CloseReason
@@ -78,7 +78,7 @@ def leading(
 
 @asynccontextmanager
 async def serving(broker: Any) -> AsyncIterator[Any]:
-    server = HttpServer(broker, kept_s=0.0)
+    server = HttpServer(broker, ttl_s=0.0)
     host, port = await server.start("127.0.0.1", 0)
     assert port > 0
     try:
@@ -426,7 +426,7 @@ def test_who_asks_often_costs_no_more_than_who_asks_once_a_second() -> None:
                 bodies = [await (await session.get(path)).read() for _ in range(5)]
                 assert bodies == [first] * 5
                 assert counted.looks == before
-                broker.clock.advance(KEPT_S)
+                broker.clock.advance(CACHE_TTL_S)
                 await (await session.get(path)).read()
                 assert counted.looks == before + 1
             async with session.get("/v1/partitions?topic=u") as answer:

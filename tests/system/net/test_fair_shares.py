@@ -10,7 +10,7 @@ import pytest
 from tests.harness.net.support import Client, ScriptedHandler, frame, run, serving, until
 
 from strandline_broker.net import limits
-from strandline_broker.net.limits import BUSY_S, Limits, Newcomers
+from strandline_broker.net.limits import EVICTION_GRACE_S, Limits, UnauthenticatedConnections
 from strandline_broker.net.metrics import CloseReason
 from strandline_broker.net.server import ListenerConfig, Server
 from strandline_broker.seams.local_network import LocalNetwork
@@ -36,7 +36,7 @@ async def apart(**limits: int) -> AsyncIterator[tuple[Server, dict[str, int]]]:
             "127.0.0.1",
             0,
             internal=internal,
-            connected=(lambda connection: connection.await_login()) if login else None,
+            connected=(lambda connection: connection.require_authentication()) if login else None,
         )
         ports[name] = (await server.open(config))[1]
     try:
@@ -95,7 +95,7 @@ def test_who_logs_in_takes_memory_with_the_clients() -> None:
             await client.send(HALF[:9000])
             await until(lambda: server._hub.login_pool.in_use)
             (connection,) = server.connections
-            connection.logged_in()
+            connection.mark_authenticated()
             assert server._hub.login_pool.in_use == 0
             assert server._hub.pool.in_use == 9000
             client.close()
@@ -127,7 +127,7 @@ def test_answers_that_nobody_reads_have_a_bound_in_all() -> None:
 
 
 def test_the_oldest_stranger_makes_room(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "BUSY_S", 0.0)
+    monkeypatch.setattr(limits, "EVICTION_GRACE_S", 0.0)
 
     async def scenario() -> None:
         async with apart(max_connections_before_login=4) as (server, ports):
@@ -181,19 +181,19 @@ def test_new_connections_wait_for_their_turn() -> None:
 
 
 class Crowd:
-    """Newcomers by number, and who was closed."""
+    """UnauthenticatedConnections by number, and who was closed."""
 
     def __init__(self, most: int) -> None:
-        self.newcomers = Newcomers(most)
+        self.unauthenticated = UnauthenticatedConnections(most)
         self.closed: list[int] = []
         self._number = 0
 
     def come(self, address: str, now: float) -> bool:
-        if not self.newcomers.make_room(address, now):
+        if not self.unauthenticated.make_room(address, now):
             return False
         number = self._number
         self._number += 1
-        self.newcomers.add(number, address, now, lambda _: self.closed.append(number))
+        self.unauthenticated.add(number, address, now, lambda _: self.closed.append(number))
         return True
 
 
@@ -211,9 +211,9 @@ def test_who_may_still_be_busy_with_a_login_keeps_the_place() -> None:
     crowd = Crowd(4)
     assert crowd.come("a", 0.0)
     assert crowd.come("a", 0.5)
-    assert not crowd.come("a", BUSY_S / 2)
-    assert crowd.come("a", BUSY_S)
+    assert not crowd.come("a", EVICTION_GRACE_S / 2)
+    assert crowd.come("a", EVICTION_GRACE_S)
     assert crowd.closed == [0]
-    crowd.newcomers.forget(1)
-    crowd.newcomers.forget(1)
-    assert len(crowd.newcomers) == 1
+    crowd.unauthenticated.forget(1)
+    crowd.unauthenticated.forget(1)
+    assert len(crowd.unauthenticated) == 1

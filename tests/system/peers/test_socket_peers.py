@@ -119,14 +119,14 @@ def test_brokers_log_in_again_before_their_session_ends(tmp_path: Path) -> None:
             peers._tokens = lambda: tuple(tokens)
             connection = await peers.connect("127.0.0.1", here.port)
             now = asyncio.get_running_loop().time()
-            assert now < connection.session_ends < now + SESSION_MS / 1000
+            assert now < connection.reauthenticate_at < now + SESSION_MS / 1000
             for _ in range(2):
                 here.clock.advance(0.8 * SESSION_MS / 1000)
-                connection.session_ends = now
+                connection.reauthenticate_at = now
                 assert bytes(await connection.request(FETCH, VERSION, b"x")) == b"x"
             # Who has only a token that does not count any more is out with the end of the session.
             tokens[:] = [OTHER_TOKEN]
-            connection.session_ends = now
+            connection.reauthenticate_at = now
             here.clock.advance(2)
             with pytest.raises(PeerError, match="does not accept our token"):
                 await connection.request(FETCH, VERSION, b"x")
@@ -139,7 +139,7 @@ def test_a_session_that_is_not_renewed_ends(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with between_brokers(tmp_path) as here:
             connection = await here.peers().connect("127.0.0.1", here.port)
-            connection.log_in_again = None
+            connection.reauthenticate = None
             here.clock.advance(SESSION_MS / 1000 + 1)
             with pytest.raises(PeerError, match="closed by the other side"):
                 await connection.request(FETCH, VERSION, b"x")

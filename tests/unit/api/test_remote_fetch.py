@@ -130,7 +130,7 @@ def test_while_the_bucket_is_away_rows_stay_empty_and_later_say_why(error: Excep
             rows = consumer.turn(MAX_WAIT_MS / 1000)
             assert rows is not None, "never before the client's time is up, never after"
             codes.append(ErrorCode(rows[0].error_code))
-            broker.clock.advance(remote_reads.PATIENCE_S * 0.6)
+            broker.clock.advance(remote_reads.FAILURE_TIMEOUT_S * 0.6)
         assert codes == [ErrorCode.NONE, ErrorCode.NONE, ErrorCode.KAFKA_STORAGE_ERROR]
         assert broker.handler.remote_reads.failures == 3
         await settle()
@@ -223,9 +223,9 @@ def test_what_nobody_comes_for_is_dropped() -> None:
             consumer.fetch({0: offset})
             await settle()
             consumer.turn(MAX_WAIT_MS / 1000)
-            broker.clock.advance(remote_reads.KEPT_S)
+            broker.clock.advance(remote_reads.CACHE_TTL_S)
             await broker.remote.answer(b"x")
-            broker.clock.advance(remote_reads.KEPT_S / 2)
+            broker.clock.advance(remote_reads.CACHE_TTL_S / 2)
         consumer.fetch({0: 0})
         await settle()
         assert [offset for offset, _ in broker.remote.asked] == [0, 1, 0]

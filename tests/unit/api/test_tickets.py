@@ -43,9 +43,9 @@ def answered(ticket: PendingGroupRequest, key: ApiKey = ApiKey.HEARTBEAT, versio
 def test_the_first_answer_counts() -> None:
     ticket = PendingGroupRequest(request(FakeConnection()), refusal)
     assert ticket.mute
-    ticket.refuse(ErrorCode.REBALANCE_IN_PROGRESS)
-    ticket.answer({"error_code": ErrorCode.NONE})
-    ticket.refuse(ErrorCode.NOT_COORDINATOR)
+    ticket.reject(ErrorCode.REBALANCE_IN_PROGRESS)
+    ticket.respond({"error_code": ErrorCode.NONE})
+    ticket.reject(ErrorCode.NOT_COORDINATOR)
     assert answered(ticket).error_code is ErrorCode.REBALANCE_IN_PROGRESS
 
 
@@ -53,7 +53,7 @@ def test_finish_completes_answers_and_refusals() -> None:
     ticket = PendingGroupRequest(
         request(FakeConnection()), refusal, lambda body: {**body, "throttle_time": 5}
     )
-    ticket.refuse(ErrorCode.NONE)
+    ticket.reject(ErrorCode.NONE)
     assert answered(ticket).throttle_time.total_seconds() == 0.005
 
 
@@ -65,8 +65,8 @@ def test_a_ticket_of_a_lost_connection_holds_nothing_and_answers_nobody() -> Non
     del connection
     gc.collect()
     assert alive() is None
-    ticket.answer({"error_code": ErrorCode.NONE})
-    ticket.refuse(ErrorCode.NOT_COORDINATOR)
+    ticket.respond({"error_code": ErrorCode.NONE})
+    ticket.reject(ErrorCode.NOT_COORDINATOR)
     assert not ticket.done
 
 
@@ -74,7 +74,7 @@ def test_an_answer_that_cannot_be_encoded_ends_the_connection(caplog: pytest.Log
     connection = FakeConnection()
     ticket = PendingGroupRequest(request(connection), refusal)
     with caplog.at_level(logging.CRITICAL, "strandline_broker"):
-        ticket.answer({"no_such_field": 1})
+        ticket.respond({"no_such_field": 1})
     assert connection.closed == ["HEARTBEAT failed"]
     assert not ticket.done
 
@@ -88,10 +88,10 @@ def test_a_gathering_answers_when_its_last_part_is_there_in_the_order_asked() ->
     gathering = ResponseCollector(ticket, 2, results)
     first = gathering.ticket(0, lambda code: {"group_id": "a", "error_code": code})
     second = gathering.ticket(1, lambda code: {"group_id": "b", "error_code": code})
-    second.refuse(ErrorCode.NOT_COORDINATOR)
-    second.answer({"group_id": "b", "error_code": ErrorCode.NONE})
+    second.reject(ErrorCode.NOT_COORDINATOR)
+    second.respond({"group_id": "b", "error_code": ErrorCode.NONE})
     assert not ticket.done
-    first.answer({"group_id": "a", "error_code": ErrorCode.NONE})
+    first.respond({"group_id": "a", "error_code": ErrorCode.NONE})
     body = answered(ticket, ApiKey.DELETE_GROUPS, 2)
     assert [(r.group_id, r.error_code) for r in body.results] == [
         ("a", ErrorCode.NONE),

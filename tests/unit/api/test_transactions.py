@@ -49,7 +49,7 @@ class Coordinator:
         effects = operation(self.driver.shard, self.driver.now_ms)
         for waiter, body in (*effects.replies, *effects.committed):
             assert waiter is ticket
-            ticket.answer(body)
+            ticket.respond(body)
         effects.replies, effects.committed = [], []
         self.driver.carry_out(effects)
 

@@ -11,7 +11,7 @@ from tests.harness import virtual_run
 from tests.harness.security.support import entry
 from tests.harness.security.users_file import Written
 
-from strandline_broker.authentication.sasl import KnownUsers, UsersFile
+from strandline_broker.authentication.sasl import UserDirectory, UsersFile
 from strandline_broker.cluster.model import CLUSTER_STATE, ClusterState, Object
 from strandline_broker.cluster.sqlite_store import SqliteStore
 from strandline_broker.cluster.store import Unavailable
@@ -150,7 +150,7 @@ def test_without_the_store_a_start_takes_the_users_that_the_pod_has(
                     (tmp_path / key).write_bytes(base64.b64decode(text))
         (tmp_path / "..data").mkdir()
         view = ClusterView(away, "c")
-        users = KnownUsers(None, away, view, b"s" * 32, str(tmp_path), lambda names: None)
+        users = UserDirectory(None, away, view, b"s" * 32, str(tmp_path), lambda names: None)
         await users.begin()
         assert "alice" in users.current
         assert "bob" not in users.current

@@ -18,8 +18,8 @@ from strandline_broker.cluster.transitions import (
     high_watermark_replicas,
     is_available_without,
     may_advance_high_watermark,
+    removable_followers,
     shrink_isr,
-    spared,
     step_down,
 )
 
@@ -192,14 +192,14 @@ def test_who_is_about_to_stop_is_spared_as_long_as_the_minimum_stays(
     state: PartitionState, draining: tuple[int, ...], min_isr: int, expected: tuple[int, ...]
 ) -> None:
     alive = live(1, 2, 3) | live(*(broker(broker_id, draining=True) for broker_id in draining))
-    assert spared(state, live=alive, min_isr=min_isr) == expected
+    assert removable_followers(state, live=alive, min_isr=min_isr) == expected
 
 
 @pytest.mark.parametrize(
     "alive", [live(2, broker(3, draining=True)), live(broker(1, draining=True), 2, broker(3, draining=True))]
 )
 def test_without_a_leader_that_stays_nobody_is_spared(alive: dict[int, BrokerIdentity]) -> None:
-    assert spared(partition(1, 2, 3), live=alive, min_isr=1) == ()
+    assert removable_followers(partition(1, 2, 3), live=alive, min_isr=1) == ()
 
 
 @pytest.mark.parametrize(

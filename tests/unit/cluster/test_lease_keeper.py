@@ -343,37 +343,37 @@ class Loop:
     def __init__(self) -> None:
         self.asked: list[Callable[[], None]] = []
         self.used_s = 0.0
-        self.pulse = Pulse(self.asked.append, lambda: self.used_s, patience_s=20)
+        self.pulse = Pulse(self.asked.append, lambda: self.used_s, max_busy_s=20)
 
-    def look(self, seconds: range, *, works: bool, answers: bool) -> set[bool]:
+    def probe(self, seconds: range, *, works: bool, answers: bool) -> set[bool]:
         """Look every second; return what was seen."""
         seen = set()
         for now in seconds:
             self.used_s += works
-            self.pulse.look(now)
+            self.pulse.probe(now)
             while answers and self.asked:
                 self.asked.pop()()
-            seen.add(self.pulse.lives(now, idle_s=3))
+            seen.add(self.pulse.is_alive(now, idle_s=3))
         return seen
 
 
 def test_a_loop_that_answers_is_well_for_ever() -> None:
     loop = Loop()
-    assert loop.look(range(1_000), works=True, answers=True) == {True}
-    assert loop.pulse.silent_s(999) == 0
+    assert loop.probe(range(1_000), works=True, answers=True) == {True}
+    assert loop.pulse.unresponsive_s(999) == 0
 
 
 def test_a_busy_loop_is_believed_for_a_while() -> None:
     loop = Loop()
-    assert loop.look(range(5), works=True, answers=True) == {True}
-    assert loop.look(range(5, 26), works=True, answers=False) == {True}
-    assert loop.look(range(26, 300), works=True, answers=False) == {False}
+    assert loop.probe(range(5), works=True, answers=True) == {True}
+    assert loop.probe(range(5, 26), works=True, answers=False) == {True}
+    assert loop.probe(range(26, 300), works=True, answers=False) == {False}
     assert len(loop.asked) == 1, "a loop that does not answer is not asked again"
-    assert loop.look(range(300, 310), works=True, answers=True) == {True}, "it has come back"
+    assert loop.probe(range(300, 310), works=True, answers=True) == {True}, "it has come back"
 
 
 def test_a_loop_that_waits_for_something_is_given_up_soon() -> None:
     loop = Loop()
-    assert loop.look(range(5), works=True, answers=True) == {True}
-    assert loop.look(range(5, 8), works=False, answers=False) == {True}
-    assert loop.look(range(8, 30), works=False, answers=False) == {False}
+    assert loop.probe(range(5), works=True, answers=True) == {True}
+    assert loop.probe(range(5, 8), works=False, answers=False) == {True}
+    assert loop.probe(range(8, 30), works=False, answers=False) == {False}

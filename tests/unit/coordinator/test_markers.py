@@ -89,9 +89,9 @@ class Bench:
         self.here.append((target.topic, target.partition, marker))
         code = self.codes_here.pop(0) if self.codes_here else NONE
         if code is NONE:
-            ticket.answer({})
+            ticket.respond({})
         else:
-            ticket.refuse(code)
+            ticket.reject(code)
 
     def _confirmed(self, job: Job, partitions: Iterable[tuple[str, int]]) -> None:
         self.confirmed.setdefault(job.decision.transactional_id, set()).update(one[:2] for one in partitions)

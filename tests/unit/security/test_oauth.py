@@ -168,7 +168,9 @@ def test_the_session_ends_with_the_token() -> None:
 
 
 def test_who_may_not_come_in_is_told_why() -> None:
-    failure = OAuthExchange(verifier(objection=lambda name: f"no {name}"), lambda: NOW).step(first(token()))
+    failure = OAuthExchange(verifier(login_rejection=lambda name: f"no {name}"), lambda: NOW).step(
+        first(token())
+    )
     assert isinstance(failure, Failure)
     assert failure.message == f"Authentication failed: no {NAME}"
 

@@ -58,7 +58,7 @@ async def opened(server: Any, tasks: Tasks, *assignments: str) -> Endpoints:
         store=None,
         view=None,
         inter_broker=SimpleNamespace(guard=guard, tls=None),
-        objection=lambda _: "",
+        login_rejection=lambda _: "",
         tasks=tasks,
         clock=LoopClock(),
         rng=random.Random(1),

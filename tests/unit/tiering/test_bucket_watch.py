@@ -53,7 +53,7 @@ def test_a_bucket_is_away_once_it_was_asked_and_back_with_its_next_answer() -> N
     assert found.report(WORKS, "free").bucket == "Ready", "silence alone says nothing"
     found.record_failure("Unavailable", "refused")
     report = found.report(WORKS, "free")
-    assert (report.bucket, report.message, report.away_since) == (
+    assert (report.bucket, report.message, report.unreachable_since) == (
         "Unavailable",
         "refused",
         "2023-11-14T22:13:25Z",
@@ -141,7 +141,7 @@ def test_the_lease_changes_when_the_bucket_goes_and_when_it_comes_back(idle: boo
         report = keeper.said[-1]
         assert report.bucket == "Unavailable"
         assert report.message
-        assert report.away_since
+        assert report.unreachable_since
         await asyncio.sleep(600)
         assert keeper.said == [READY, report], "it is said once"
         bucket.plan = None

@@ -35,8 +35,8 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         if not body.group_id:
             raise KafkaError(ErrorCode.INVALID_GROUP_ID)
         partition = TxnPartition(CONSUMER_OFFSETS, broker.groups.partition_of(body.group_id))
-    except KafkaError as refusal:
-        return error_only(refusal.code)
+    except KafkaError as error:
+        return error_only(error.code)
     producer = ProducerEpoch(body.producer_id, body.producer_epoch)
     code = await broker.transactions.add_partitions(
         body.transactional_id, producer, [partition], client_version=0

@@ -36,10 +36,10 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         return await _add_for_client(broker, request)
     try:
         broker.access.check(request.connection, CLUSTER_ACTION)
-    except KafkaError as refusal:
-        return error_only(refusal.code)
+    except KafkaError as error:
+        return error_only(error.code)
     results = await asyncio.gather(
-        *(_answer_broker(broker, request, transaction) for transaction in request.body.transactions)
+        *(_admit_for_broker(broker, request, transaction) for transaction in request.body.transactions)
     )
     return {"error_code": ErrorCode.NONE, "results_by_transaction": results}
 
@@ -49,18 +49,18 @@ async def _add_for_client(broker: BrokerApi, request: Request) -> Mapping[str, A
     transactional_id = body.v3_and_below_transactional_id
     topics = body.v3_and_below_topics
 
-    def answer(code_of: _CodeOf) -> Mapping[str, Any]:
+    def response(code_of: _CodeOf) -> Mapping[str, Any]:
         return {"results_by_topic_v3_and_below": _rows(topics, code_of)}
 
-    refusal = broker.access.denial(request.connection, WRITE_TRANSACTIONAL_ID, transactional_id)
-    if refusal is None and not transactional_id:
-        refusal = KafkaError(ErrorCode.INVALID_REQUEST)
-    if refusal is not None:
-        code = refusal.code
-        return answer(lambda *_: code)
-    refused = _refused_partitions(broker, request, topics)
-    if refused:
-        return answer(lambda *partition: refused.get(partition, ErrorCode.OPERATION_NOT_ATTEMPTED))
+    error = broker.access.denial(request.connection, WRITE_TRANSACTIONAL_ID, transactional_id)
+    if error is None and not transactional_id:
+        error = KafkaError(ErrorCode.INVALID_REQUEST)
+    if error is not None:
+        code = error.code
+        return response(lambda *_: code)
+    rejected = _rejected_partitions(broker, request, topics)
+    if rejected:
+        return response(lambda *partition: rejected.get(partition, ErrorCode.OPERATION_NOT_ATTEMPTED))
     producer = ProducerEpoch(body.v3_and_below_producer_id, body.v3_and_below_producer_epoch)
     partitions = [
         TxnPartition(topic.name, index, broker.view.topics[topic.name].topic_id)
@@ -68,25 +68,25 @@ async def _add_for_client(broker: BrokerApi, request: Request) -> Mapping[str, A
         for index in topic.partitions
     ]
     added = await broker.transactions.add_partitions(transactional_id, producer, partitions, client_version=0)
-    known = error_for_version(added, request.version, _FIRST_WITH_FENCED)
-    return answer(lambda *_: known)
+    result = error_for_version(added, request.version, _FIRST_WITH_FENCED)
+    return response(lambda *_: result)
 
 
-def _refused_partitions(
+def _rejected_partitions(
     broker: BrokerApi, request: Request, topics: Iterable[Any]
 ) -> dict[tuple[str, int], ErrorCode]:
-    refused: dict[tuple[str, int], ErrorCode] = {}
+    rejected: dict[tuple[str, int], ErrorCode] = {}
     for topic in topics:
         denial = broker.access.denial(request.connection, WRITE_TOPIC, topic.name)
         for index in topic.partitions:
             if denial is not None or is_internal(topic.name):
-                refused[topic.name, index] = ErrorCode.TOPIC_AUTHORIZATION_FAILED
+                rejected[topic.name, index] = ErrorCode.TOPIC_AUTHORIZATION_FAILED
             elif not has_partition(broker.view, topic.name, index):
-                refused[topic.name, index] = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
-    return refused
+                rejected[topic.name, index] = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+    return rejected
 
 
-async def _answer_broker(broker: BrokerApi, request: Request, transaction: Any) -> Mapping[str, Any]:
+async def _admit_for_broker(broker: BrokerApi, request: Request, transaction: Any) -> Mapping[str, Any]:
     partitions = {
         (topic.name, index): partition_named(request, topic.name, index)
         for topic in transaction.topics

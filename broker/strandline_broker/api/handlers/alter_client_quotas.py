@@ -35,8 +35,8 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     try:
         broker.access.check(request.connection, ALTER_CLUSTER_CONFIGS)
         topics.check_rules(broker.view, "quotas")
-    except KafkaError as refusal:
-        return {"entries": [_result(entry, refusal) for entry in body.entries]}
+    except KafkaError as error:
+        return {"entries": [_result(entry, error) for entry in body.entries]}
     declared = {
         quota.entity: part.managed_by
         for part in broker.view.access_rules() or ()
@@ -44,20 +44,22 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         for quota in part.quotas
     }
     read = [_read(entry, declared) for entry in body.entries]
-    times = Counter(one[0] for one in read if not isinstance(one, KafkaError))
+    times = Counter(outcome[0] for outcome in read if not isinstance(outcome, KafkaError))
     twice = KafkaError(ErrorCode.INVALID_REQUEST, "An entity cannot be altered twice in the same request.")
-    outcomes = [one if isinstance(one, KafkaError) or times[one[0]] == 1 else twice for one in read]
-    changes = dict(one for one in outcomes if not isinstance(one, KafkaError))
+    outcomes = [
+        outcome if isinstance(outcome, KafkaError) or times[outcome[0]] == 1 else twice for outcome in read
+    ]
+    changes = dict(outcome for outcome in outcomes if not isinstance(outcome, KafkaError))
     written = KafkaError(ErrorCode.NONE)
     if changes and not body.validate_only:
         try:
             await write_quotas(broker, changes)
-        except KafkaError as refusal:
-            written = refusal
+        except KafkaError as error:
+            written = error
     return {
         "entries": [
-            _result(entry, one if isinstance(one, KafkaError) else written)
-            for entry, one in zip(body.entries, outcomes, strict=True)
+            _result(entry, outcome if isinstance(outcome, KafkaError) else written)
+            for entry, outcome in zip(body.entries, outcomes, strict=True)
         ]
     }
 
@@ -69,8 +71,8 @@ def _read(entry: Any, declared: Mapping[Entity, str]) -> _Change | KafkaError:
             text = f"The resource {declared[entity]} declares this quota: change it there"
             raise KafkaError(ErrorCode.POLICY_VIOLATION, text)
         return entity, dict(_read_limit(op) for op in entry.ops)
-    except KafkaError as refusal:
-        return refusal
+    except KafkaError as error:
+        return error
 
 
 def _read_entity(parts: Any) -> Entity:
@@ -118,10 +120,10 @@ def _read_limit(op: Any) -> tuple[Limit, float | None]:
     return limit, value
 
 
-def _result(entry: Any, refusal: KafkaError) -> dict[str, Any]:
+def _result(entry: Any, error: KafkaError) -> dict[str, Any]:
     return {
-        "error_code": refusal.code,
-        "error_message": refusal.message or None,
+        "error_code": error.code,
+        "error_message": error.message or None,
         "entity": [
             {"entity_type": part.entity_type, "entity_name": part.entity_name} for part in entry.entity
         ],

@@ -51,12 +51,12 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     """Set or cancel a target for each partition."""
     body = request.body
     may_change_factor = getattr(body, "allow_replication_factor_change", True)
-    refusal = broker.access.denial(request.connection, ALTER_CLUSTER)
-    if refusal is not None:
+    denial = broker.access.denial(request.connection, ALTER_CLUSTER)
+    if denial is not None:
         return {
             "allow_replication_factor_change": may_change_factor,
-            "error_code": refusal.code,
-            "error_message": refusal.message,
+            "error_code": denial.code,
+            "error_message": denial.message,
             "responses": [],
         }
     rows = []
@@ -78,15 +78,15 @@ async def _change(broker: BrokerApi, name: str, items: ReplicaTargets, *, may_ch
     topic = broker.view.topic_by_name(name)
     if topic is None:
         return dict.fromkeys(items, KafkaError(unknown, f"Unable to find a topic named {name}."))
-    results = {number: _refusal(broker, topic, number, target) for number, target in items.items()}
+    results = {number: _target_error(broker, topic, number, target) for number, target in items.items()}
     accepted = {number: target for number, target in items.items() if results[number] is None}
     if not may_change_factor:
         results |= _factor_changes(topic, accepted)
         accepted = {number: target for number, target in accepted.items() if results[number] is None}
     try:
         factor = await _prepare_factor(broker, topic, accepted)
-    except KafkaError as refusal:
-        results |= dict.fromkeys(_resized(topic, accepted), refusal)
+    except KafkaError as error:
+        results |= dict.fromkeys(_resized(topic, accepted), error)
         factor = None
     for part in topic.slices:
         inside = {
@@ -101,7 +101,7 @@ async def _change(broker: BrokerApi, name: str, items: ReplicaTargets, *, may_ch
     return results
 
 
-def _refusal(
+def _target_error(
     broker: BrokerApi, topic: TopicView, number: int, target: Sequence[int] | None
 ) -> KafkaError | None:
     """Validate the target of one partition, independently of the rest of the request."""
@@ -150,7 +150,7 @@ def _resized(topic: TopicView, items: ReplicaTargets) -> dict[int, tuple[int, in
     found = {}
     for number, target in items.items():
         state = topic.partition(number)
-        assert state is not None, "`_refusal` found it"
+        assert state is not None, "`_target_error` found it"
         count = len(transitions.original_replicas(state) if target is None else target)
         if count != _count(state):
             found[number] = _count(state), count
@@ -238,9 +238,9 @@ def _set_replicas(found: Topic, count: int) -> list[Operation]:
     return [{"op": "add", "path": "/spec/replicas", "value": count}]
 
 
-def _row(number: int, refusal: KafkaError | None) -> dict[str, Any]:
+def _row(number: int, error: KafkaError | None) -> dict[str, Any]:
     return {
         "partition_index": number,
-        "error_code": refusal.code if refusal is not None else ErrorCode.NONE,
-        "error_message": refusal.message or None if refusal is not None else None,
+        "error_code": error.code if error is not None else ErrorCode.NONE,
+        "error_message": error.message or None if error is not None else None,
     }

@@ -23,9 +23,9 @@ KEY = ApiKey.ALTER_REPLICA_LOG_DIRS
 
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     """Return a result for each named replica. If a replica is named twice, the later directory determines it."""
-    refusal = broker.access.denial(request.connection, ALTER_CLUSTER)
+    denial = broker.access.denial(request.connection, ALTER_CLUSTER)
     directories = {directory.path: directory for directory in await broker.describe_log_dirs()}
-    answers: defaultdict[str, dict[int, ErrorCode]] = defaultdict(dict)
+    results: defaultdict[str, dict[int, ErrorCode]] = defaultdict(dict)
     for wanted in request.body.dirs:
         directory = directories.get(wanted.path)
         error = ErrorCode.LOG_DIR_NOT_FOUND if directory is None else directory.error
@@ -36,8 +36,8 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
             for index in topic.partitions:
                 here = error is not ErrorCode.NONE or (topic.name, index) in replicas
                 found = error if here else ErrorCode.REPLICA_NOT_AVAILABLE
-                answers[topic.name][index] = found if refusal is None else refusal.code
-    return {"results": [_row(name, partitions) for name, partitions in answers.items()]}
+                results[topic.name][index] = found if denial is None else denial.code
+    return {"results": [_row(name, partitions) for name, partitions in results.items()]}
 
 
 def _row(name: str, partitions: Mapping[int, ErrorCode]) -> dict[str, Any]:

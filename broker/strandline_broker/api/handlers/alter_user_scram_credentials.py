@@ -55,39 +55,39 @@ _Changes = dict[str, dict[str, Mapping[str, Any] | None]]
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     """Set and remove credentials. The changes to each user are atomic."""
     body = request.body
-    asked = Counter((change.name, change.mechanism) for change in (*body.deletions, *body.upsertions))
-    names = dict.fromkeys(name for name, _ in asked)
+    occurrences = Counter((change.name, change.mechanism) for change in (*body.deletions, *body.upsertions))
+    names = dict.fromkeys(name for name, _ in occurrences)
     denial = broker.access.denial(request.connection, ALTER_CLUSTER)
     if denial is not None:
         return {"results": [_result(name, denial) for name in names]}
-    refusals: dict[str, KafkaError] = {}
+    errors: dict[str, KafkaError] = {}
     changes: _Changes = {}
     for change in (*body.deletions, *body.upsertions):
         try:
-            if asked[change.name, change.mechanism] > 1:
+            if occurrences[change.name, change.mechanism] > 1:
                 text = "A user credential cannot be altered twice in the same request"
                 raise KafkaError(ErrorCode.DUPLICATE_RESOURCE, text)
             mechanism = _mechanism_of(change)
             new = _new_credential(mechanism, change) if hasattr(change, "salt") else None
             changes.setdefault(change.name, {})[mechanism] = new
-        except KafkaError as refusal:
-            refusals.setdefault(change.name, refusal)
+        except KafkaError as error:
+            errors.setdefault(change.name, error)
     try:
         check_admin(broker.view, "change users")
         if len(names) > MAX_USERS:
             text = f"At most {MAX_USERS} users can be changed with one request."
             raise KafkaError(ErrorCode.POLICY_VIOLATION, text)
-        wanted = {name: changes[name] for name in names if name not in refusals}
-        refusals |= await _write(broker, wanted)
-    except KafkaError as refusal:
-        refusals = {name: refusals.get(name, refusal) for name in names}
-    return {"results": [_result(name, refusals.get(name)) for name in names]}
+        wanted = {name: changes[name] for name in names if name not in errors}
+        errors |= await _write(broker, wanted)
+    except KafkaError as error:
+        errors = {name: errors.get(name, error) for name in names}
+    return {"results": [_result(name, errors.get(name)) for name in names]}
 
 
-def _result(name: str, refusal: KafkaError | None) -> dict[str, Any]:
-    if refusal is None:
+def _result(name: str, error: KafkaError | None) -> dict[str, Any]:
+    if error is None:
         return {"user": name, "error_code": ErrorCode.NONE, "error_message": None}
-    return {"user": name, "error_code": refusal.code, "error_message": refusal.message}
+    return {"user": name, "error_code": error.code, "error_message": error.message}
 
 
 def _mechanism_of(change: Any) -> ScramMechanism:
@@ -120,10 +120,10 @@ def _new_credential(mechanism: ScramMechanism, change: Any) -> Mapping[str, Any]
 
 async def _write(broker: BrokerApi, changes: _Changes) -> dict[str, KafkaError]:
     """Store all changes in one write, and return the errors by user. Raises KafkaError if the whole write fails."""
-    refusals: dict[str, KafkaError] = {}
+    errors: dict[str, KafkaError] = {}
 
     def decide(entries: Mapping[str, UserEntry]) -> dict[str, UserEntry | None]:
-        refusals.clear()
+        errors.clear()
         declared = {entry.name: key for key, entry in entries.items() if key.startswith(USER_KEY_PREFIX)}
         new: dict[str, UserEntry | None] = {}
         for name, by_mechanism in changes.items():
@@ -132,13 +132,20 @@ async def _write(broker: BrokerApi, changes: _Changes) -> dict[str, KafkaError]:
             if name in declared:
                 resource = declared[name].removeprefix(USER_KEY_PREFIX)
                 text = f"the User resource {resource} declares this user: change it there"
-                refusals[name] = KafkaError(ErrorCode.POLICY_VIOLATION, text)
-            elif any(one is None and mechanism not in present for mechanism, one in by_mechanism.items()):
+                errors[name] = KafkaError(ErrorCode.POLICY_VIOLATION, text)
+            elif any(
+                credential is None and mechanism not in present
+                for mechanism, credential in by_mechanism.items()
+            ):
                 text = "Attempt to delete a user credential that does not exist"
-                refusals[name] = KafkaError(ErrorCode.RESOURCE_NOT_FOUND, text)
+                errors[name] = KafkaError(ErrorCode.RESOURCE_NOT_FOUND, text)
             else:
                 merged = {**present, **by_mechanism}
-                left = {mechanism: one for mechanism, one in merged.items() if one is not None}
+                left = {
+                    mechanism: credential
+                    for mechanism, credential in merged.items()
+                    if credential is not None
+                }
                 new[key] = UserEntry(name, left) if left else None
         return new
 
@@ -158,4 +165,4 @@ async def _write(broker: BrokerApi, changes: _Changes) -> dict[str, KafkaError]:
         raise unreachable(error) from error
     except StoreError as error:
         raise KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR, str(error)) from error
-    return refusals
+    return errors

@@ -30,8 +30,8 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable
         "groups",
         dict.fromkeys(request.body.group_ids),
         describe=lambda group_id: _describe(broker, request, group_id),
-        refuse=consumer_describe_error,
-        whole=lambda rows: {"groups": rows},
+        error_row=consumer_describe_error,
+        build_response=lambda rows: {"groups": rows},
     )
 
 

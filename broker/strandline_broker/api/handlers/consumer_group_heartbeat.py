@@ -52,7 +52,7 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
         validate(heartbeat)
         check_consumer_protocol(broker, heartbeat.group_id)
     except KafkaError as error:
-        ticket.answer(consumer_heartbeat_error(error.code, error.message))
+        ticket.respond(consumer_heartbeat_error(error.code, error.message))
         return ticket
     broker.groups.run(
         heartbeat.group_id,

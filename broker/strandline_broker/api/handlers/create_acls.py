@@ -38,16 +38,16 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         broker.access.check(request.connection, ALTER_CLUSTER)
         check_enabled(broker)
         topics.check_rules(broker.view)
-    except KafkaError as refusal:
-        return {"results": [_result(refusal)] * len(creations)}
+    except KafkaError as error:
+        return {"results": [_result(error)] * len(creations)}
     rules: list[AclRule | KafkaError] = [_read(creation) for creation in creations]
     valid = [rule for rule in rules if isinstance(rule, AclRule)]
     outcome = KafkaError(ErrorCode.NONE)
     if valid:
         try:
             await create_rules(broker, valid)
-        except KafkaError as refusal:
-            outcome = refusal
+        except KafkaError as error:
+            outcome = error
     return {"results": [_result(outcome if isinstance(rule, AclRule) else rule) for rule in rules]}
 
 
@@ -68,5 +68,5 @@ def _read(creation: Any) -> AclRule | KafkaError:
         return KafkaError(ErrorCode.INVALID_REQUEST, f"Invalid rule: {error}")
 
 
-def _result(refusal: KafkaError) -> dict[str, Any]:
-    return {"error_code": refusal.code, "error_message": refusal.message or None}
+def _result(error: KafkaError) -> dict[str, Any]:
+    return {"error_code": error.code, "error_message": error.message or None}

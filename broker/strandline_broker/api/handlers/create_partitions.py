@@ -52,31 +52,31 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     allowed = []
     for item in body.topics:
         if occurrences[item.name] == 1:
-            refusal = broker.access.denial(request.connection, ALTER_TOPIC, item.name)
-            if refusal is None:
+            error = broker.access.denial(request.connection, ALTER_TOPIC, item.name)
+            if error is None:
                 allowed.append(item)
             else:
-                rows.append(_result(item.name, refusal))
+                rows.append(_result(item.name, error))
     if not allowed:
         return {"results": rows}
     gate = asyncio.Semaphore(_MAX_CONCURRENCY)
-    room = await find_capacity(broker, sum(max(item.count, 0) for item in allowed))
+    capacity = await find_capacity(broker, sum(max(item.count, 0) for item in allowed))
 
-    async def one(item: Any) -> dict[str, Any]:
+    async def grow_one(item: Any) -> dict[str, Any]:
         async with gate:
             await asyncio.sleep(0)  # yield to other connections between topics
             try:
-                await _grow(broker, request, item, room, deadline)
-            except KafkaError as refusal:
-                return _result(item.name, refusal)
+                await _grow(broker, request, item, capacity, deadline)
+            except KafkaError as error:
+                return _result(item.name, error)
             return _result(item.name, KafkaError(ErrorCode.NONE))
 
-    rows += await asyncio.gather(*(one(item) for item in allowed))
+    rows += await asyncio.gather(*(grow_one(item) for item in allowed))
     return {"results": rows, "throttle_time": broker.quotas.apply_mutation_throttle(request.connection)}
 
 
 async def _grow(
-    broker: BrokerApi, request: Request, item: Any, room: PartitionCapacity, deadline: float
+    broker: BrokerApi, request: Request, item: Any, capacity: PartitionCapacity, deadline: float
 ) -> None:
     assignments = None
     if item.assignments is not None:
@@ -84,7 +84,7 @@ async def _grow(
     topic = topics.check_partition_count(broker.view, item.name, item.count, assignments)
     first = topic.partition(0)
     assert first is not None, "a topic has partitions"
-    check_room(room, item.count - topic.partition_count, len(first.replicas))
+    check_room(capacity, item.count - topic.partition_count, len(first.replicas))
 
     def decide(found: Topic) -> list[Operation]:
         return topics.operations(found, topic, item.count, assignments)
@@ -113,5 +113,5 @@ def _are_led(topic: TopicView | None, numbers: range) -> bool:
     return all(state is not None and state.leader != NO_LEADER for state in states)
 
 
-def _result(name: str, refusal: KafkaError) -> dict[str, Any]:
-    return {"name": name, "error_code": refusal.code, "error_message": refusal.message or None}
+def _result(name: str, error: KafkaError) -> dict[str, Any]:
+    return {"name": name, "error_code": error.code, "error_message": error.message or None}

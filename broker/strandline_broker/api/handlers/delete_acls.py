@@ -31,8 +31,8 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         broker.access.check(request.connection, ALTER_CLUSTER)
         check_enabled(broker)
         topics.check_rules(broker.view)
-    except KafkaError as refusal:
-        return {"filter_results": [_error_row(refusal)] * len(filters)}
+    except KafkaError as error:
+        return {"filter_results": [_error_row(error)] * len(filters)}
     wanted = [_read(item) for item in filters]
     owners: dict[AclRule, set[str]] = {}
     for part in broker.view.access_rules() or ():
@@ -46,8 +46,8 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     if ours:
         try:
             await delete_rules(broker, ours)
-        except KafkaError as refusal:
-            return {"filter_results": [_error_row(refusal)] * len(filters)}
+        except KafkaError as error:
+            return {"filter_results": [_error_row(error)] * len(filters)}
     return {
         "filter_results": [
             {
@@ -65,8 +65,8 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
 def _read(item: Any) -> AclFilter | KafkaError:
     try:
         return filter_of(item)
-    except KafkaError as refusal:
-        return refusal
+    except KafkaError as error:
+        return error
 
 
 def _row(rule: AclRule, owners: set[str]) -> dict[str, Any]:
@@ -85,5 +85,5 @@ def _row(rule: AclRule, owners: set[str]) -> dict[str, Any]:
     }
 
 
-def _error_row(refusal: KafkaError) -> dict[str, Any]:
-    return {"error_code": refusal.code, "error_message": refusal.message or None, "matching_acls": []}
+def _error_row(error: KafkaError) -> dict[str, Any]:
+    return {"error_code": error.code, "error_message": error.message or None, "matching_acls": []}

@@ -28,23 +28,23 @@ KEY = ApiKey.DELETE_GROUPS
 
 def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest | Mapping[str, Any]:
     """Delete groups that have no members."""
-    refused, group_ids = [], []
+    rejected, group_ids = [], []
     for group_id in dict.fromkeys(request.body.groups_names):
         denial = broker.access.denial(request.connection, DELETE_GROUP, group_id)
         if denial is None:
             group_ids.append(group_id)
         else:
-            refused.append(_result(group_id, denial.code))
+            rejected.append(_result(group_id, denial.code))
     try:
         topics.check_admin(broker.view, "delete groups")
-    except KafkaError as refusal:
-        return {"results": [*(_result(group_id, refusal.code) for group_id in group_ids), *refused]}
+    except KafkaError as error:
+        return {"results": [*(_result(group_id, error.code) for group_id in group_ids), *rejected]}
     ticket = PendingGroupRequest(
-        request, lambda code: {"results": [*(_result(group_id, code) for group_id in group_ids), *refused]}
+        request, lambda code: {"results": [*(_result(group_id, code) for group_id in group_ids), *rejected]}
     )
-    gathering = ResponseCollector(ticket, len(group_ids), lambda results: {"results": [*results, *refused]})
+    collector = ResponseCollector(ticket, len(group_ids), lambda results: {"results": [*results, *rejected]})
     for index, group_id in enumerate(group_ids):
-        part = gathering.ticket(index, _refusal(group_id))
+        part = collector.ticket(index, _error_result(group_id))
         broker.groups.run(group_id, part, _deletion(group_id, part))
     return ticket
 
@@ -53,7 +53,7 @@ def _deletion(group_id: str, ticket: SharedTicket) -> Callable[[GroupShard, int]
     return lambda shard, now_ms: shard.delete_group(ticket, group_id, now_ms)
 
 
-def _refusal(group_id: str) -> Callable[[ErrorCode], Mapping[str, Any]]:
+def _error_result(group_id: str) -> Callable[[ErrorCode], Mapping[str, Any]]:
     return lambda code: _result(group_id, code)
 
 

@@ -35,18 +35,18 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     timeout_s = max(timeout_ms, _MIN_TIMEOUT_MS) / 1000
     rows = []
     for topic in request.body.topics:
-        refusal = broker.access.denial(request.connection, DELETE_TOPIC, topic.name)
-        if refusal is not None:
-            partitions = [_row(part, _NO_LOW_WATERMARK, refusal.code) for part in topic.partitions]
+        error = broker.access.denial(request.connection, DELETE_TOPIC, topic.name)
+        if error is not None:
+            partitions = [_row(part, _NO_LOW_WATERMARK, error.code) for part in topic.partitions]
             rows.append({"name": topic.name, "partitions": partitions})
             continue
-        refusal = await _refusal(broker, topic.name)
-        deletions = (_delete(broker, topic.name, part, timeout_s, refusal) for part in topic.partitions)
+        error = await _policy_error(broker, topic.name)
+        deletions = (_delete(broker, topic.name, part, timeout_s, error) for part in topic.partitions)
         rows.append({"name": topic.name, "partitions": await asyncio.gather(*deletions)})
     return {"topics": rows}
 
 
-async def _refusal(broker: BrokerApi, topic: str) -> KafkaError | None:
+async def _policy_error(broker: BrokerApi, topic: str) -> KafkaError | None:
     """Return the error if `kafkaAdmin` does not let clients delete records of this topic, or None."""
     view = broker.view
     if topics.is_open(view) or view.topic_by_name(topic) is None:
@@ -55,13 +55,13 @@ async def _refusal(broker: BrokerApi, topic: str) -> KafkaError | None:
         topics.check_change(view, await find_topic(broker.store, view.cluster_name, topic))
     except Unavailable as error:
         return unreachable(error)
-    except KafkaError as refusal:
-        return refusal
+    except KafkaError as rejection:
+        return rejection
     return None
 
 
 async def _delete(
-    broker: BrokerApi, topic: str, part: Any, timeout_s: float, refusal: KafkaError | None
+    broker: BrokerApi, topic: str, part: Any, timeout_s: float, rejection: KafkaError | None
 ) -> dict[str, Any]:
     low_watermark, error = _NO_LOW_WATERMARK, ErrorCode.NONE
     try:
@@ -70,8 +70,8 @@ async def _delete(
                 ErrorCode.INVALID_TOPIC_EXCEPTION, f"cannot delete records of internal topic {topic}"
             )
         partition = broker.partition(topic, part.partition_index)
-        if refusal is not None:
-            raise refusal
+        if rejection is not None:
+            raise rejection
         offset = partition.high_watermark if part.offset == _HIGH_WATERMARK else part.offset
         if offset < 0:
             raise KafkaError(ErrorCode.OFFSET_OUT_OF_RANGE, f"offset {offset} is not valid")

@@ -46,7 +46,7 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     deadline = asyncio.get_running_loop().time() + timeout_s
     gate = asyncio.Semaphore(_MAX_CONCURRENCY)
 
-    async def one(item: _TopicRef) -> dict[str, Any]:
+    async def delete_one(item: _TopicRef) -> dict[str, Any]:
         async with gate:
             return await _delete(broker, request, item, item.name in unserved, deadline)
 
@@ -59,7 +59,7 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         return {"responses": [_error_row(item, excess) for item in dict.fromkeys(requested)]}
     items = _without_duplicates(broker, request.connection, requested, rows)
     unserved = await _unserved(broker, items)
-    rows += await asyncio.gather(*(one(item) for item in items))
+    rows += await asyncio.gather(*(delete_one(item) for item in items))
     return {"responses": rows, "throttle_time": broker.quotas.apply_mutation_throttle(request.connection)}
 
 
@@ -74,7 +74,7 @@ def _without_duplicates(
 ) -> list[_TopicRef]:
     """Return the distinct, valid and authorized topics, and append error rows for the others to `rows`."""
     times = Counter(items)
-    kept: dict[UUID | str, _TopicRef] = {}
+    distinct: dict[UUID | str, _TopicRef] = {}
     for item, count in times.items():
         if (item.name is None) == (item.topic_id is None):
             why = (
@@ -88,18 +88,18 @@ def _without_duplicates(
             why = "Duplicate topic name." if item.name is not None else "Duplicate topic id."
             rows.append(_error_row(item, KafkaError(ErrorCode.INVALID_REQUEST, why)))
             continue
-        refused = _unauthorized(broker, connection, item)
-        if refused is not None:
-            rows.append(refused)
+        error_row = _unauthorized(broker, connection, item)
+        if error_row is not None:
+            rows.append(error_row)
             continue
         topic = broker.view.topic_by_name(item.name) if item.name is not None else None
         key: UUID | str = item.topic_id or (topic.topic_id if topic is not None else item.name or "")
-        if key in kept:
+        if key in distinct:
             why = "The provided topic name maps to an ID that was already supplied."
             rows.append(_error_row(item, KafkaError(ErrorCode.INVALID_REQUEST, why)))
             continue
-        kept[key] = item
-    return list(kept.values())
+        distinct[key] = item
+    return list(distinct.values())
 
 
 def _unauthorized(broker: BrokerApi, connection: Connection, item: _TopicRef) -> dict[str, Any] | None:
@@ -109,16 +109,16 @@ def _unauthorized(broker: BrokerApi, connection: Connection, item: _TopicRef) ->
     name = topic.topic_name if topic is not None else item.name
     if name is None or access.may(connection, DELETE_ON_CLUSTER):
         return None
-    refusal = access.denial(connection, DELETE_TOPIC, name)
-    if refusal is None:
+    error = access.denial(connection, DELETE_TOPIC, name)
+    if error is None:
         return None
     if not access.may(connection, DESCRIBE_TOPIC, name):
         return _error_row(
-            item, refusal
+            item, error
         )  # echo the request, to reveal neither the topic's name nor its existence
     if view.topic_by_name(name) is None:
-        refusal = _not_hosted(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
-    return _error_row(_TopicRef(name, item.topic_id), refusal)
+        error = _not_hosted(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+    return _error_row(_TopicRef(name, item.topic_id), error)
 
 
 def _not_hosted(code: ErrorCode) -> KafkaError:
@@ -151,8 +151,8 @@ async def _delete(
             return _error_row(item, _not_hosted(unknown))
         try:
             await delete_unserved_topic(broker, item.name)
-        except KafkaError as refusal:
-            return _error_row(item, refusal)
+        except KafkaError as error:
+            return _error_row(item, error)
         return _error_row(item, KafkaError(ErrorCode.NONE))
     found = _TopicRef(topic.topic_name, topic.topic_id)
     try:
@@ -160,15 +160,15 @@ async def _delete(
             request.connection, topic.partition_count, strict=request.version >= FIRST_STRICT_VERSION[KEY]
         )
         await delete_topic(broker, topic, deadline)
-    except KafkaError as refusal:
-        return _error_row(found, refusal)
+    except KafkaError as error:
+        return _error_row(found, error)
     return _error_row(found, KafkaError(ErrorCode.NONE))
 
 
-def _error_row(item: _TopicRef, refusal: KafkaError) -> dict[str, Any]:
+def _error_row(item: _TopicRef, error: KafkaError) -> dict[str, Any]:
     return {
         "name": item.name,
         "topic_id": item.topic_id,
-        "error_code": refusal.code,
-        "error_message": refusal.message or None,
+        "error_code": error.code,
+        "error_message": error.message or None,
     }

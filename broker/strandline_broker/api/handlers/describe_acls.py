@@ -35,8 +35,8 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         broker.access.check(request.connection, DESCRIBE_CLUSTER)
         check_enabled(broker)
         wanted = filter_of(request.body)
-    except KafkaError as refusal:
-        return {"error_code": refusal.code, "error_message": refusal.message, "resources": []}
+    except KafkaError as error:
+        return {"error_code": error.code, "error_message": error.message, "resources": []}
     found: dict[tuple[int, str, int], list[dict[str, Any]]] = {}
     rules = {rule for part in broker.view.access_rules() or () for rule in part.rules}
     for rule in sorted(rule for rule in rules if wanted.matches(rule)):

@@ -30,8 +30,8 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     try:
         broker.access.check(request.connection, DESCRIBE_CLUSTER_CONFIGS)
         wanted = _read_filter(request.body.components)
-    except KafkaError as refusal:
-        return {"error_code": refusal.code, "error_message": refusal.message, "entries": None}
+    except KafkaError as error:
+        return {"error_code": error.code, "error_message": error.message, "entries": None}
     entries = [
         {
             "entity": [{"entity_type": kind, "entity_name": name or None} for kind, name in entity.items()],

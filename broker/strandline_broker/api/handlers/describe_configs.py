@@ -59,15 +59,15 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable
         "results",
         resources.values(),
         describe=_Describer(broker, request).describe,
-        refuse=_error_row,
-        whole=lambda rows: {"results": rows},
+        error_row=_error_row,
+        build_response=lambda rows: {"results": rows},
     )
 
 
-def _error_row(resource: Any, refusal: KafkaError) -> dict[str, Any]:
+def _error_row(resource: Any, error: KafkaError) -> dict[str, Any]:
     return {
-        "error_code": refusal.code,
-        "error_message": refusal.message or None,
+        "error_code": error.code,
+        "error_message": error.message or None,
         "resource_type": resource.resource_type,
         "resource_name": resource.resource_name,
         "configs": [],
@@ -95,8 +95,8 @@ class _Describer:
             keys = frozenset(resource.configuration_keys or ())
             rows = self._rows(kind, name)
             configs = [row for row in rows if not keys or row["name"] in keys]
-        except KafkaError as refusal:
-            return _error_row(resource, refusal)
+        except KafkaError as error:
+            return _error_row(resource, error)
         return {
             "error_code": ErrorCode.NONE,
             "error_message": None,

@@ -29,8 +29,8 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable
         "groups",
         dict.fromkeys(request.body.groups),
         describe=lambda group_id: _describe(broker, request, group_id, show_operations=wanted),
-        refuse=_error_row,
-        whole=lambda rows: {"groups": rows},
+        error_row=_error_row,
+        build_response=lambda rows: {"groups": rows},
     )
 
 

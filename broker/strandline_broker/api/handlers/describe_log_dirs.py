@@ -21,9 +21,9 @@ KEY = ApiKey.DESCRIBE_LOG_DIRS
 
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     """Describe this broker's log directory with the requested partitions, or with all of them."""
-    refusal = broker.access.denial(request.connection, DESCRIBE_CLUSTER)
-    if refusal is not None:
-        return {"error_code": refusal.code, "results": []}
+    denial = broker.access.denial(request.connection, DESCRIBE_CLUSTER)
+    if denial is not None:
+        return {"error_code": denial.code, "results": []}
     topics = request.body.topics
     wanted: set[tuple[str, int]] | None = None
     if topics is not None:

@@ -36,8 +36,8 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable
         "topics.partitions",
         items,
         describe=lambda item: _describe(broker, request, *item),
-        refuse=lambda item, refusal: _row(item[1], [], refusal),
-        whole=by_topic,
+        error_row=lambda item, error: _row(item[1], [], error),
+        build_response=by_topic,
     )
 
 
@@ -56,15 +56,15 @@ def _describe(broker: BrokerApi, request: Request, topic: str, index: int) -> di
             }
             for producer in broker.replica(topic, index).producers
         ]
-    except KafkaError as refusal:
-        return _row(index, [], refusal)
+    except KafkaError as error:
+        return _row(index, [], error)
     return _row(index, producers)
 
 
-def _row(index: int, producers: list[dict[str, Any]], refusal: KafkaError | None = None) -> dict[str, Any]:
+def _row(index: int, producers: list[dict[str, Any]], error: KafkaError | None = None) -> dict[str, Any]:
     return {
         "partition_index": index,
-        "error_code": ErrorCode.NONE if refusal is None else refusal.code,
-        "error_message": None if refusal is None else refusal.message or None,
+        "error_code": ErrorCode.NONE if error is None else error.code,
+        "error_message": None if error is None else error.message or None,
         "active_producers": producers,
     }

@@ -27,8 +27,8 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable
         "transaction_states",
         dict.fromkeys(request.body.transactional_ids),
         describe=lambda transactional_id: _describe(broker, request, transactional_id),
-        refuse=_error_row,
-        whole=lambda rows: {"transaction_states": rows},
+        error_row=_error_row,
+        build_response=lambda rows: {"transaction_states": rows},
     )
 
 

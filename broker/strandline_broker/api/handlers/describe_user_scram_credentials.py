@@ -33,16 +33,16 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         data = await read_credentials(broker.store, broker.view.cluster_name)
     except Unavailable as error:
         if not error.denied:
-            refusal = unreachable(error)
-            return {"error_code": refusal.code, "error_message": refusal.message, "results": []}
+            rejection = unreachable(error)
+            return {"error_code": rejection.code, "error_message": rejection.message, "results": []}
         data = {}  # brokers may read credentials only if a listener needs them
     # Sorting by key makes a User resource override a user that a Kafka client created.
-    known = {entry.name: entry for _, entry in sorted(entries_of(data).items())}
-    asked = Counter(user.name for user in request.body.users or ()) or Counter(dict.fromkeys(known, 1))
+    entries = {entry.name: entry for _, entry in sorted(entries_of(data).items())}
+    requested = Counter(user.name for user in request.body.users or ()) or Counter(dict.fromkeys(entries, 1))
     return {
         "error_code": ErrorCode.NONE,
         "error_message": None,
-        "results": [_result(name, known.get(name), times) for name, times in asked.items()],
+        "results": [_result(name, entries.get(name), times) for name, times in requested.items()],
     }
 
 

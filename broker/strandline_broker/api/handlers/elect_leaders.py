@@ -57,35 +57,35 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     else:
         for entry in body.topic_partitions:
             named.setdefault(entry.topic, []).extend(entry.partitions)
-    refusal = _refusal(broker, wanted)
-    if refusal is not None:
-        rows = [_row(name, dict.fromkeys(numbers, refusal)) for name, numbers in named.items()]
-        return {"error_code": refusal.code, "replica_election_results": rows}
+    error = _request_error(broker, wanted)
+    if error is not None:
+        rows = [_row(name, dict.fromkeys(numbers, error)) for name, numbers in named.items()]
+        return {"error_code": error.code, "replica_election_results": rows}
     timeout_s = min(max(request.timeout_ms, 0) / 1000, _MAX_WAIT_S)
     rows = []
     for name, numbers in named.items():
         await asyncio.sleep(0)  # yield to other connections between topics
         results = await _elect(broker, name, numbers, ElectionType(wanted), timeout_s)
         if everything:
-            results = {n: refusal for n, refusal in results.items() if not _is_needless(refusal)}
+            results = {n: error for n, error in results.items() if not _is_not_needed(error)}
         if results or not everything:
             rows.append(_row(name, results))
     return {"error_code": ErrorCode.NONE, "replica_election_results": rows}
 
 
-def _refusal(broker: BrokerApi, wanted: int) -> KafkaError | None:
+def _request_error(broker: BrokerApi, wanted: int) -> KafkaError | None:
     """Return the error that applies to the whole request, or None."""
     if wanted not in tuple(ElectionType):
         return KafkaError(ErrorCode.INVALID_REQUEST, f"Unknown election type {wanted}")
     try:
         topics.check_admin(broker.view, "elect partition leaders")
-    except KafkaError as refusal:
-        return refusal
+    except KafkaError as error:
+        return error
     return None
 
 
-def _is_needless(refusal: KafkaError | None) -> bool:
-    return refusal is not None and refusal.code is ErrorCode.ELECTION_NOT_NEEDED
+def _is_not_needed(error: KafkaError | None) -> bool:
+    return error is not None and error.code is ErrorCode.ELECTION_NOT_NEEDED
 
 
 async def _elect(
@@ -172,8 +172,8 @@ async def _wait_for_unclean(
             await broker.view.wait_until(lambda _: all(map(led, numbers)), timeout_s)
         except TimeoutError:
             pass
-    refusal = KafkaError(ErrorCode.ELIGIBLE_LEADERS_NOT_AVAILABLE, message)
-    return {number: None if led(number) else refusal for number in numbers}
+    error = KafkaError(ErrorCode.ELIGIBLE_LEADERS_NOT_AVAILABLE, message)
+    return {number: None if led(number) else error for number in numbers}
 
 
 def _row(topic: str, results: Mapping[int, KafkaError | None]) -> dict[str, Any]:
@@ -182,9 +182,9 @@ def _row(topic: str, results: Mapping[int, KafkaError | None]) -> dict[str, Any]
         "partition_result": [
             {
                 "partition_id": number,
-                "error_code": refusal.code if refusal is not None else ErrorCode.NONE,
-                "error_message": refusal.message or None if refusal is not None else None,
+                "error_code": error.code if error is not None else ErrorCode.NONE,
+                "error_message": error.message or None if error is not None else None,
             }
-            for number, refusal in sorted(results.items())
+            for number, error in sorted(results.items())
         ],
     }

@@ -44,13 +44,13 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         if not end.transactional_id:
             raise KafkaError(ErrorCode.INVALID_REQUEST)
         new_id = await broker.transactions.new_producer_id(end.transactional_id)
-    except KafkaError as refusal:
-        return producer_error(refusal.code)
+    except KafkaError as error:
+        return producer_error(error.code)
     broker.transactions.run(
         end.transactional_id, ticket, lambda shard, now_ms: shard.end_transaction(ticket, end, new_id, now_ms)
     )
-    answer = await ticket
+    response = await ticket
     return {
-        **answer,
-        "error_code": error_for_version(answer["error_code"], request.version, _FIRST_WITH_FENCED),
+        **response,
+        "error_code": error_for_version(response["error_code"], request.version, _FIRST_WITH_FENCED),
     }

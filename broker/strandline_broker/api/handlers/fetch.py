@@ -159,9 +159,9 @@ class FetchHandler:
             return HOLD
         if (
             self._quotas.on_fetch
-            and (most := self._quotas.cap_fetch_bytes(connection, request.max_bytes)) < request.max_bytes
+            and (max_bytes := self._quotas.cap_fetch_bytes(connection, request.max_bytes)) < request.max_bytes
         ):
-            request.max_bytes, request.min_bytes = most, min(request.min_bytes, most)
+            request.max_bytes, request.min_bytes = max_bytes, min(request.min_bytes, max_bytes)
         try:
             session, targets = self._sessions.open(
                 request, version, self._clock.monotonic(), connection.principal
@@ -226,8 +226,8 @@ class FetchHandler:
         keys = [key for key, _ in request.topics]
         if self._access.is_on and self._access.denied_topics(connection, READ_TOPIC, keys):
             return False
-        asked = [(key, part[0]) for key, parts in request.topics for part in parts]
-        return self._held.hold(connection, header.correlation_id, asked, request.max_wait_ms / 1000)
+        requested = [(key, part[0]) for key, parts in request.topics for part in parts]
+        return self._held.hold(connection, header.correlation_id, requested, request.max_wait_ms / 1000)
 
     # -- parking -------------------------------------------------------------------------------------------------------
 
@@ -279,7 +279,7 @@ class FetchHandler:
     def _unpark(self, operation: FetchOperation, *, lost: bool = False) -> None:
         del self._parked[operation.connection]
         for read in operation.reads:
-            self.remote_reads.left(read, operation, lost=lost)
+            self.remote_reads.remove_waiter(read, operation, lost=lost)
         for partition in self._partitions(operation):
             partition.fetch_waiters.pop(operation, None)
             partition.stable_waiters.pop(operation, None)
@@ -437,8 +437,8 @@ class FetchHandler:
             if read is not None and read.data is not None:
                 return read.data, read.aborted if committed else None
         elif left > 0:
-            most = min(left, target.max_bytes)
-            found = partition.read(offset, most, min_one_batch=is_first, committed=committed)
+            max_bytes = min(left, target.max_bytes)
+            found = partition.read(offset, max_bytes, min_one_batch=is_first, committed=committed)
             if found is not None:
                 return found, partition.aborted_transactions(offset, found) if committed else None
         return NO_RECORDS, [] if committed else None
@@ -463,11 +463,13 @@ class FetchHandler:
             return None  # the manifest is not loaded yet
         max_bytes = min(request.max_bytes, self._max_bytes, target.max_bytes)
         may_start = len(reads) < MAX_PER_FETCH
-        read = self.remote_reads.ask(partition, remote, target.fetch_offset, max_bytes, may_start=may_start)
+        read = self.remote_reads.get_or_start(
+            partition, remote, target.fetch_offset, max_bytes, may_start=may_start
+        )
         if read is None:
             return None
         if read.error is not None:
-            self.remote_reads.taken(read)
+            self.remote_reads.consume(read)
             raise read.error
         if read.data is None:
             if final and self.remote_reads.is_failing:
@@ -476,7 +478,7 @@ class FetchHandler:
             return None
         if room is not None and len(read.data) > room:
             return None
-        self.remote_reads.taken(read)
+        self.remote_reads.consume(read)
         return read
 
     def _check(self, partition: Partition, target: FetchTarget, rack: str, version: int) -> int:

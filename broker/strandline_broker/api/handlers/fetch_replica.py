@@ -438,10 +438,12 @@ class ReplicaFetchHandler:
             return None
         if reading.left <= 0:
             return None
-        most = min(reading.left, target.max_bytes)
+        max_bytes = min(reading.left, target.max_bytes)
         if self._limit is not None:
-            most = self._limit.most_bytes(partition, replica_id, most)
-        found = partition.read_for_follower(target.fetch_offset, most, min_one_batch=reading.byte_count == 0)
+            max_bytes = self._limit.most_bytes(partition, replica_id, max_bytes)
+        found = partition.read_for_follower(
+            target.fetch_offset, max_bytes, min_one_batch=reading.byte_count == 0
+        )
         if found is not None:
             reading.left -= found.length
             reading.byte_count += found.length
@@ -510,7 +512,7 @@ def _row(
     if partition.tier is None:
         start_offset, tier = log.start_offset, None
     else:
-        start_offset, tier = partition.tier.log_start, _tier_news(partition.tier, log, target, clock)
+        start_offset, tier = partition.tier.log_start, _tier_update(partition.tier, log, target, clock)
     offsets = log.compaction.offsets
     sends_offsets = offsets is not target.sent_compaction or (
         found is not None and target.fetch_offset < offsets.compacted_below
@@ -523,7 +525,7 @@ def _row(
     return None if is_unchanged and incremental and found is None else row
 
 
-def _tier_news(tier: PartitionTier, log: Log, target: FetchTarget, clock: Clock) -> TierUpdate | None:
+def _tier_update(tier: PartitionTier, log: Log, target: FetchTarget, clock: Clock) -> TierUpdate | None:
     """Return the tiering state to send to a follower, or None if the follower already has it."""
     times = log.append_times
     if tier.tiered_through == target.sent_tiered_through and times.newest_offset == target.sent_age_offset:

@@ -43,8 +43,8 @@ def _entry(broker: BrokerApi, request: Request, key: str) -> dict[str, Any]:
     error, message, found = ErrorCode.NONE, "", _NO_BROKER
     try:
         found = _find(broker, request, key)
-    except KafkaError as refusal:
-        error, message = refusal.code, refusal.message
+    except KafkaError as rejection:
+        error, message = rejection.code, rejection.message
     return {
         "error_code": error,
         "error_message": message,

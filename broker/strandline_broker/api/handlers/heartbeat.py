@@ -24,10 +24,10 @@ KEY = ApiKey.HEARTBEAT
 def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
     """Keep a member's session alive, and notify the member of a rebalance."""
     body = request.body
-    ticket = PendingGroupRequest(request, _refusal)
-    refused = broker.access.denial(request.connection, READ_GROUP, body.group_id)
-    if refused is not None or not body.group_id:
-        ticket.refuse(refused.code if refused is not None else ErrorCode.INVALID_GROUP_ID)
+    ticket = PendingGroupRequest(request, _error_response)
+    denial = broker.access.denial(request.connection, READ_GROUP, body.group_id)
+    if denial is not None or not body.group_id:
+        ticket.reject(denial.code if denial is not None else ErrorCode.INVALID_GROUP_ID)
         return ticket
     heartbeat = HeartbeatRequest(
         group_id=body.group_id,
@@ -41,5 +41,5 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
     return ticket
 
 
-def _refusal(code: ErrorCode) -> Mapping[str, Any]:
+def _error_response(code: ErrorCode) -> Mapping[str, Any]:
     return requests.error_only(ErrorCode.NONE if code is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS else code)

@@ -34,8 +34,8 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         if request.body.transactional_id is not None:
             return await _initialise(broker, request, expected)
         producer_id = await broker.allocate_producer_id()
-    except KafkaError as refusal:
-        return producer_error(refusal.code)
+    except KafkaError as error:
+        return producer_error(error.code)
     return {"error_code": ErrorCode.NONE, "producer_id": producer_id, "producer_epoch": 0}
 
 
@@ -71,8 +71,8 @@ async def _initialise(
     broker.transactions.run(
         transactional_id, ticket, lambda shard, now_ms: shard.init_producer_id(ticket, init, new_id, now_ms)
     )
-    answer = await ticket
+    response = await ticket
     return {
-        **answer,
-        "error_code": error_for_version(answer["error_code"], request.version, _FIRST_WITH_FENCED),
+        **response,
+        "error_code": error_for_version(response["error_code"], request.version, _FIRST_WITH_FENCED),
     }

@@ -27,13 +27,13 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
     """Add a member to a group, and respond with the new generation."""
     body = request.body
 
-    def refusal(code: ErrorCode) -> Mapping[str, Any]:
+    def error_response(code: ErrorCode) -> Mapping[str, Any]:
         return requests.for_join_version(requests.join_error(body.member_id, code), request.version)
 
-    ticket = PendingGroupRequest(request, refusal)
-    refused = broker.access.denial(request.connection, READ_GROUP, body.group_id)
-    if refused is not None or not body.group_id:
-        ticket.refuse(refused.code if refused is not None else ErrorCode.INVALID_GROUP_ID)
+    ticket = PendingGroupRequest(request, error_response)
+    denial = broker.access.denial(request.connection, READ_GROUP, body.group_id)
+    if denial is not None or not body.group_id:
+        ticket.reject(denial.code if denial is not None else ErrorCode.INVALID_GROUP_ID)
         return ticket
     join = JoinRequest(
         group_id=body.group_id,

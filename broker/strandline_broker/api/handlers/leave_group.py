@@ -33,11 +33,11 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
             for member in body.members
         )
     leave = LeaveRequest(body.group_id, members, request.version)
-    refused = broker.access.denial(request.connection, READ_GROUP, leave.group_id)
-    if refused is not None:
-        ticket.refuse(refused.code)
+    denial = broker.access.denial(request.connection, READ_GROUP, leave.group_id)
+    if denial is not None:
+        ticket.reject(denial.code)
     elif not leave.group_id:
-        ticket.refuse(ErrorCode.INVALID_GROUP_ID)
+        ticket.reject(ErrorCode.INVALID_GROUP_ID)
     else:
         broker.groups.run(
             leave.group_id, ticket, lambda shard, now_ms: shard.leave_group(ticket, leave, now_ms)

@@ -22,9 +22,9 @@ KEY = ApiKey.LIST_CONFIG_RESOURCES
 
 def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     """List the configurable resources by type."""
-    refusal = broker.access.denial(request.connection, DESCRIBE_CLUSTER_CONFIGS)
-    if refusal is not None:
-        return {"error_code": refusal.code, "config_resources": []}
+    denial = broker.access.denial(request.connection, DESCRIBE_CLUSTER_CONFIGS)
+    if denial is not None:
+        return {"error_code": denial.code, "config_resources": []}
     known: set[int] = {ResourceType.CLIENT_METRICS} if request.version == 0 else set(ResourceType)
     kinds = set(getattr(request.body, "resource_types", ())) or known
     if not kinds <= known:

@@ -114,7 +114,7 @@ async def _look_up_in_records(
     timeout_ms = request.milliseconds("timeout", _DEFAULT_TIMEOUT_MS)
     timeout_s = min(max(timeout_ms, 0), broker.config.request_timeout_max_ms) / 1000
     in_bucket = asyncio.Semaphore(_LOOKUPS_IN_BUCKET)
-    answer = []
+    topics = []
     async with asyncio.TaskGroup() as group:
         for topic in request.body.topics:
             tasks = []
@@ -122,9 +122,9 @@ async def _look_up_in_records(
                 row = _row_read(broker, request, topic.name, part, occurrences, in_bucket, timeout_s)
                 tasks.append(group.create_task(row))
                 await asyncio.sleep(0)
-            answer.append((topic.name, tasks))
+            topics.append((topic.name, tasks))
     return {
-        "topics": [{"name": name, "partitions": [task.result() for task in tasks]} for name, tasks in answer]
+        "topics": [{"name": name, "partitions": [task.result() for task in tasks]} for name, tasks in topics]
     }
 
 
@@ -154,8 +154,8 @@ async def _row_read(
             _check_high_watermark(partition)
         else:
             found = at
-    except KafkaError as refusal:
-        error = refusal.code
+    except KafkaError as rejection:
+        error = rejection.code
     except TimeoutError:
         error = ErrorCode.REQUEST_TIMED_OUT
     return _result_row(request, part, found, error)
@@ -168,8 +168,8 @@ def _row(
     try:
         partition = _partition(broker, request, topic, part, occurrences)
         found = _look_up(partition, part.timestamp, _visible_end(partition, request))
-    except KafkaError as refusal:
-        error = refusal.code
+    except KafkaError as rejection:
+        error = rejection.code
     return _result_row(request, part, found, error)
 
 

@@ -20,18 +20,18 @@ KEY = ApiKey.LIST_PARTITION_REASSIGNMENTS
 
 def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     """List the ongoing reassignments of the named partitions, or of all partitions."""
-    refusal = broker.access.denial(request.connection, DESCRIBE_CLUSTER)
-    if refusal is not None:
-        return {"error_code": refusal.code, "error_message": refusal.message, "topics": []}
+    denial = broker.access.denial(request.connection, DESCRIBE_CLUSTER)
+    if denial is not None:
+        return {"error_code": denial.code, "error_message": denial.message, "topics": []}
     wanted = request.body.topics
-    asked: Iterable[tuple[TopicView | None, Iterable[int]]]
+    requested: Iterable[tuple[TopicView | None, Iterable[int]]]
     if wanted is None:
         topics = sorted(broker.view.topics.values(), key=lambda topic: topic.topic_name)
-        asked = ((topic, range(topic.partition_count)) for topic in topics)
+        requested = ((topic, range(topic.partition_count)) for topic in topics)
     else:
-        asked = ((broker.view.topic_by_name(topic.name), topic.partition_indexes) for topic in wanted)
+        requested = ((broker.view.topic_by_name(topic.name), topic.partition_indexes) for topic in wanted)
     rows = []
-    for topic, numbers in asked:
+    for topic, numbers in requested:
         partitions = list(_reassigning(topic, numbers)) if topic is not None else []
         if topic is not None and partitions:
             rows.append({"name": topic.topic_name, "partitions": partitions})

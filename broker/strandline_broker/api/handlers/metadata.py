@@ -146,17 +146,17 @@ class AutoCreation:
         self._in_flight: dict[str, tuple[asyncio.Task[None], NewTopic]] = {}
         # Expiry of each cached rejection in loop time, oldest first.
         self._rejected_until: dict[str, float] = {}
-        self._room: tuple[int, PartitionCapacity] | None = None
+        self._capacity: tuple[int, PartitionCapacity] | None = None
 
     def start(self, name: str) -> ErrorCode:
         """Start creating a topic if possible, and return the error code that Metadata reports for it now."""
-        meanwhile = ErrorCode.LEADER_NOT_AVAILABLE  # the client retries
+        code = ErrorCode.LEADER_NOT_AVAILABLE  # the client retries
         if name in self._rejected_until:
-            meanwhile = ErrorCode.INVALID_TOPIC_EXCEPTION
+            code = ErrorCode.INVALID_TOPIC_EXCEPTION
             if asyncio.get_running_loop().time() < self._rejected_until[name]:
-                return meanwhile
+                return code
         if name in self._in_flight or len(self._in_flight) >= _MAX_IN_FLIGHT:
-            return meanwhile
+            return code
         try:
             plan = plan_topic(self._broker.view, self._broker.config, name)
             check_room(self._remaining_capacity(), plan.partitions, plan.replicas)
@@ -167,26 +167,28 @@ class AutoCreation:
         task = asyncio.get_running_loop().create_task(self._create(plan), name=f"auto-create {name}")
         self._in_flight[name] = task, plan
         task.add_done_callback(lambda _: self._in_flight.pop(name, None))
-        return meanwhile
+        return code
 
     def _remaining_capacity(self) -> PartitionCapacity:
         """Return the remaining partition capacity, after the topics that are being created."""
         view = self._broker.view
-        if self._room is None or self._room[0] != view.version:
-            room = remaining_capacity(view)
+        if self._capacity is None or self._capacity[0] != view.version:
+            capacity = remaining_capacity(view)
             for _, plan in self._in_flight.values():
                 if view.topic_by_name(plan.name) is None:
-                    room.count(plan.partitions, plan.replicas)
-            self._room = view.version, room
-        return self._room[1]
+                    capacity.count(plan.partitions, plan.replicas)
+            self._capacity = view.version, capacity
+        return self._capacity[1]
 
     async def _create(self, plan: NewTopic) -> None:
-        known = plan.name in self._rejected_until
-        rejection = (await self._existing_rejection(plan.name) if known else None) or await self._try(plan)
+        was_rejected = plan.name in self._rejected_until
+        rejection = (await self._existing_rejection(plan.name) if was_rejected else None) or await self._try(
+            plan
+        )
         self._rejected_until.pop(plan.name, None)
         if rejection is None:
             return
-        if not known:
+        if not was_rejected:
             logger.warning("topic %s cannot be served: %s", plan.name, rejection)
         if rejection.code is not ErrorCode.REQUEST_TIMED_OUT:
             while len(self._rejected_until) >= _MAX_REJECTED:
@@ -358,8 +360,8 @@ class _ResponseBuilder:
     def topic(self, cache: _Cache, name: str) -> bytes:
         """Return the bytes of a topic that exists."""
         allowed = self._operations(name)
-        known = cache.topics.setdefault(name, {})
-        encoded = known.get(allowed)
+        by_operations = cache.topics.setdefault(name, {})
+        encoded = by_operations.get(allowed)
         if encoded is None:
             topic = self.broker.view.topics[name]
             described = describe_topic(
@@ -371,7 +373,7 @@ class _ResponseBuilder:
                 stale=cache.stale,
                 authorized_operations=allowed,
             )
-            encoded = known[allowed] = encode_topic(self.version, described)
+            encoded = by_operations[allowed] = encode_topic(self.version, described)
         return encoded
 
     def requested_topics(

@@ -30,7 +30,7 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
     group_denial = broker.access.denial(request.connection, READ_GROUP, body.group_id)
     if group_denial is not None:
         return _reject_all(request, group_denial.code)
-    topics, refused = _split_topics(broker, request)
+    topics, rejected = _split_topics(broker, request)
     commit = CommitRequest(
         group_id=body.group_id,
         topics=topics,
@@ -41,12 +41,12 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
         api_version=request.version,
     )
 
-    def refusal(code: ErrorCode) -> Mapping[str, Any]:
+    def error_response(code: ErrorCode) -> Mapping[str, Any]:
         return requests.commit_error(commit, code)
 
-    ticket = PendingGroupRequest(request, refusal, groups.merge_topics(refused))
+    ticket = PendingGroupRequest(request, error_response, groups.merge_topics(rejected))
     if not topics:
-        ticket.answer({"topics": []})
+        ticket.respond({"topics": []})
     else:
         broker.groups.run(
             commit.group_id,
@@ -64,7 +64,7 @@ def _reject_all(request: Request, code: ErrorCode) -> PendingGroupRequest:
         partitions = [groups.error_row(part.partition_index, code) for part in topic.partitions]
         rows.append(groups.rejected_topic(topic, getattr(topic, "name", ""), partitions))
     ticket = PendingGroupRequest(request, lambda _: {"topics": rows})
-    ticket.refuse(code)
+    ticket.reject(code)
     return ticket
 
 
@@ -72,7 +72,7 @@ def _split_topics(broker: BrokerApi, request: Request) -> tuple[tuple[TopicCommi
     """Return the topics to commit, and the error entries of unknown or unauthorized partitions."""
     view = broker.view
     wanted: list[TopicCommit] = []
-    refused: list[groups.Row] = []
+    rejected: list[groups.Row] = []
     for topic in request.body.topics:
         name = groups.name_of(view, topic)
         known = view.topic_by_name(name) if name is not None else None
@@ -81,7 +81,7 @@ def _split_topics(broker: BrokerApi, request: Request) -> tuple[tuple[TopicCommi
         denial = broker.access.denial(request.connection, READ_TOPIC, name) if name is not None else None
         if denial is not None:
             rows = [groups.error_row(part.partition_index, denial.code) for part in topic.partitions]
-            refused.append(groups.rejected_topic(topic, getattr(topic, "name", ""), rows))
+            rejected.append(groups.rejected_topic(topic, getattr(topic, "name", ""), rows))
             continue
         missing: list[groups.Row] = []
         found: list[PartitionCommit] = []
@@ -95,8 +95,8 @@ def _split_topics(broker: BrokerApi, request: Request) -> tuple[tuple[TopicCommi
                 epoch = getattr(part, "committed_leader_epoch", -1)
                 found.append(PartitionCommit(index, part.committed_offset, epoch, part.committed_metadata))
         if missing:
-            refused.append({"name": name or "", "topic_id": topic_id, "partitions": missing})
+            rejected.append({"name": name or "", "topic_id": topic_id, "partitions": missing})
         if found:
             assert name is not None, "only known topics have partitions"
             wanted.append(TopicCommit(name, tuple(found), topic_id))
-    return tuple(wanted), refused
+    return tuple(wanted), rejected

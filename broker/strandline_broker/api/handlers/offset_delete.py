@@ -26,15 +26,15 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
     group_denial = broker.access.denial(connection, DELETE_GROUP, request.body.group_id)
     if group_denial is not None:
         ticket = PendingGroupRequest(request, requests.delete_offsets_error)
-        ticket.refuse(group_denial.code)
+        ticket.reject(group_denial.code)
         return ticket
     wanted: list[TopicPartitions] = []
-    refused: list[groups.Row] = []
+    rejected: list[groups.Row] = []
     for topic in request.body.topics:
         denial = broker.access.denial(connection, READ_TOPIC, topic.name)
         if denial is not None:
             rows = [groups.error_row(part.partition_index, denial.code) for part in topic.partitions]
-            refused.append(groups.rejected_topic(topic, topic.name, rows))
+            rejected.append(groups.rejected_topic(topic, topic.name, rows))
             continue
         indexes = [part.partition_index for part in topic.partitions]
         known = [index for index in indexes if groups.has_partition(broker.view, topic.name, index)]
@@ -43,8 +43,8 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
             wanted.append(TopicPartitions(topic.name, tuple(known)))
         if missing:
             rows = [groups.error_row(index, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION) for index in missing]
-            refused.append(groups.rejected_topic(topic, topic.name, rows))
-    merge = groups.merge_topics(refused)
+            rejected.append(groups.rejected_topic(topic, topic.name, rows))
+    merge = groups.merge_topics(rejected)
 
     def finish(body: Mapping[str, Any]) -> Mapping[str, Any]:
         # As in Kafka, a response with a top-level error has no partition errors.
@@ -54,8 +54,8 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
         return {**merged, "topics": topics}
 
     ticket = PendingGroupRequest(request, requests.delete_offsets_error, finish)
-    if refused and not wanted:
-        ticket.answer({"error_code": ErrorCode.NONE, "topics": []})
+    if rejected and not wanted:
+        ticket.respond({"error_code": ErrorCode.NONE, "topics": []})
         return ticket
     delete = DeleteOffsetsRequest(request.body.group_id, tuple(wanted))
     broker.groups.run(

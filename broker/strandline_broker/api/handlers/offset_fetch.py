@@ -43,8 +43,8 @@ def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any] | Awaitable
             "groups",
             groups.values(),
             describe=lambda group: _group(broker, request, group, stable=stable),
-            refuse=lambda group, refusal: _refused_group(group.group_id, refusal),
-            whole=lambda rows: {"groups": rows},
+            error_row=lambda group, error: _group_error(group.group_id, error),
+            build_response=lambda rows: {"groups": rows},
         )
     group = _group(broker, request, body, stable=stable)
     if request.version < _FIRST_WITH_ERROR and group["error_code"] is not ErrorCode.NONE:
@@ -59,18 +59,18 @@ def _without_id(topic: Row) -> Row:
 
 
 def _group(broker: BrokerApi, request: Request, group: Any, *, stable: bool) -> Mapping[str, Any]:
-    refusal = broker.access.denial(request.connection, DESCRIBE_GROUP, group.group_id)
-    if refusal is not None:
-        return _refused_group(group.group_id, refusal)
+    rejection = broker.access.denial(request.connection, DESCRIBE_GROUP, group.group_id)
+    if rejection is not None:
+        return _group_error(group.group_id, rejection)
     # Deduplicate the requested partitions.
     wanted: dict[tuple[str, UUID], dict[int, None]] = {}
-    refused: list[Row] = []
+    rejected: list[Row] = []
     for topic in group.topics or ():
         name = name_of(broker.view, topic)
         if name is None:
-            refused.append(_error_row(topic, "", ErrorCode.UNKNOWN_TOPIC_ID))
+            rejected.append(_error_row(topic, "", ErrorCode.UNKNOWN_TOPIC_ID))
         elif denial := broker.access.denial(request.connection, DESCRIBE_TOPIC, name):
-            refused.append(_error_row(topic, getattr(topic, "name", ""), denial.code))
+            rejected.append(_error_row(topic, getattr(topic, "name", ""), denial.code))
         else:
             partitions = wanted.setdefault((name, id_of(topic)), {})
             partitions.update(dict.fromkeys(topic.partition_indexes))
@@ -85,18 +85,18 @@ def _group(broker: BrokerApi, request: Request, group: Any, *, stable: bool) -> 
     try:
         found = broker.groups.shard(fetch.group_id).fetch_offsets(fetch)
     except KafkaError as error:
-        return _refused_group(fetch.group_id, error)
+        return _group_error(fetch.group_id, error)
     topics = list(found["topics"])
     if group.topics is None:
         connection = request.connection
         topics = [topic for topic in topics if broker.access.may(connection, DESCRIBE_TOPIC, topic["name"])]
     if request.version >= _FIRST_WITH_TOPIC_IDS:
         topics = _with_ids(broker, topics)
-    return {**found, "topics": topics + refused}
+    return {**found, "topics": topics + rejected}
 
 
-def _refused_group(group_id: str, refusal: KafkaError) -> Mapping[str, Any]:
-    return {"group_id": group_id, "topics": [], "error_code": refusal.code}
+def _group_error(group_id: str, error: KafkaError) -> Mapping[str, Any]:
+    return {"group_id": group_id, "topics": [], "error_code": error.code}
 
 
 def _with_ids(broker: BrokerApi, topics: list[Row]) -> list[Row]:

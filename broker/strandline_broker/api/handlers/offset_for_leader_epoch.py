@@ -42,8 +42,8 @@ def _row(broker: BrokerApi, request: Request, topic: str, part: Any) -> dict[str
         if part.leader_epoch > partition.leader_epoch:
             raise KafkaError(ErrorCode.UNKNOWN_LEADER_EPOCH)
         epoch, end_offset = partition.epoch_end_offset(part.leader_epoch)
-    except KafkaError as refusal:
-        error = refusal.code
+    except KafkaError as rejection:
+        error = rejection.code
     return {
         "partition": part.partition,
         "error_code": error,

@@ -213,25 +213,25 @@ class ProduceHandler:
         self._waiting: dict[ProduceOperation, None] = {}
         self._log = RateLimitedLog(logger, clock.monotonic)
         self._deferred_bytes = 0
-        self._late: set[asyncio.Task[None]] = set()
+        self._deferred_tasks: set[asyncio.Task[None]] = set()
 
     def handle(self, connection: Connection, header: RequestHeader, frame: memoryview) -> Pending | None:
         """Stage one request; `end_of_burst` writes it."""
         request = decode_produce(frame, header.body_offset, header.api_version)
         acks = request.acks
         timeout_s = min(max(request.timeout_ms, 0), self._max_timeout_ms) / 1000
-        refusals = _NO_ERRORS
+        topic_errors = _NO_ERRORS
         transactional = request.transactional_id is not None
         may_write = not self._access.is_on or self._access.has_cached_write_access(connection, request.topics)
         if not may_write or transactional or acks not in _ACKS:
-            refusals = self._refusals(connection, request)
-        not_led = self._not_led(request.topics, refusals)
+            topic_errors = self._topic_errors(connection, request)
+        not_led = self._not_led(request.topics, topic_errors)
         if not_led and self._held.hold(connection, header.correlation_id, not_led, timeout_s):
             return HOLD
         deadline, now_ms = self._clock.monotonic() + timeout_s, self._clock.now_ms()
         operation = ProduceOperation(header.api_version, header.correlation_id, acks, deadline)
-        late: list[_DeferredBatch] = []
-        refused, pressure = False, self._pressure
+        deferred: list[_DeferredBatch] = []
+        any_rejected, pressure = False, self._pressure
         if pressure.level is not Pressure.FREE or self._quotas.on_produce:
             if self._quotas.on_produce and self._quotas.holds(connection, Limit.PRODUCE):
                 return HOLD
@@ -242,7 +242,7 @@ class ProduceHandler:
             rows: list[ProduceResult] = []
             operation.topics.append((key, rows))
             topic = by_key.get(key)
-            refusal = refusals.get(key) if refusals else None
+            topic_error = topic_errors.get(key) if topic_errors else None
             for index, records in parts:
                 row = ProduceResult()  # `new_result`, inlined
                 row.index, row.error_code, row.rejection = index, 0, None
@@ -250,8 +250,8 @@ class ProduceHandler:
                 rows.append(row)
                 partition = topic.partitions.get(index) if topic is not None else None
                 try:
-                    if refusal is not None:
-                        raise refusal
+                    if topic_error is not None:
+                        raise topic_error
                     if partition is None or topic is None:
                         raise self._replicas.why_absent(key, index)
                     if topic.internal:
@@ -264,61 +264,63 @@ class ProduceHandler:
                     if transactional:
                         verification = _verify(partition, records, header.api_version)
                         if verification is not None and verification is not IS_OPEN:
-                            late.append(self._postpone(partition, key, row, records, None, verification))
+                            deferred.append(self._defer(partition, key, row, records, None, verification))
                             continue
                     try:
                         first = partition.stage(operation, row, records, now_ms, None, verification)
-                    except DeepValidationRequiredError as long:
-                        late.append(self._postpone(partition, key, row, records, long.config, verification))
+                    except DeepValidationRequiredError as required:
+                        deferred.append(
+                            self._defer(partition, key, row, records, required.config, verification)
+                        )
                         continue
                 except KafkaError as error:
-                    refused = True
-                    self._refuse(connection, operation, key, row, error, partition)
+                    any_rejected = True
+                    self._reject(connection, operation, key, row, error, partition)
                     continue
                 operation.unsettled += 1
                 operation.partitions.append(partition)
                 if first:
                     self._dirty.append(partition)
-        if refused and acks == 0:
+        if any_rejected and acks == 0:
             # As in Kafka, closing the connection is the only way to report an error with acks=0.
             connection.close("an acks=0 produce request was rejected")
-        return self._staged(connection, operation, late, request.transactional_id)
+        return self._staged(connection, operation, deferred, request.transactional_id)
 
-    def _refusals(self, connection: Connection, request: ProduceRequest) -> Mapping[str | bytes, KafkaError]:
+    def _topic_errors(
+        self, connection: Connection, request: ProduceRequest
+    ) -> Mapping[str | bytes, KafkaError]:
         """Return the error for each topic to which the client may not write."""
         keys = [key for key, _ in request.topics]
-        refusal = None
+        error = None
         if request.transactional_id is not None:
-            refusal = self._access.denial(connection, WRITE_TRANSACTIONAL_ID, request.transactional_id)
-            if refusal is None and self._gate is None:
-                refusal = KafkaError(
+            error = self._access.denial(connection, WRITE_TRANSACTIONAL_ID, request.transactional_id)
+            if error is None and self._gate is None:
+                error = KafkaError(
                     ErrorCode.UNSUPPORTED_FOR_MESSAGE_FORMAT,
                     "transactions are not supported yet; unset transactional.id",
                 )
-        if refusal is None and request.acks not in _ACKS:
-            refusal = KafkaError(
-                ErrorCode.INVALID_REQUIRED_ACKS, f"acks={request.acks}: use -1 (all), 0 or 1"
-            )
-        if refusal is not None:
-            return dict.fromkeys(keys, refusal)
+        if error is None and request.acks not in _ACKS:
+            error = KafkaError(ErrorCode.INVALID_REQUIRED_ACKS, f"acks={request.acks}: use -1 (all), 0 or 1")
+        if error is not None:
+            return dict.fromkeys(keys, error)
         return self._access.denied_topics(connection, WRITE_TOPIC, keys) if self._access.is_on else {}
 
     def _staged(
         self,
         connection: Connection,
         operation: ProduceOperation,
-        late: list[_DeferredBatch],
+        deferred: list[_DeferredBatch],
         transactional_id: str | None,
     ) -> Pending | None:
         """Start staging any deferred batches, and return the pending response. With acks=0 there is usually none."""
-        if late:
+        if deferred:
             operation.mute = True
-            operation.unsettled += len(late)
+            operation.unsettled += len(deferred)
             task = asyncio.get_running_loop().create_task(
-                self._stage_deferred(connection, operation, late, transactional_id)
+                self._stage_deferred(connection, operation, deferred, transactional_id)
             )
-            self._late.add(task)
-            task.add_done_callback(self._late.discard)
+            self._deferred_tasks.add(task)
+            task.add_done_callback(self._deferred_tasks.discard)
         elif operation.acks == 0:
             operation.unsettled = 0
             return None
@@ -328,7 +330,7 @@ class ProduceHandler:
     def _not_led(
         self,
         topics: Sequence[tuple[str | bytes, Sequence[tuple[int, object]]]],
-        refusals: Mapping[str | bytes, KafkaError],
+        topic_errors: Mapping[str | bytes, KafkaError],
     ) -> list[PartitionName] | None:
         """Return the requested partitions that this broker does not lead, or None. Rejected topics are skipped."""
         by_key = self._replicas.by_key
@@ -337,13 +339,13 @@ class ProduceHandler:
             topic = by_key.get(key)
             for index, _ in parts:
                 partition = topic.partitions.get(index) if topic is not None else None
-                if (partition is None or not partition.is_leader) and key not in refusals:
+                if (partition is None or not partition.is_leader) and key not in topic_errors:
                     if found is None:
                         found = []
                     found.append((key, index))
         return found
 
-    def _postpone(
+    def _defer(
         self,
         partition: Partition,
         key: str | bytes,
@@ -367,88 +369,92 @@ class ProduceHandler:
         self,
         connection: Connection,
         operation: ProduceOperation,
-        late: list[_DeferredBatch],
+        deferred: list[_DeferredBatch],
         transactional_id: str | None,
     ) -> None:
         """Verify, stage and write the deferred batches of a request in order."""
-        refused: Mapping[Partition, KafkaError] = {}
+        errors: Mapping[Partition, KafkaError] = {}
         try:
             if transactional_id is not None:
-                refused = await self._verify_with_coordinator(operation, late, transactional_id)
-            for batch in late:
+                errors = await self._verify_with_coordinator(operation, deferred, transactional_id)
+            for batch in deferred:
                 try:
-                    if batch.partition in refused:
-                        raise refused[batch.partition]
+                    if batch.partition in errors:
+                        raise errors[batch.partition]
                     await self._validate_and_stage(operation, batch)
                 except KafkaError as error:
-                    self._refuse(connection, operation, batch.key, batch.row, error, batch.partition)
+                    self._reject(connection, operation, batch.key, batch.row, error, batch.partition)
                     if operation.acks == 0:
                         connection.close("an acks=0 produce request was rejected")
                     operation.partition_done(batch.row)
         except Exception:
             # Close the connection on an internal error, so that the client retries instead of waiting forever.
-            logger.exception("staging batches for %r failed", late[0].partition)
+            logger.exception("staging batches for %r failed", deferred[0].partition)
             connection.close("staging a batch failed")
         finally:
-            self._deferred_bytes -= sum(len(batch.batch) for batch in late)
+            self._deferred_bytes -= sum(len(batch.batch) for batch in deferred)
 
     async def _verify_with_coordinator(
-        self, operation: ProduceOperation, late: list[_DeferredBatch], transactional_id: str
+        self, operation: ProduceOperation, deferred: list[_DeferredBatch], transactional_id: str
     ) -> Mapping[Partition, KafkaError]:
         """Verify new transactional partitions with the coordinator, and return the error for each that fails."""
-        new = [batch for batch in late if batch.verification not in (None, IS_OPEN)]
+        new = [batch for batch in deferred if batch.verification not in (None, IS_OPEN)]
         if not new:
             return {}
         assert self._gate is not None, "transactional requests are rejected without a gate"
         producer_id, epoch, _ = _PRODUCER(new[0].batch, PRODUCER_ID_OFFSET)
         names = {
-            TxnPartition(one.topic, one.index, UUID(bytes=one.topic_id)): one
-            for one in (batch.partition for batch in new)
+            TxnPartition(target.topic, target.index, UUID(bytes=target.topic_id)): target
+            for target in (batch.partition for batch in new)
         }
         add, gate = operation.version >= FIRST_WITH_IMPLICIT_ADD, self._gate
 
-        async def ask() -> Mapping[TxnPartition, ErrorCode]:
+        async def verify() -> Mapping[TxnPartition, ErrorCode]:
             for batch in new:
                 batch.verification = _verify(batch.partition, batch.batch, operation.version)
             return await gate.admit(transactional_id, producer_id, epoch, list(names), add=add)
 
         try:
             async with asyncio.timeout(max(operation.deadline - self._clock.monotonic(), 0)):
-                outcome = await retry_while_concurrent(ask)
+                outcome = await retry_while_concurrent(verify)
         except TimeoutError:
             outcome = {}
-        refused = {}
+        errors = {}
         for name, partition in names.items():
             code = outcome.get(name, ErrorCode.COORDINATOR_NOT_AVAILABLE)
             if code is not ErrorCode.NONE:
-                refused[partition] = _transaction_error(code, operation.version)
+                errors[partition] = _transaction_error(code, operation.version)
         for batch in new:
             if _PRODUCER(batch.batch, PRODUCER_ID_OFFSET)[:2] != (producer_id, epoch):
-                refused[batch.partition] = KafkaError(
+                errors[batch.partition] = KafkaError(
                     ErrorCode.INVALID_PRODUCER_ID_MAPPING, "the batches of a request have different producers"
                 )
-        return refused
+        return errors
 
-    async def _validate_and_stage(self, operation: ProduceOperation, late: _DeferredBatch) -> None:
-        partition = late.partition
+    async def _validate_and_stage(self, operation: ProduceOperation, deferred: _DeferredBatch) -> None:
+        partition = deferred.partition
         while True:
             now_ms = self._clock.now_ms()
-            batch = late.batch
-            if late.config is not None:
-                batch = await in_thread(partial(validate_records, batch, late.config, now_ms))
+            batch = deferred.batch
+            if deferred.config is not None:
+                batch = await in_thread(partial(validate_records, batch, deferred.config, now_ms))
             if self._clock.monotonic() >= operation.deadline:
                 raise KafkaError(ErrorCode.REQUEST_TIMED_OUT, "record validation timed out")
             try:
-                partition.stage(operation, late.row, batch, now_ms, late.config, late.verification)
-            except DeepValidationRequiredError as long:
-                late.config = long.config  # validation is now required, or the topic's configuration changed
+                partition.stage(
+                    operation, deferred.row, batch, now_ms, deferred.config, deferred.verification
+                )
+            except DeepValidationRequiredError as required:
+                deferred.config = (
+                    required.config
+                )  # validation is now required, or the topic's configuration changed
                 continue
             operation.partitions.append(partition)
             if partition.commit():
                 partition.log.sync_soon()
             return
 
-    def _refuse(
+    def _reject(
         self,
         connection: Connection,
         operation: ProduceOperation,

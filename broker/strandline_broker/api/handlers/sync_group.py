@@ -34,13 +34,13 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
         assignments=tuple((entry.member_id, entry.assignment) for entry in body.assignments),
         api_version=request.version,
     )
-    refused = broker.access.denial(request.connection, READ_GROUP, sync.group_id)
-    if refused is not None:
-        ticket.refuse(refused.code)
+    denial = broker.access.denial(request.connection, READ_GROUP, sync.group_id)
+    if denial is not None:
+        ticket.reject(denial.code)
     elif not sync.group_id:
-        ticket.refuse(ErrorCode.INVALID_GROUP_ID)
+        ticket.reject(ErrorCode.INVALID_GROUP_ID)
     elif request.version >= _FIRST_WITH_PROTOCOL and None in (sync.protocol_type, sync.protocol_name):
-        ticket.refuse(ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
+        ticket.reject(ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
     else:
         broker.groups.run(sync.group_id, ticket, lambda shard, now_ms: shard.sync_group(ticket, sync, now_ms))
     return ticket

@@ -44,10 +44,10 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         broker.access.check(request.connection, READ_GROUP, body.group_id)
         if not body.group_id:
             raise KafkaError(ErrorCode.INVALID_GROUP_ID)
-    except KafkaError as refusal:
-        return _reject_all(request, refusal.code)
-    topics, refused = _split_topics(broker, request)
-    answer: Mapping[str, Any] = {"topics": []}
+    except KafkaError as error:
+        return _reject_all(request, error.code)
+    topics, rejected = _split_topics(broker, request)
+    response: Mapping[str, Any] = {"topics": []}
     if topics:
         commit = CommitRequest(
             group_id=body.group_id,
@@ -58,12 +58,12 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
             retention_time_ms=-1,
             api_version=request.version,
         )
-        answer = await _commit(broker, request, commit)
-    merge = groups.merge_topics(refused)
-    whole = answer if merge is None else merge(answer)
+        response = await _commit(broker, request, commit)
+    merge = groups.merge_topics(rejected)
+    merged = response if merge is None else merge(response)
     # Unlike OffsetCommit, no version names topics by id.
     return {
-        "topics": [{"name": topic["name"], "partitions": topic["partitions"]} for topic in whole["topics"]]
+        "topics": [{"name": topic["name"], "partitions": topic["partitions"]} for topic in merged["topics"]]
     }
 
 
@@ -91,14 +91,14 @@ async def _verify(broker: BrokerApi, request: Request, producer: ProducerEpoch) 
     partition = TxnPartition(CONSUMER_OFFSETS, broker.groups.partition_of(group_id))
     verification = IS_OPEN
 
-    async def ask() -> Mapping[TxnPartition, ErrorCode]:
+    async def verify() -> Mapping[TxnPartition, ErrorCode]:
         nonlocal verification
         verification = broker.groups.verify(group_id, producer, bumps_epoch=adds)
         if verification is IS_OPEN:
             return {partition: ErrorCode.NONE}
         return await broker.gate.admit(request.body.transactional_id, *producer, (partition,), add=adds)
 
-    code = (await retry_while_concurrent(ask))[partition]
+    code = (await retry_while_concurrent(verify))[partition]
     if code in _TXN_COORDINATOR_ERRORS:
         code = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
     if code is ErrorCode.TRANSACTION_ABORTABLE and version < _FIRST_WITH_ABORTABLE:
@@ -126,9 +126,9 @@ def _reject_all(request: Request, code: ErrorCode) -> Mapping[str, Any]:
 def _split_topics(broker: BrokerApi, request: Request) -> tuple[tuple[TopicCommit, ...], list[groups.Row]]:
     """Return the topics to commit, and the error entries of unknown or unauthorized partitions."""
     wanted: list[TopicCommit] = []
-    refused: list[groups.Row] = []
+    rejected: list[groups.Row] = []
     for topic in request.body.topics:
-        known = broker.view.topic_by_name(topic.name)
+        found_topic = broker.view.topic_by_name(topic.name)
         denial = broker.access.denial(request.connection, READ_TOPIC, topic.name)
         found: list[PartitionCommit] = []
         missing: list[groups.Row] = []
@@ -136,14 +136,14 @@ def _split_topics(broker: BrokerApi, request: Request) -> tuple[tuple[TopicCommi
             index = part.partition_index
             if denial is not None:
                 missing.append(groups.error_row(index, denial.code))
-            elif known is None or known.partition(index) is None:
+            elif found_topic is None or found_topic.partition(index) is None:
                 missing.append(groups.error_row(index, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION))
             else:
                 epoch = getattr(part, "committed_leader_epoch", -1)
                 found.append(PartitionCommit(index, part.committed_offset, epoch, part.committed_metadata))
-        topic_id = known.topic_id if known is not None else groups.ZERO_UUID
+        topic_id = found_topic.topic_id if found_topic is not None else groups.ZERO_UUID
         if missing:
-            refused.append({"name": topic.name, "topic_id": topic_id, "partitions": missing})
+            rejected.append({"name": topic.name, "topic_id": topic_id, "partitions": missing})
         if found:
             wanted.append(TopicCommit(topic.name, tuple(found), topic_id))
-    return tuple(wanted), refused
+    return tuple(wanted), rejected

@@ -29,7 +29,7 @@ KEY = ApiKey.WRITE_TXN_MARKERS
 
 async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     """End transactions in partitions that this broker leads."""
-    refusal = _refusal(broker, request)
+    error = _request_error(broker, request)
     rows = []
     written = []
     for entry in request.body.markers:
@@ -46,8 +46,8 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
             for index in topic.partition_indexes:
                 row = {"partition_index": index, "error_code": ErrorCode.NONE}
                 partitions.append(row)
-                if refusal is not None:
-                    row["error_code"] = refusal.code
+                if error is not None:
+                    row["error_code"] = error.code
                     continue
                 ticket = AwaitedTicket(error_only)
                 broker.write_marker(partition_named(request, topic.name, index), marker, ticket)
@@ -59,14 +59,14 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     return {"markers": rows}
 
 
-def _refusal(broker: BrokerApi, request: Request) -> KafkaError | None:
+def _request_error(broker: BrokerApi, request: Request) -> KafkaError | None:
     access, connection = broker.access, request.connection
     if connection.listener.internal:
         return None
     if not access.may(connection, ALTER_CLUSTER):
-        refusal = access.denial(connection, CLUSTER_ACTION)
-        if refusal is not None:
-            return refusal
+        denial = access.denial(connection, CLUSTER_ACTION)
+        if denial is not None:
+            return denial
     try:
         check_admin(broker.view, "abort transactions")
     except KafkaError as error:

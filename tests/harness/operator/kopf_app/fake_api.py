@@ -82,7 +82,7 @@ class FakeApi:
         raise AssertionError((method, path))
 
     async def stream(
-        self, path: str, query: Mapping[str, str], *, silence_s: float
+        self, path: str, query: Mapping[str, str], *, idle_timeout_s: float
     ) -> AsyncGenerator[bytes, None]:
         version = int(query["resourceVersion"])
         changed = asyncio.Event()
