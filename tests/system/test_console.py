@@ -16,6 +16,7 @@ from tests.harness.commands import strandline
 from tests.harness.dev_cluster import DevCluster, is_descendant
 
 from strandline_operator.cli.console.records import parse_search
+from strandline_operator.cli.consume import format_text
 from strandline_operator.cli.dev.console import PORT_OFFSET, DevConsole
 from strandline_operator.cli.layout import DataDir
 
@@ -91,5 +92,9 @@ def test_a_header_name_that_is_not_utf_8_does_not_crash_a_search() -> None:
     )
     consumer.assign([TopicPartition("t", 0, 0)])
     record = parse_search("t", {"text": "VAL"}, 0).select(consumer.poll(60))
+    consumer.assign([TopicPartition("t", 0, 0)])
+    again = consumer.poll(60)
     consumer.close()
     assert (record["value"]["text"], record["headerCount"]) == ("value", None)
+    # `strandline consume` reads the headers once for its filter and once for its output.
+    assert [format_text(again, ["headers"], exact=True) for _ in range(2)] == [b"\tvalue"] * 2

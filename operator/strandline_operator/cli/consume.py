@@ -31,7 +31,7 @@ from strandline_operator.cli.client import (
 )
 from strandline_operator.cli.counting import locate
 from strandline_operator.cli.denials import needs
-from strandline_operator.cli.output import escape_json, printable
+from strandline_operator.cli.output import escape_json, printable, warn
 from strandline_operator.cli.positions import Kind, Partition, Position, PositionType, list_offsets
 from strandline_operator.validation.quantity import format_time
 
@@ -307,7 +307,16 @@ class _Reader:
 
 
 def _headers(message: Message) -> list[tuple[str, bytes | None]]:
-    return message.headers() or []  # type: ignore[return-value]
+    try:
+        return message.headers() or []  # type: ignore[return-value]
+    except (UnicodeDecodeError, SystemError):
+        # confluent-kafka has cached a corrupt list, and reading that list would crash the interpreter.
+        message.set_headers([])
+        warn(
+            f"the headers of offset {message.offset()} in partition {message.partition()} are omitted, because a "
+            "header's name is not UTF-8"
+        )
+        return []
 
 
 def _header(text: str) -> tuple[str, bytes | None]:
