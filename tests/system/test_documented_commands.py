@@ -31,6 +31,8 @@ OPTIONS = ("--config", "group.initial.rebalance.delay.ms=0", "--config", "offset
 # The beginning of a command, and why it cannot run here.
 CANNOT_RUN = {
     "strandline dev ": "runs until it is stopped; this test's cluster is one",
+    "strandline console": "runs until it is stopped; test_console.py starts it",
+    "strandline tier flush --namespace": "needs Kubernetes",
     "strandline tier restore --bucket s3://NAME/PREFIX": "needs Kubernetes and an S3 server",
 }
 # The output on other pages contains ids, dates and sizes.

@@ -10,6 +10,8 @@ import json
 import re
 import shlex
 import textwrap
+import threading
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import pytest
@@ -21,6 +23,7 @@ from tests.harness.ports import reserve_ports
 from tests.harness.waiting import HANG_TIMEOUT_S, wait_for
 
 from strandline_operator.cli.admin import transactions
+from strandline_operator.cli.admin.python_settings import translate
 
 pytestmark = pytest.mark.long_running
 # Brokers apply these commands' changes a moment after the commands return.
@@ -206,3 +209,25 @@ def test_mistakes_are_explained(reader: Reader) -> None:
     assert (
         headers[0] == headers[1] == ["NAME", "READY", "PARTITIONS", "REPLICAS", "UNDER-REPLICATED", "OFFLINE"]
     )
+
+
+def test_the_second_client_requests_a_token_with_client_credentials() -> None:
+    seen = []
+
+    class Issuer(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            seen.append((self.headers["Authorization"], self.rfile.read(int(self.headers["Content-Length"]))))
+            self.send_response(200)
+            self.end_headers()
+            self.wfile.write(b'{"access_token": "abc"}')
+
+    with HTTPServer(("127.0.0.1", 0), Issuer) as server:
+        threading.Thread(target=server.handle_request, daemon=True).start()
+        url = f"http://127.0.0.1:{server.server_port}/token"
+        oauth = {"token.endpoint.url": url, "client.id": "a", "client.secret": "b", "scope": "kafka"}
+        settings = {f"sasl.oauthbearer.{name}": value for name, value in oauth.items()}
+        config = translate(
+            {**settings, "security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "OAUTHBEARER"}
+        )
+    assert config["sasl_oauth_token_provider"].token() == "abc"
+    assert seen == [("Basic YTpi", b"grant_type=client_credentials&scope=kafka")]
