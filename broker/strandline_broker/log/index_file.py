@@ -72,6 +72,9 @@ class IndexFile(Generic[Entry]):
             try:
                 _write_end(disk, path, position, data)
                 has_failed = False
+            except OSError:
+                self._mark_incomplete(path)
+                raise
             finally:
                 self.write_failed = has_failed
 
@@ -90,6 +93,9 @@ class IndexFile(Generic[Entry]):
 
         self._writes += 1
         return self._changes.add(write, done, failed, background=True) is None
+
+    def _mark_incomplete(self, path: str) -> None:
+        """Called after a failed write, for an index that recovery could not tell from a complete one. Blocks."""
 
     def _cut(self, count: int) -> bool:
         """Keep the first `count` entries, and return whether the file changes. Raises DiskError."""

@@ -1302,6 +1302,8 @@ class Log:
         self.changes.add(self.transaction_check())
         self._active_dirty = False
         self._dirty_files.extend(map(self.files.to_sync, self.active.seal()))
+        for segment in self.segments:
+            segment.remove_failed_indexes()
         self.dirty_directories.add(self.directory)
         return True
 

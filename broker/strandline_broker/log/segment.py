@@ -32,7 +32,7 @@ import struct
 import threading
 import zlib
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from typing import TYPE_CHECKING, cast
 
@@ -520,6 +520,21 @@ class Segment:
         files = [index.flush() for index in (self._offset_index, self._time_index) if index.write_failed]
         return [file for file in files if file is not None]
 
+    def remove_failed_indexes(self) -> None:
+        """Add a step that removes the offset index or the time index if its last write has failed. Raises DiskError.
+
+        A start after a clean shutdown trusts an index that has lost its last entries, but it rebuilds a missing index.
+        """
+        indexes = [(index, index.path) for index in (self._offset_index, self._time_index)]
+
+        def remove() -> None:
+            for index, path in indexes:
+                if index.write_failed:
+                    self.disk.remove(path)
+
+        if self.has_unwritten_index:
+            self._changes.add(remove)
+
     def truncate_to(self, offset: int) -> None:
         """Drop all batches that end at or above `offset`. Appends must wait for that step.
 
@@ -854,6 +869,20 @@ class SparseIndex(IndexFile[IndexEntry]):
         tail.append(entry)
         if len(tail) % _SPILL_AT_ENTRIES == 0:
             self._spill(len(tail) // 2)
+
+    def _mark_incomplete(self, path: str) -> None:
+        """Make the file end inside an entry, so that `load` rejects it after a crash. The next write removes the mark.
+
+        Extending a file by truncation needs no free block, and it keeps the entries that lookups are reading.
+        """
+        try:
+            with closing(self._files.disk.open(path)) as file:
+                if file.size() % self.entry_format.size == 0:
+                    file.truncate(file.size() + 1)
+        except FileNotFoundError:
+            pass  # a missing index is rebuilt too
+        except OSError as error:
+            logger.warning("%s: cannot mark the index as incomplete: %s", path, error)
 
     def _truncate_file(self) -> None:
         self._forget_block()

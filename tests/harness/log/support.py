@@ -91,6 +91,11 @@ class FailingFile(LocalFile):
             self.disk.room -= total
         return super().append(buffers)
 
+    def pwrite(self, data: Buffer, offset: int) -> None:
+        if self.disk.room is not None and offset + len(data) - self.size() > self.disk.room:
+            raise DiskError(errno.ENOSPC, os.strerror(errno.ENOSPC), self.path)
+        super().pwrite(data, offset)
+
     def truncate(self, length: int) -> None:
         if self.disk.fail_truncate:
             raise DiskError(errno.EIO, os.strerror(errno.EIO), self.path)

@@ -1,0 +1,66 @@
+"""An index whose write has failed is never trusted later, because retention and lookups would use a wrong timestamp."""
+
+from __future__ import annotations
+
+import pytest
+from tests.harness.log.support import NOW_MS, FailingDisk, OpenLog, append, make_batch
+
+from strandline_broker.log import segment
+from strandline_broker.log.config import LogConfig
+from strandline_broker.log.log import Log
+from strandline_broker.log.names import TIME_INDEX_SUFFIX, file_name
+
+CONFIG = LogConfig(index_interval_bytes=0)
+NEWEST_MS = NOW_MS + 20
+TIME_INDEX = f"topic-0/{file_name(0, TIME_INDEX_SUFFIX)}"
+
+
+@pytest.fixture(autouse=True)
+def spill_early(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(segment, "_SPILL_AT_ENTRIES", 8)
+
+
+def fill(log: Log) -> Log:
+    """Append until the file of the time index has some entries, and the buffer has the newest ones."""
+    for timestamp in range(NOW_MS, NEWEST_MS + 1):
+        append(log, make_batch(timestamp=timestamp))
+    assert log.disk.read_bytes(TIME_INDEX)
+    log.sync()
+    return log
+
+
+def run_steps(log: Log) -> None:
+    while log.changes.pending:
+        log.changes.run(log.changes.added)
+        log.changes.finish()
+
+
+@pytest.mark.parametrize("is_queued", [False, True])
+@pytest.mark.parametrize("can_mark", [False, True])
+def test_a_clean_stop_on_a_full_disk(
+    open_log: OpenLog, disk: FailingDisk, is_queued: bool, can_mark: bool
+) -> None:
+    log = fill(open_log(CONFIG))
+    if is_queued:
+        log.changes.schedule = lambda: None
+    disk.room, disk.fail_truncate = 0, not can_mark
+    assert log.roll(NOW_MS)
+    log.close()
+    run_steps(log)
+    assert log.changes.error is None
+    disk.room, disk.fail_truncate = None, False
+    assert open_log(CONFIG, clean=True).segments[0].max_timestamp == NEWEST_MS
+
+
+def test_a_crash_after_a_rebuild_on_a_full_disk(open_log: OpenLog, disk: FailingDisk) -> None:
+    log = fill(open_log(CONFIG))
+    log.roll(NOW_MS)
+    append(log, make_batch())
+    log.close()
+    disk.remove(TIME_INDEX)
+    log = open_log(CONFIG, clean=True)
+    disk.room = 4 * (8 + 12)  # the first four entries of both indexes
+    assert log.segments[0].max_timestamp == NEWEST_MS
+    log.abandon("crashed")
+    disk.room = None
+    assert open_log(CONFIG, recovery_point=log.end_offset).segments[0].max_timestamp == NEWEST_MS
