@@ -598,6 +598,8 @@ class Log:
                 self.changes.block_appends()
             except (OSError, CorruptBatch) as undo_error:
                 self.fail(f"cannot undo a failed append: {undo_error}")
+        if not self.failed:
+            self._sync_companions(self.end_offset)  # a roll may have succeeded before the append failed
         raise self._storage_error(error) from error
 
     def _unstage(self) -> None:

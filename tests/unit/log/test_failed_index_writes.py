@@ -5,10 +5,12 @@ from __future__ import annotations
 import pytest
 from tests.harness.log.support import NOW_MS, FailingDisk, OpenLog, append, make_batch
 
+from strandline_broker.errors import KafkaError
 from strandline_broker.log import segment
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
 from strandline_broker.log.names import TIME_INDEX_SUFFIX, file_name
+from strandline_broker.log.spares import Spares
 
 CONFIG = LogConfig(index_interval_bytes=0)
 NEWEST_MS = NOW_MS + 20
@@ -64,3 +66,23 @@ def test_a_crash_after_a_rebuild_on_a_full_disk(open_log: OpenLog, disk: Failing
     log.abandon("crashed")
     disk.room = None
     assert open_log(CONFIG, recovery_point=log.end_offset).segments[0].max_timestamp == NEWEST_MS
+
+
+def test_indexes_are_synced_when_the_append_after_their_roll_fails(
+    open_log: OpenLog, disk: FailingDisk
+) -> None:
+    log = fill(open_log(CONFIG))
+    log.config = LogConfig(index_interval_bytes=0, segment_bytes=log.size_bytes)
+    log.changes.schedule = lambda: None
+    log.spares = Spares(disk, size=1)
+    log.spares.fill()
+    disk.room = 0
+    with pytest.raises(KafkaError):
+        append(log, make_batch())
+    disk.room = None
+    run_steps(log)
+    append(log, make_batch())
+    log.sync()
+    run_steps(log)
+    assert log.recovery_point > log.active.base_offset > 0
+    assert TIME_INDEX in disk.synced
