@@ -118,6 +118,8 @@ class LogManager:
         """The first dirty offset of each log that has been cleaned."""
         # Logs that `create` made and that have not been opened yet. They need no recovery.
         self._fresh: set[TopicPartition] = set()
+        # Closed logs whose close failed. The next start must recover them, so the shutdown cannot be clean.
+        self._unrecovered: set[TopicPartition] = set()
         self._names_dirty = False
         # Whether the checkpoint files may still have entries for deleted or renamed logs.
         self._checkpoints_stale = False
@@ -301,6 +303,7 @@ class LogManager:
                 self._names_dirty = True  # the directory may exist now without being durable
                 raise
             self._fresh.discard(key)
+            self._unrecovered.discard(key)
             self.offline.pop(key, None)
         if known is None:
             if log.end_offset > log.start_offset:
@@ -405,6 +408,9 @@ class LogManager:
         self._topic_ids.pop(old, None)
         self._topic_ids[new] = topic_id
         self._fresh.discard(old)
+        if old in self._unrecovered:
+            self._unrecovered.remove(old)
+            self._unrecovered.add(new)
         self.offline.pop(old, None)
         with self.checkpoint_lock:
             self.names_round += 1
@@ -434,10 +440,15 @@ class LogManager:
             self._recovery_points[key] = log.recovery_point
             self._starts[key] = log.start_offset
 
+        def finish() -> None:
+            keep_offsets()
+            if not clean or log.changes.error is not None:
+                self._unrecovered.add(key)
+
         keep_offsets()
         del self.logs[key]
         clean = _close(log)
-        log.changes.after(keep_offsets)
+        log.changes.after(finish)
         if high_watermark is not None:
             self._high_watermarks[key] = high_watermark
         self._last_epochs[key] = log.last_epoch
@@ -517,6 +528,7 @@ class LogManager:
         if not keys:
             return
         self._fresh.difference_update(keys)
+        self._unrecovered.difference_update(keys)
         for key in keys:
             self._topic_ids.pop(key, None)
             self._recovery_points.pop(key, None)
@@ -706,7 +718,9 @@ class LogManager:
 
         If the caller has already closed all logs with `close_logs`, it passes the result as `closed`.
         """
-        clean = (self.close_logs(self) if closed is None else closed) and not self.offline
+        if closed is None:
+            closed = self.close_logs(self)
+        clean = closed and not self.offline and not self._unrecovered
         try:
             self.checkpoint(high_watermarks).write()
             if clean:

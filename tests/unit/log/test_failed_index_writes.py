@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from uuid import UUID
+
 import pytest
 from tests.harness.log.support import NOW_MS, FailingDisk, OpenLog, append, make_batch
 
@@ -9,8 +11,10 @@ from strandline_broker.errors import KafkaError
 from strandline_broker.log import segment
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
+from strandline_broker.log.manager import LogManager
 from strandline_broker.log.names import TIME_INDEX_SUFFIX, file_name
 from strandline_broker.log.spares import Spares
+from strandline_broker.seams.clock import ManualClock
 
 CONFIG = LogConfig(index_interval_bytes=0)
 NEWEST_MS = NOW_MS + 20
@@ -86,3 +90,18 @@ def test_indexes_are_synced_when_the_append_after_their_roll_fails(
     run_steps(log)
     assert log.recovery_point > log.active.base_offset > 0
     assert TIME_INDEX in disk.synced
+
+
+@pytest.mark.parametrize("is_reopened", [False, True])
+def test_a_stop_is_unclean_while_a_log_that_failed_to_close_is_not_recovered(
+    disk: FailingDisk, is_reopened: bool
+) -> None:
+    logs = LogManager(disk, ManualClock())
+    logs.open()
+    append(logs.open_or_create("topic", 0, UUID(int=1), CONFIG), make_batch())
+    disk.fail_sync = True
+    assert not logs.set_aside("topic", 0)
+    disk.fail_sync = False
+    if is_reopened:
+        logs.open_or_create("topic", 0, UUID(int=1), CONFIG, hidden=True)
+    assert logs.close() == is_reopened
