@@ -27,6 +27,7 @@ Source: Kafka `Cleaner` (LogCleaner.scala), `SkimpyOffsetMap`, `Throttler`.
 
 from __future__ import annotations
 
+import errno
 import json
 import logging
 import os
@@ -374,6 +375,11 @@ class InlineWorker:
             if result.changed and segment.size:
                 for file in segment.seal():
                     file.datasync()
+                # A log keeps the entries of a failed write in memory, but this segment reaches the log only as files.
+                if segment.has_unwritten_index or (segment.transactions and segment.transactions.is_dirty):
+                    raise DiskError(
+                        errno.ENOSPC, "cannot write an index of the cleaned segment", segment.path
+                    )
             else:
                 result.changed = False
                 segment.remove()

@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
+import errno
+from dataclasses import replace
 from uuid import UUID
 
 import pytest
+from tests.harness.log.cleaner_support import COMPACT, clean
 from tests.harness.log.support import NOW_MS, FailingDisk, OpenLog, append, make_batch
+from tests.harness.log.transactions import aborted, end, write
 
 from strandline_broker.errors import KafkaError
-from strandline_broker.log import segment
+from strandline_broker.log import index_file, segment
 from strandline_broker.log.config import LogConfig
 from strandline_broker.log.log import Log
 from strandline_broker.log.manager import LogManager
-from strandline_broker.log.names import TIME_INDEX_SUFFIX, file_name
+from strandline_broker.log.names import CLEANED_SUFFIX, TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX, file_name
 from strandline_broker.log.spares import Spares
 from strandline_broker.seams.clock import ManualClock
+from strandline_broker.seams.disk import DiskError
 
 CONFIG = LogConfig(index_interval_bytes=0)
 NEWEST_MS = NOW_MS + 20
@@ -105,3 +110,27 @@ def test_a_stop_is_unclean_while_a_log_that_failed_to_close_is_not_recovered(
     if is_reopened:
         logs.open_or_create("topic", 0, UUID(int=1), CONFIG, hidden=True)
     assert logs.close() == is_reopened
+
+
+@pytest.mark.parametrize("suffix", [TIME_INDEX_SUFFIX, TXN_INDEX_SUFFIX])
+def test_the_cleaner_discards_a_segment_whose_index_cannot_be_written(
+    open_log: OpenLog, monkeypatch: pytest.MonkeyPatch, suffix: str
+) -> None:
+    log = open_log(replace(COMPACT, segment_bytes=1 << 20))
+    write(log, 7, 0, b"k", b"aborted")
+    end(log, 7)
+    log.producers.settle_transactions(log.end_offset)
+    log.roll(NOW_MS)
+    write_end = index_file._write_end
+
+    def fail_for_suffix(disk: FailingDisk, path: str, position: int, data: bytes) -> None:
+        if path.endswith(suffix + CLEANED_SUFFIX):
+            raise DiskError(errno.ENOSPC, "the disk is full", path)
+        write_end(disk, path, position, data)
+
+    monkeypatch.setattr(index_file, "_write_end", fail_for_suffix)
+    with pytest.raises(DiskError):
+        clean(log)
+    assert not log.failed
+    assert aborted(log) == [(7, 0, 1)]
+    assert not [name for name in log.disk.listdir(log.directory) if name.endswith(CLEANED_SUFFIX)]
