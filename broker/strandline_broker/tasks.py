@@ -8,8 +8,8 @@
 
 A task is named after its function (`IsrKeeper.run`) in the log and in `strandline_background_failures_total`.
 
-`DiskThreads` runs blocking disk calls off the event loop. Syncs and removals of large files can be slow, so they have
-their own threads.
+`DiskThreads` runs blocking disk calls off the event loop. Syncs, the logs' file changes, spare files, removals and the
+opening of logs each have their own threads, so that slow work of one kind does not delay the others.
 """
 
 from __future__ import annotations

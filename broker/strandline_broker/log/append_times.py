@@ -3,7 +3,7 @@
 The upload deadline and `segment.ms` count from these times. Producers' timestamps cannot replace them, because they may
 be years old, in the future or absent.
 
-A *mark* says that the records from its offset on were appended at its time or later. The log sets one with the first
+A *mark* records that the records from its offset on were appended at its time or later. The log sets one with the first
 append to a segment, so other appends cost nothing. Followers of a tiered partition use their leader's marks instead.
 
 The file is never synced, because a missing mark can only make records look older: the previous mark applies, or the age is
@@ -170,7 +170,7 @@ class AppendTimes:
         return marks
 
     def _write(self) -> None:
-        """Have the file rewritten. A step that has not started yet will write the newest marks, so one is enough."""
+        """Schedule a rewrite of the file. A queued step writes the newest marks, so one such step is enough."""
         if not self._is_write_queued:
             self._is_write_queued = True
             self._changes.add(self._write_file, failed=self._warn_unwritten, background=True)

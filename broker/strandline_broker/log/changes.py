@@ -1,8 +1,8 @@
 """The ordered queue of one log's file changes, which keeps the event loop from waiting for the disk (design section 6.4).
 
 The event loop changes a log's state in memory and adds a *step* for each call that creates, preallocates, renames,
-truncates, syncs or deletes. Threads run the steps one at a time and in order, so a crash leaves the same files as if the
-event loop had made the calls itself and had stopped earlier. A step has three parts:
+truncates, syncs or deletes. Threads run the steps one at a time and in order, so a crash leaves the files as they were
+during or after one of the steps. A step has three parts:
 
 | part | runs on | purpose |
 |---|---|---|
@@ -32,7 +32,7 @@ logger = logging.getLogger(__name__)
 
 ATTEMPTS: Final = 50
 _ATTEMPT_INTERVAL_S: Final = 0.1
-# All queues share these two locks, because a broker has thousands of queues. Neither is held during a disk call.
+# All queues share these two locks, because a broker has thousands of queues. `run` holds neither during a job.
 _progress: Final = threading.Condition()
 _finishing: Final = threading.RLock()
 
@@ -84,7 +84,7 @@ class FileChanges:
     def __init__(self, on_failed: Callable[[OSError], object] | None = None) -> None:
         """`on_failed` is called with the error of a step that has no handler."""
         self.schedule: Callable[[], object] | None = None
-        """Asks a thread to call `run`, and the event loop to call `finish` afterwards."""
+        """Schedules `run` on a thread, and `finish` on the event loop afterwards."""
         self.added = self._ran = self._finished = 0
         self.needed_for_sync = 0
         """The newest step that must have run before a sync of the log begins."""
@@ -218,7 +218,7 @@ class FileChanges:
 
     @contextmanager
     def inline(self) -> Iterator[None]:
-        """Complete all steps, and run those that the calling thread adds in the block at once. Blocks."""
+        """Complete all queued steps. Inside the block, the steps that the calling thread adds run immediately. Blocks."""
         outer, self._inline_thread = self._inline_thread, threading.get_ident()
         try:
             self.run(self.added)

@@ -659,7 +659,7 @@ class Cleaning:
             # If the log was closed, the next recovery completes the swap. After any other abort it is withdrawn.
             self._raise_if_aborted()
             if cleaned.removed_below:
-                # A follower may have begun to copy, or a coordinator to load, since the job was made.
+                # A follower may have begun to copy, or a coordinator to load, since the job was created.
                 if cleaned.removed_below > self.removal_limit_of(log).offset:
                     raise CleaningAborted
                 log.compaction.count_removal()

@@ -101,7 +101,7 @@ class Group:
 
 
 MAX_GROUP_SEGMENTS = 64
-"""Maximum segments in a group. The event loop renames the files of a whole group without yielding."""
+"""Maximum segments in a group. The log's later file changes wait for the renames of a whole group."""
 _TIME_INDEX_ENTRY_BYTES = 12
 
 

@@ -39,7 +39,7 @@ class FileWorker:
         return sum(log.changes.pending for log in tuple(self._active))
 
     def request(self, log: Log) -> None:
-        """Have the steps of `log` run."""
+        """Schedule the steps of `log`, unless they are already scheduled."""
         if log not in self._active:
             self._active[log] = None
             self._executor.submit(self._run, log)

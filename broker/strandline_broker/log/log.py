@@ -16,8 +16,8 @@ contents of the disk are unknown, so the log rejects all operations until `reope
 A truncation lowers the recovery point first, so that recovery after a crash validates everything that the truncation may
 have touched. The log rejects appends until the truncation is durable.
 
-The event loop only appends to files and reads them. Every other change of a file is a step of `changes`, which threads run
-in order (design section 6.4). `open`, `reopen`, `abandon`, `delete` and `SyncWork.run` block and belong to threads.
+The event loop only appends to files and reads them. Every other change to a file is a step of `changes`, which threads run
+in order (design section 6.4). `open`, `reopen`, `abandon`, `delete` and `SyncWork.run` block, so they must run in a thread.
 
 Source: Kafka `UnifiedLog` (`appendAsFollower`, `roll`, `truncateTo`, `truncateFullyAndStartAt`), `LogSegment.shouldRoll`.
 """
@@ -279,10 +279,11 @@ class Log:
             self.disk, self.changes, self.directory, now_ms, has_records=self.size_bytes > 0
         )
         self._dirty_files: list[File | ClosedFile] = []
-        # Indexes and snapshots that were written and whose sync is not scheduled yet.
+        # The companions of a segment are its indexes and its producer snapshot. These await the scheduling of their sync.
         self._companions: list[File | ClosedFile] = []
-        # The offsets of the rolls whose companions are being synced, and of the segments whose files are still spares.
+        # The offsets of the rolls whose companions are being synced. The recovery point does not pass them.
         self._unsynced_rolls: list[int] = []
+        # The first offsets of the segments whose spare files are not renamed yet. `written_end` does not pass them.
         self._unnamed_bases: list[int] = []
         # Sealed segments whose indexes may not be written yet, for example because the disk is full.
         self._sealing: list[Segment] = []
@@ -314,7 +315,7 @@ class Log:
 
     @property
     def written_end(self) -> int:
-        """The end of the records that survive a crash of the process. Those in a spare file would not."""
+        """The end of the records that survive a crash of the process. Records in a spare file do not survive."""
         return min(self.end_offset, *self._unnamed_bases) if self._unnamed_bases else self.end_offset
 
     @property
@@ -692,13 +693,13 @@ class Log:
         )
 
     def _note_named(self, bases: list[int]) -> None:
-        # `reopen` replaces the list.
+        # After `reopen`, which replaces the list, an earlier rename no longer applies.
         if self.changes.error is None and bases is self._unnamed_bases:
             del self._unnamed_bases[0]
             self.on_written()
 
     def _roll_late(self) -> None:
-        """Make the roll that had to wait for a spare, unless the segment has rolled since."""
+        """Perform the roll that had to wait for a spare, unless the segment has rolled since."""
         segment, self._late_roll = self._late_roll, None
         if segment is self.active:
             try:
@@ -729,7 +730,8 @@ class Log:
     def take_snapshot(self, roll_offset: int = LONG_MAX) -> None:
         """Write a producer snapshot at the log end. If the disk is full, the only cost is a longer recovery.
 
-        `roll_offset` is where the first segment ends that was sealed since the last snapshot, if that is not the log end.
+        This also retries failed index writes and schedules the sync of the written files. Until that sync completes, the
+        recovery point stays at or below `roll_offset`, the end of the oldest segment that the caller has just sealed.
         """
         self._sealing = [one for one in self._sealing if one.has_unwritten_index and one in self.segments]
         for segment in self._sealing:
@@ -787,7 +789,7 @@ class Log:
         return check
 
     def _sync_companions(self, offset: int) -> None:
-        """Have the written indexes and snapshots synced, and keep the recovery point at or below `offset` until then.
+        """Schedule a sync of the written indexes and snapshots, and keep the recovery point at or below `offset` meanwhile.
 
         Recovery rebuilds these files from the recovery point on, so acknowledgements need not wait for them.
         """
@@ -967,7 +969,7 @@ class Log:
     def truncate_to(self, offset: int) -> None:
         """Remove every batch that contains an offset at or above `offset`.
 
-        It is durable when `changes` no longer blocks appends. Raises KafkaError(KAFKA_STORAGE_ERROR).
+        The change is durable when `changes` no longer blocks appends. Raises KafkaError(KAFKA_STORAGE_ERROR).
         """
         if self.failed:
             self._raise_offline()
@@ -980,7 +982,8 @@ class Log:
             return
         try:
             if self._wanted_start > self.start_offset:
-                # The new log end depends on this log start, so its write must no longer fail.
+                # The new log end depends on the pending log start, whose step may fail without taking the log offline. Write
+                # the log start again in a step that has no error handler.
                 self.changes.add(
                     self._start_writer(self._wanted_start), partial(self._adopt_start, self._wanted_start)
                 )
@@ -1066,7 +1069,7 @@ class Log:
         """Delete all records and restart the log at any `offset`.
 
         If the earlier records are in the bucket, `epochs` (epoch, start offset) and `producers` give the state at `offset`.
-        It is durable when `changes` no longer blocks appends. Raises KafkaError(KAFKA_STORAGE_ERROR).
+        The change is durable when `changes` no longer blocks appends. Raises KafkaError(KAFKA_STORAGE_ERROR).
         """
         if self.failed:
             self._raise_offline()
@@ -1159,7 +1162,7 @@ class Log:
         return self.tier
 
     def _store_start(self, job: Callable[[], None], done: Callable[[], None] | None = None) -> None:
-        """Add a step that writes a log start. Its failure leaves the log in service. Raises KafkaError if inline."""
+        """Add a step that writes a log start. A failure leaves the log online, and raises KafkaError only if inline."""
 
         def failed(error: OSError) -> None:
             logger.error("%s: cannot record the log start offset: %s", self.directory, error)
@@ -1174,7 +1177,7 @@ class Log:
             raise self._storage_error(error) from error
 
     def _start_writer(self, offset: int) -> Callable[[], None]:
-        """Return a job that records the local log start, after the start of both tiers if its own step has failed."""
+        """Return a job that records the local log start. The job first records a pending log start of the tier."""
         tier = self.tier
         tier_start = tier.wanted_start if tier is not None else 0
 

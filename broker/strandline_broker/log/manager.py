@@ -9,7 +9,7 @@ deleted topic moves to a `-stray` directory, where it has a `hidden_log_key`, an
 
 `open`, `create`, `open_or_create`, `purge`, `Checkpoint.write` and `close` block on the disk and must run in a thread, one
 call at a time. As an exception, several threads may call `open_or_create` or `close_logs` for different logs. All other
-methods belong to the event loop.
+methods run on the event loop.
 """
 
 from __future__ import annotations
@@ -116,7 +116,7 @@ class LogManager:
         self.offline: dict[TopicPartition, str] = {}
         self.cleaned: dict[TopicPartition, int] = {}
         """The first dirty offset of each log that has been cleaned."""
-        # Logs that `create` made and that have not been opened yet. They need no recovery.
+        # Logs that `create` has created and that have not been opened yet. They need no recovery.
         self._fresh: set[TopicPartition] = set()
         # Closed logs whose close failed. The next start must recover them, so the shutdown cannot be clean.
         self._unrecovered: set[TopicPartition] = set()
@@ -131,7 +131,7 @@ class LogManager:
         self.request_sync: Callable[[Log], object] = _ignore
         """Schedules syncs for the logs that are opened from now on, normally `Flusher.request`."""
         self.request_changes: Callable[[Log], object] | None = None
-        """Schedules the file changes of the logs that are opened from now on. Without it, they are made inline."""
+        """Schedules the file changes of the logs that are opened from now on. If None, the changes run inline."""
         self.spares = Spares(disk, root)
         self.checkpoint_lock = threading.Lock()
         # Serializes the threads that open logs while they check or change which topic id owns a directory name.
@@ -588,7 +588,7 @@ class LogManager:
     def follow_clock(self) -> None:
         """Keep the age of records if the wall clock was set back since the last call.
 
-        A step forward is left alone. It may be time in which the machine was suspended, and it only seals segments early.
+        A step forward is ignored, because the machine may have been suspended. At worst, segments are sealed early.
         """
         before_ms, self._clock_offset_ms = self._clock_offset_ms, self._read_clock_offset_ms()
         step_ms = self._clock_offset_ms - before_ms

@@ -81,7 +81,7 @@ BATCHES_KEPT = 5
 DEFAULT_EXPIRATION_MS = 24 * 60 * 60 * 1000
 DEFAULT_MAX_PRODUCERS = 100_000
 MAX_ALL_PRODUCERS = 1_000_000
-"""Limit across all logs of a broker. Each producer takes 400 to 1,100 bytes."""
+"""Limit across all logs of a broker. Each producer needs 400 to 1,100 bytes."""
 MAX_VERIFICATIONS = 10_000
 """Limit on a log's pending verifications. Beyond it, the oldest is dropped and its batch is rejected."""
 NO_OFFSET = -1
@@ -151,7 +151,7 @@ class ProducerState:
     """The producers of one log. Changes can be rolled back with `undo` until `settle` is called.
 
     `expiration_ms` is `producer.id.expiration.ms`. Beyond `max_producers`, producers are evicted as if they had expired.
-    Those with a single batch go first, oldest first, so a flood of made-up producer ids evicts its own entries and not the
+    Producers with a single batch are evicted first, the oldest first, so a flood of fake producer ids does not evict the
     active producers.
     """
 

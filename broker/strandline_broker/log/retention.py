@@ -126,7 +126,7 @@ def _remove_first(log: Log, count: int) -> int:
 
 
 def _remove_below_start(log: Log) -> None:
-    """Remove the segments below the log start. If a cleaning has begun in the meantime, the cleaner does that later."""
+    """Remove the segments below the log start. If a cleaning has started meanwhile, the cleaner removes them later."""
     count = log.segment_of(log.start_offset)
     if log.failed or log.cleaning is not None or count == 0:
         return
@@ -252,7 +252,7 @@ def may_delete_released(log: Log, now_ms: int) -> bool:
 
 
 def delete_released(log: Log, now_ms: int, high_watermark: int) -> int:
-    """Apply local retention to a tiered log, schedule its next check, and return the bytes freed.
+    """Apply local retention to a tiered log, schedule its next check, and return the bytes that are being deleted.
 
     Raises KafkaError(KAFKA_STORAGE_ERROR).
     """

@@ -21,7 +21,7 @@ New entries are buffered in memory and written in blocks. They are synced only w
 closed, because an index can always be rebuilt from its segment. Lookups search the buffer first, since most readers are
 near the log end, and then the file with a few small reads. An index is never memory-mapped or loaded whole.
 
-Appends and reads use the disk directly. Every other change of a file is a step of the log's `FileChanges`.
+Appends and reads use the disk directly. Every other change to a file is a step of the log's `FileChanges`.
 """
 
 from __future__ import annotations
@@ -129,7 +129,7 @@ class Segment:
     ) -> None:
         """`suffix` (`.cleaned` or `.swap`) is appended to the file names of a segment that will replace others.
 
-        Without `changes`, the calling thread changes the files.
+        Without `changes`, all file operations run immediately on the calling thread.
         """
         self._files = files
         self._changes = changes = changes or FileChanges()
@@ -476,7 +476,7 @@ class Segment:
             del marks[next(iter(marks))]
 
     def _allocate(self, file: File, end: int) -> None:
-        """Preallocate blocks beyond `end`. The next step follows when half of them are used, so it is ready in time."""
+        """Preallocate blocks beyond `end`. The next preallocation starts when half of them are used."""
         limit = self._size_limit()
         self._allocated = min(end + min(end, _MAX_ALLOCATE_AHEAD_BYTES), limit)
         self._allocate_at = (end + self._allocated) // 2 if self._allocated < limit else MAX_OFFSET
@@ -638,7 +638,7 @@ class Segment:
             return False
 
     def remember(self, offset: int, position: int) -> None:
-        """Cache `position` as the place where a read from `offset` starts."""
+        """Cache the `position` at which a read from `offset` starts."""
         hints = self.hints
         hints[offset] = position
         if len(hints) > _MAX_HINTS:
@@ -683,7 +683,7 @@ class Segment:
             self._changes.add(partial(self.disk.remove, path))
 
     def retire(self) -> Callable[[], list[str]]:
-        """Give up the files, and return a job that renames them to `.deleted` and returns the paths to remove.
+        """Release the files, and return a job that renames them to `.deleted` and returns the paths to remove.
 
         The rename is fast and frees the names. The job blocks and raises DiskError.
         """

@@ -26,7 +26,7 @@ Such a sync also waits for unrelated writes, so it is used only at startup, at s
 
 
 def sync_together(disk: Disk, works: Sequence[SyncWork]) -> None:
-    """Have the effect of `run` on each of `works`, with far fewer waits for the disk. Blocks."""
+    """Perform all `works` like `SyncWork.run`, but with far fewer waits for the disk. Blocks."""
 
     def write(path: str, data: bytes) -> None:
         write_file(disk, path + TEMPORARY_SUFFIX, data)

@@ -24,7 +24,7 @@ SPARE_FILES: Final = 32
 
 
 class Spares:
-    """The pool of spare files. `fill` and `remove_all` block, and the other methods belong to the event loop."""
+    """The pool of spare files. `fill` and `remove_all` block, and the other methods run on the event loop."""
 
     def __init__(self, disk: Disk, root: str = "", size: int = SPARE_FILES) -> None:
         self._disk = disk
@@ -34,7 +34,7 @@ class Spares:
         self._created = 0
         self._waiting: dict[Callable[[], None], None] = {}
         self.request_fill: Callable[[], object] = lambda: None
-        """Asks a thread to call `fill`, and the event loop to call `wake` afterwards."""
+        """Schedules `fill` on a thread, and `wake` on the event loop afterwards."""
         self.misses = 0
         """Metric: how often a log was due to roll while there was no spare."""
 

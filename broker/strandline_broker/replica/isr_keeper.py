@@ -115,9 +115,9 @@ class IsrKeeper:
         self._on_disk: bytes = encode_attempts(())
         # Partitions with a write in flight.
         self._writing: set[TopicIdPartition] = set()
-        # Changes that were stored but are not in the view yet, and changes whose outcome is unknown. If a retry of the
-        # latter is rejected, the first write may still have succeeded.
+        # Changes that were stored but are not in the view yet.
         self._stored: dict[TopicIdPartition, PartitionState] = {}
+        # Changes whose outcome is unknown. If the store rejects a retry, the first write may still have succeeded.
         self._unknown_outcomes: dict[TopicIdPartition, list[PartitionState]] = {}
         self.shrinks = 0
         self.expansions = 0

@@ -45,7 +45,7 @@ if TYPE_CHECKING:
 MAX_ATTEMPTS = 8
 """Maximum number of ISR changes with an unknown outcome for one partition."""
 JOIN_WITHIN_S = 2.0
-"""A follower may join the ISR only this soon after its last fetch. Later it may be dead, and would be fenced again."""
+"""A follower may join the ISR only this soon after its last fetch, because a dead broker would be fenced again."""
 REJOIN_FIRST_S = 1.0
 REJOIN_MAX_S = 8.0
 """Backoff before a follower may rejoin the ISR. It doubles on each join and is reset once the follower stays in sync."""

@@ -81,7 +81,7 @@ class TopicReplicas:
         self.partitions: dict[int, Partition] = {}
 
 
-# A topic, the number of a partition, and its state.
+# A topic, a partition index and the partition's state.
 _Wanted: TypeAlias = "tuple[TopicView, int, PartitionState]"
 
 
@@ -448,7 +448,7 @@ class ReplicaManager:
             self._former_copies.forget(new_replicas)
 
         await self._run_blocking(persist)
-        # Apply the persisted state even if the view has moved on. Under frequent changes the newest is never persisted.
+        # Apply the persisted state even if the view has changed, because frequent changes would otherwise prevent progress.
         self._persisted_version, self._scope = version, scope
         to_close: list[TopicIdPartition] = []
         for name, here in found.items():
@@ -518,7 +518,7 @@ class ReplicaManager:
         counts = Counter(topic.topic_id for topic, _, _ in missing)
 
         def urgency(entry: _Wanted) -> tuple[bool, bool, int, bool]:
-            # A topic of three partitions does not wait for one of a thousand.
+            # Small topics are opened first, so that they do not wait for a topic with a thousand partitions.
             topic, _, state = entry
             return (
                 topic.deleting,
@@ -531,7 +531,7 @@ class ReplicaManager:
         return missing
 
     async def _take_all_roles(self) -> None:
-        """Apply the roles that are due, and then those that had to wait for a change of their log's files."""
+        """Apply the roles that are due, including those that must first wait for their log's file changes."""
         self._take_roles()
         while self._awaiting_disk:
             key, log = next(iter(self._awaiting_disk.items()))
@@ -694,7 +694,7 @@ class ReplicaManager:
 
     @property
     def protects_compacted(self) -> bool:
-        """Whether all brokers know that a compacted partition with a manifest must stay on the volumes."""
+        """Whether all brokers keep the local records of a compacted partition that has a manifest."""
         return self._view.format_version >= COMPACTED_MANIFESTS_VERSION
 
     def _is_uploaded(self, topic: str, config: LogConfig, *, recovering: bool = False) -> bool:

@@ -109,7 +109,7 @@ NEW_LEADER_MS = 10_000
 """Grace period in which a sequence gap gets the retriable NOT_LEADER_OR_FOLLOWER instead of OUT_OF_ORDER_SEQUENCE_NUMBER.
 
 It starts with the first batch of a leader epoch, and with the first batch after a retriable rejection. The batches that a
-client had in flight behind a rejected one have a gap, and the client retries them in order. On a sequence error librdkafka
+client had in flight after a rejected batch have a gap, and the client retries them in order. On a sequence error librdkafka
 would bump its epoch for all partitions and resend batches that may have been written, which creates duplicates."""
 _RETRIED_IN_ORDER = frozenset(
     {ErrorCode.KAFKA_STORAGE_ERROR, ErrorCode.NOT_ENOUGH_REPLICAS, ErrorCode.REQUEST_TIMED_OUT}
@@ -646,7 +646,7 @@ class Partition:
 
     @property
     def leader_epoch_start_offset(self) -> int:
-        """Log end when the current epoch began; the high watermark may lag it for a moment (KIP-207)."""
+        """The log end when the current epoch began. The high watermark may briefly be lower (KIP-207)."""
         return self.leadership.epoch_start if self.leadership is not None else self.log.end_offset
 
     # -- following -----------------------------------------------------------------------------------------------------
@@ -656,7 +656,7 @@ class Partition:
         self._on_synced = on_synced
 
     def note_leader_high_watermark(self, high_watermark: int) -> None:
-        """Record what the leader reported. It applies here only through `learn_from_leader`, once the log is durable."""
+        """Record the leader's high watermark. `learn_from_leader` applies it once the log is durable."""
         assert not self.is_leader, "only followers fetch"
         self.leader_high_watermark = high_watermark
 

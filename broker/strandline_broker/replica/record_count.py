@@ -2,7 +2,7 @@
 
 The distance between two offsets overstates that number. It includes transaction markers, aborted records and offsets that
 compaction has removed, and a consumer that has read everything may never commit past them. A count reads a limited number
-of batch headers on the leader, and never looks inside a batch.
+of batch headers on the leader, and never decodes records.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class RecordCount(NamedTuple):
 
 
 def batch_limit(count: int) -> int:
-    """Return how many batches each of `count` counts may examine, so that they share a fixed amount of work."""
+    """Return the batch limit for each of `count` calls of `count_records`, which share a fixed amount of work."""
     return min(max(_BATCHES_PER_ROUND // max(count, 1), 2), _MAX_BATCHES)
 
 

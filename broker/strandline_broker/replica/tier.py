@@ -142,7 +142,7 @@ class PartitionTier:
         if not self._log.config.compact:
             self._bounds.raise_tiered_through(news.tiered_through)
         elif news.ages:
-            # The leader releases nothing, but it drops the ages of the records that it has uploaded.
+            # The leader of a compacted log allows no local deletion, but its first age shows where its uploads end.
             uploaded_end = news.ages[0].offset
         self._log.append_times.note_uploaded(uploaded_end)
         if news.ages:

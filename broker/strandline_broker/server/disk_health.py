@@ -125,7 +125,7 @@ class DiskHealthWatch:
             self._not_writable.set()
 
     def out_of_space(self, error: OSError) -> None:
-        """Report the error of a read or write. It counts only if its errno can come from writes alone."""
+        """Report the error of a read or write. Errors that a read can also cause are ignored."""
         if error.errno in _WRITE_ONLY_ERRNOS:
             self.write_failed(error)
 

@@ -1,7 +1,7 @@
 """Returns failed or unopened logs to service, or stops the process if a log has lost records.
 
 Reopening a log truncates it to its synced end. With `flush: Fsync`, nothing beyond that was reported to other brokers. With
-`flush: Replicated`, this broker may be in the ISR, and be elected, on the strength of the truncated records. It must not
+`flush: Replicated`, this broker may be in the ISR, and be elected, because it reported the truncated records. It must not
 continue under the same log generation in that case:
 
     log failed ──▶ keeps all reported records ──▶ reopened, in service

@@ -148,9 +148,8 @@ class Volume:
             appended = self._appended_bytes + len(image)
 
         def save() -> None:
-            self._saved_version = (
-                -1
-            )  # after a failure the end of the file is unknown, so it must be rewritten
+            # After a failure the end of the file is unknown, so the next job must rewrite the file.
+            self._saved_version = -1
             if appended:
                 self._append(image)
             else:
@@ -311,8 +310,8 @@ class Identity:
     ) -> tuple[Identity, bool]:
         """Return (identity, whether it is new), writing `meta.json` on an empty volume.
 
-        The boot id of the result is the recorded one, of the *last* start: compare it, then `save` the
-        current one. Raises IdentityError, DiskError.
+        The result has the boot id of the *previous* start, which `after_start` compares with the current boot id.
+        Raises IdentityError, DiskError.
         """
         identity = load(disk)
         if identity is None:
@@ -346,9 +345,9 @@ class Identity:
     ) -> Identity:
         """Return the identity for this start, with a new generation if acknowledged bytes may be gone.
 
-        `clean`: the last stop was clean. `lost_synced`: a log was recovered below a recorded synced point.
-        `replicated`: `flush: Replicated` for this start. It also stands in for the last start's mode, which earlier
-        versions did not record. The caller must save the result before the broker joins the cluster.
+        `clean` means that the last stop was clean, and `lost_synced` that a log ends below its recovery point.
+        `replicated` means that this start uses `flush: Replicated`. The last start is then assumed to have used it too,
+        because earlier versions did not record the mode. The caller must save the result before the broker joins.
         """
         same_boot = bool(boot_id) and boot_id == self.boot_id
         renewed = replace(self, boot_id=boot_id, replicated=replicated)
