@@ -230,7 +230,7 @@ def raise_limit() -> int:
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
             soft = wanted
         except (OSError, ValueError) as error:
-            logger.warning("the limit of open files stays at %d: %s", soft, error)
+            logger.warning("cannot raise the open file limit above %d: %s", soft, error)
     return _UNLIMITED if soft == resource.RLIM_INFINITY else soft
 
 
@@ -246,7 +246,7 @@ def fit_to_file_limit(config: BrokerConfig, limit: int) -> BrokerConfig:
     """
     if limit < LEAST_LIMIT:
         raise OSError(
-            f"this process may open only {limit} files and connections, and needs {LEAST_LIMIT} at the least: raise the "
+            f"this process may open only {limit} files and connections, but needs at least {LEAST_LIMIT}; raise the "
             "limit (ulimit -n, LimitNOFILE= of systemd, --ulimit nofile= of containers)"
         )
     connections = min(config.max_connections, most_connections(limit))
@@ -255,9 +255,9 @@ def fit_to_file_limit(config: BrokerConfig, limit: int) -> BrokerConfig:
     files = min(config.log_open_files_max, limit - RESERVED - connections - before_login)
     if connections < config.max_connections or files < config.log_open_files_max:
         logger.warning(
-            "this process may open only %d files and connections: at most %d clients (max_connections is %d) and %d files "
-            "of logs (log_open_files_max is %d) at once; raise the limit (ulimit -n, LimitNOFILE= of systemd, --ulimit "
-            "nofile= of containers) for more",
+            "this process may open only %d files and connections, which allows %d clients (max_connections is %d) and %d "
+            "log files (log_open_files_max is %d); to allow more, raise the limit (ulimit -n, LimitNOFILE= of systemd, "
+            "--ulimit nofile= of containers)",
             limit,
             connections,
             config.max_connections,

@@ -17,7 +17,7 @@ from strandline_broker.server.broker import Broker
 from strandline_broker.server.volume import CLEAN_STOP_FILE, load
 
 LOST = (
-    "the log of t-0 failed and lost records that other brokers count on: this broker ends, and comes back under a new log "
+    "the log of t-0 failed and lost records that other brokers rely on; this broker exits and will restart with a new log "
     "generation"
 )
 MIN_ISR_2 = {"min.insync.replicas": "2"}

@@ -653,7 +653,7 @@ class ChildWorker:
 
     def _request(self, request: dict[str, Any]) -> dict[str, Any]:
         process = self._process
-        assert process is not None, "build comes first"
+        assert process is not None, "`build` must be called first"
         assert process.stdin is not None
         assert process.stdout is not None
         if self._cancelled:

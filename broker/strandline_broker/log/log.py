@@ -409,7 +409,7 @@ class Log:
                 return Staged(earlier.first_offset, earlier.last_offset, append_time, _DUPLICATE)
             transactional = attributes & TRANSACTIONAL_FLAG != 0
             if transactional:
-                assert verification is not None, "validated with one"
+                assert verification is not None, "a transactional batch has a verification"
                 producers.check_transactional(producer_id, producer_epoch, sequence, verification)
             elif producers.first_unstable_offset != ALL_SETTLED:
                 producers.check_not_transactional(producer_id)
@@ -522,7 +522,7 @@ class Log:
             if base_offset < self._next_offset:
                 raise KafkaError(
                     ErrorCode.OFFSET_OUT_OF_RANGE,
-                    f"{self.directory}: offset {base_offset} appended where {self._next_offset} comes next",
+                    f"{self.directory}: cannot append offset {base_offset} below the log end {self._next_offset}",
                 )
             if epoch > self.epochs.latest_epoch:
                 self.epochs.assign(epoch, base_offset)

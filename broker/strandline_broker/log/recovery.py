@@ -117,7 +117,7 @@ def load_log(
     `changes` must be inline. `names_synced` means that the directory's entries are known to be durable. All recovered
     records are durable on return. Raises DiskError.
     """
-    assert changes.is_inline, "recovery reads what it has written"
+    assert changes.is_inline, "recovery needs its file changes to complete immediately"
     loader = _Loader(files, changes, directory, config, now_ms, RecoveryReport(clean, recovery_point))
     return loader.load(producers, start_offset, names_synced=names_synced)
 

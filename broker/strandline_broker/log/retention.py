@@ -226,7 +226,7 @@ class LocalRetention:
             freed = await _freed(log, oldest, delete_released(log, now_ms, self._high_watermark_of(log)))
         except KafkaError as error:
             logger.error("local retention failed for %s: %s", log.directory, error)
-            assert log.tier is not None, "it was looked at because it is tiered"
+            assert log.tier is not None, "local retention applies only to tiered logs"
             log.tier.swept_through = log.tier.deletable_end
             log.tier.sweep_at_ms = self._clock.now_ms() + RETRY_MS
             return 0
@@ -257,7 +257,7 @@ def delete_released(log: Log, now_ms: int, high_watermark: int) -> int:
     Raises KafkaError(KAFKA_STORAGE_ERROR).
     """
     tier = log.tier
-    assert tier is not None, "only what is in the bucket is released"
+    assert tier is not None, "only tiered logs have released segments"
     freed = apply_retention(log, now_ms, high_watermark)
     tier.swept_through = min(tier.deletable_end, high_watermark)
     tier.sweep_at_ms = _next_expiry_ms(log, tier.swept_through)

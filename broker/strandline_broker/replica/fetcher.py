@@ -160,7 +160,7 @@ class Fetchers:
         if self._peers is None:
             if self._leader_of.get(key) is None:
                 logger.error(
-                    "%r cannot be copied: set inter_broker_listener_name and inter_broker_token_file",
+                    "%r cannot be replicated: set inter_broker_listener_name and inter_broker_token_file",
                     partition,
                 )
             return
@@ -211,11 +211,11 @@ class Fetchers:
     async def connect(self, leader_id: int) -> PeerConnection:
         """Return a new connection to another broker. Raises PeerError."""
         if self._peers is None or self._listener is None:
-            raise PeerError("there is no listener between brokers")
+            raise PeerError("no inter-broker listener is configured")
         lease = self._view.leases.get(leader_id)
         endpoint = lease.listeners.get(self._listener) if lease is not None and lease.held else None
         if lease is None or endpoint is None:
-            raise PeerError(f"broker {leader_id} has no address for listener {self._listener} now")
+            raise PeerError(f"broker {leader_id} currently has no address for listener {self._listener}")
         return await self._peers.connect(endpoint.host, endpoint.port, lease.certificate)
 
     async def close(self) -> None:
@@ -233,7 +233,7 @@ class Fetchers:
 
 def _report(task: asyncio.Task[None]) -> None:
     if not task.cancelled() and task.exception() is not None:
-        logger.critical("%s died", task.get_name(), exc_info=task.exception())
+        logger.critical("%s failed", task.get_name(), exc_info=task.exception())
 
 
 class LeaderFetcher:
@@ -345,7 +345,7 @@ class LeaderFetcher:
                 level = logging.DEBUG if self._failure_logged else logging.WARNING
                 self._failure_logged = True
                 self._counters.failures += 1
-                logger.log(level, "cannot fetch from broker %d, trying again: %s", self.leader_id, error)
+                logger.log(level, "cannot fetch from broker %d, retrying: %s", self.leader_id, error)
             except Exception:
                 self._counters.failures += 1
                 logger.exception("replication from broker %d failed, reconnecting", self.leader_id)
@@ -619,7 +619,7 @@ class LeaderFetcher:
     def _refused(self, one: _Followed, code: ErrorCode, row: FetchedPartition) -> None:
         partition = one.partition
         if code in _STALE_METADATA_ERRORS:
-            logger.debug("%r: broker %d answers %s", partition, self.leader_id, code.name)
+            logger.debug("%r: broker %d responded with %s", partition, self.leader_id, code.name)
             self._delay(one, one.backoff.next_s())
             return
         if code is ErrorCode.OFFSET_MOVED_TO_TIERED_STORAGE and row.tier is not None:
@@ -646,7 +646,7 @@ class LeaderFetcher:
                 tail = TailState(news.start.epochs, decode_producers(news.start.producers))
             except CorruptSnapshot as error:
                 logger.error(
-                    "%r: broker %d sent producers that cannot be read: %s",
+                    "%r: broker %d sent an invalid producer snapshot: %s",
                     one.partition,
                     self.leader_id,
                     error,
@@ -877,4 +877,4 @@ class Bootstraps:
 
 def _report_bootstrap(task: asyncio.Task[None]) -> None:
     if not task.cancelled() and task.exception() is not None:
-        logger.critical("the start of a replica died", exc_info=task.exception())
+        logger.critical("the bootstrap of a replica failed", exc_info=task.exception())

@@ -75,7 +75,9 @@ class FormerCopies:
         except FileNotFoundError:
             pass
         except ValueError as error:
-            logger.error("%s; a PartitionSet from an old backup may count on copies that are gone", error)
+            logger.error(
+                "%s; a PartitionSet from an old backup may rely on replicas that were deleted", error
+            )
 
     def __contains__(self, key: _Key) -> bool:
         return key in self._epochs
@@ -103,7 +105,9 @@ class FormerCopies:
         if len(epochs) > MAX_NOTES:
             if not self._is_full:
                 logger.error(
-                    "old copies stay on the disk from now on: %s has %d notes", GIVEN_UP_FILE, len(self)
+                    "former replicas are no longer deleted, because %s is full (%d entries)",
+                    GIVEN_UP_FILE,
+                    len(self),
                 )
             self._is_full = True
             return False
@@ -135,7 +139,7 @@ def decode(data: bytes) -> dict[_Key, int]:
     try:
         saved = orjson.loads(data)
         if saved["version"] != VERSION:
-            raise ValueError(f"it has version {saved['version']}, this broker knows {VERSION}")
+            raise ValueError(f"it has version {saved['version']}, but this broker supports {VERSION}")
         return {
             (UUID(topic_id), int(index)): int(epoch)
             for topic_id, partitions in saved["topics"].items()

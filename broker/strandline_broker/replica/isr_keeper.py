@@ -327,7 +327,7 @@ class IsrKeeper:
                 slice_.topic_name,
                 index,
                 "recovered, " if settled else "",
-                f"led on in epoch {state.leader_epoch}, " if renewed else "",
+                f"new leader epoch {state.leader_epoch}, " if renewed else "",
                 list(state.isr_ids),
                 state.partition_epoch,
             )
@@ -369,7 +369,9 @@ def decode_attempts(data: bytes) -> Mapping[TopicIdPartition, list[PartitionStat
     try:
         saved = orjson.loads(data)
         if saved["version"] != VERSION:
-            raise ValueError(f"{ATTEMPTS_FILE} has version {saved['version']}, this broker knows {VERSION}")
+            raise ValueError(
+                f"{ATTEMPTS_FILE} has version {saved['version']}, but this broker supports {VERSION}"
+            )
         for entry in saved["attempts"]:
             key = (UUID(entry["topicId"]), int(entry["partition"]))
             found.setdefault(key, []).append(PartitionState.from_object(entry["state"]))

@@ -171,7 +171,7 @@ class Leadership:
         A removed follower must fetch again before it may rejoin. Otherwise the leader would add a follower that died
         fully caught up as often as the controller removes it.
         """
-        assert state.leader_epoch == self.epoch, "another epoch is another leadership"
+        assert state.leader_epoch == self.epoch, "a new leader epoch needs a new Leadership"
         for ref in self.state.isr:
             if ref not in state.isr and ref.broker_id in self.followers:
                 self.followers[ref.broker_id].left = True

@@ -611,7 +611,7 @@ class ReplicaManager:
                 # One bad log must not affect the others. Its partition returns KAFKA_STORAGE_ERROR.
                 delay_s = self._unopened.failed((topic.topic_id, index), str(log), self._clock.monotonic())
                 logger.error(
-                    "cannot open the log of %s-%d, trying again in %d s: %s",
+                    "cannot open the log of %s-%d, retrying in %d s: %s",
                     topic.topic_name,
                     index,
                     delay_s,
@@ -685,7 +685,7 @@ class ReplicaManager:
             self._fetchers.unfollow(partition)
             partition.resign(-1, partition.leader_epoch)
             self._log_idle_once(
-                partition, "the cluster state counts on a copy that was given up, from an old backup?"
+                partition, "the cluster state relies on a deleted replica and may come from an old backup"
             )
         elif self._may_lead(state) and partition.may_lead_in(state.leader_epoch):
             self._lead(partition, topic, index, state)
@@ -782,9 +782,7 @@ class ReplicaManager:
         try:
             served.log_config = LogConfig.from_topic_config(topic.config)
         except (KafkaError, ValueError) as error:
-            logger.error(
-                "topic %s keeps its configuration, the new one is not valid: %s", topic.topic_name, error
-            )
+            logger.error("ignoring the invalid new configuration of topic %s: %s", topic.topic_name, error)
         served.config = dict(topic.config)
         for other in served.partitions.values():
             other.log.config = served.log_config

@@ -260,7 +260,7 @@ class Partition:
         if epoch < self.leader_epoch or epoch < self.log.last_epoch or epoch <= self.unfit_epoch:
             raise KafkaError(
                 ErrorCode.FENCED_LEADER_EPOCH,
-                f"{self.topic}-{self.index}: asked to lead in epoch {epoch}, the log has seen "
+                f"{self.topic}-{self.index}: cannot lead in epoch {epoch}; the latest local epoch is "
                 f"{max(self.leader_epoch, self.log.last_epoch)}",
             )
         self.isr_size = len(state.isr)
@@ -662,7 +662,7 @@ class Partition:
 
     def append_from_leader(self, records: memoryview, now_ms: int) -> None:
         """Append the leader's batches unchanged. Raises KafkaError as `Log.append_follower` does."""
-        assert not self.is_leader, "only followers copy"
+        assert not self.is_leader, "only followers append replicated batches"
         self.log.now_ms = now_ms
         self.log.append_follower(records)
         self.replicated_in += len(records)

@@ -75,7 +75,7 @@ class PartitionTier:
     @property
     def _bounds(self) -> LogTier:
         bounds = self._log.tier
-        assert bounds is not None, "a log that is tiered stays so"
+        assert bounds is not None, "a tiered log never loses its tier"
         return bounds
 
     @property
@@ -124,8 +124,8 @@ class PartitionTier:
 
         `segment_key` is the segment object that ends at `offset`. New replicas read their initial state from it.
         """
-        assert self.remote is not None, "who did not load the manifest cannot have looked"
-        assert offset <= self.remote.end_offset, "below the manifest's end"
+        assert self.remote is not None, "the manifest must be loaded first"
+        assert offset <= self.remote.end_offset, "the offset must not exceed the manifest's end"
         self._log.append_times.note_uploaded(offset)
         if offset >= self.tiered_through and self._may_offload(offset):
             self._bounds.raise_tiered_through(offset)
@@ -172,7 +172,9 @@ class PartitionTier:
         if self.on_newcomer is None:
             return True
         if not self.on_newcomer():
-            raise KafkaError(ErrorCode.UNKNOWN_LEADER_EPOCH, "new replicas wait until the bucket has more")
+            raise KafkaError(
+                ErrorCode.UNKNOWN_LEADER_EPOCH, "the start offset for new replicas is not ready yet"
+            )
         start = self.start
         if start is None or fetch_offset < self._log.start_offset:
             return bool(self.segment_key) or fetch_offset < self._log.start_offset

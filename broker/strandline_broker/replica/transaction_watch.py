@@ -42,8 +42,8 @@ class HangingTransaction(NamedTuple):
         """A description of the problem and its remedy."""
         return (
             f"the transaction of producer {self.producer_id} is open since offset {self.first_offset} of partition "
-            f"{self.partition}, for longer than any may last. Readers of committed records wait for it, and newer records "
-            f"are neither tiered nor deleted. If its application has ended, abort it: strandline transactions "
+            f"{self.partition} and has exceeded transaction.max.timeout.ms. It blocks read_committed consumers, and newer "
+            f"records are neither tiered nor deleted. If its application has stopped, abort it: strandline transactions "
             f"abort --server HOST:9092 --topic {self.topic} --partition {self.partition} "
             f"--start-offset {self.first_offset}"
         )

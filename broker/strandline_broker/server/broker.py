@@ -552,7 +552,7 @@ class Broker:
             await self.disk_threads.run(self._volume.mark_clean_stop)
         await self._registration.release()
         self.disk_threads.shutdown()
-        logger.info("broker %d stopped %s", self.config.broker_id, "clean" if clean else "with errors")
+        logger.info("broker %d stopped %s", self.config.broker_id, "cleanly" if clean else "with errors")
 
     async def _close_logs(self) -> bool:
         high_watermarks = self.replicas.high_watermarks()

@@ -118,7 +118,7 @@ class DiskHealthWatch:
             self._log.log(
                 logging.ERROR,
                 "descriptors",
-                f"a write waits, raise the limit of open files (ulimit -n): {error}",
+                f"a write failed because too many files are open; raise the limit (ulimit -n): {error}",
             )
         elif self.health.failed(self._clock.monotonic(), full=error.errno in _FULL):
             logger.error("the disk is not writable; other brokers will take over where they can: %s", error)
@@ -144,7 +144,7 @@ class DiskHealthWatch:
                     logger.info("the disk is not writable yet: %s", error)
                 else:
                     self.health.succeeded(self._clock.monotonic())
-            logger.warning("this broker can write again")
+            logger.warning("the disk is writable again")
             self._not_writable.clear()
             await self._tell(writable=True)
 
@@ -178,7 +178,7 @@ class DiskHealthWatch:
             try:
                 await self._run_blocking(write)
             except OSError as error:
-                logger.info("no space is kept in reserve: %s", error)
+                logger.info("cannot create the space reserve: %s", error)
 
     async def _tell(self, *, writable: bool) -> None:
         try:
@@ -186,7 +186,7 @@ class DiskHealthWatch:
                 await self._announce(writable)
         except TimeoutError:
             logger.warning(
-                "the Lease does not say yet that the disk is %swritable", "" if writable else "not "
+                "the Lease does not report yet that the disk is %swritable", "" if writable else "not "
             )
 
     def _try_to_write(self) -> None:
@@ -194,7 +194,7 @@ class DiskHealthWatch:
         free = self._disk.free_bytes()
         wanted = min(FREE_BYTES, self._disk.total_bytes() // 100)
         if free < wanted:
-            raise OSError(errno.ENOSPC, f"{free} bytes are free, {wanted} are wanted")
+            raise OSError(errno.ENOSPC, f"{free} bytes are free, but {wanted} are required")
         file = self._disk.open(TRIAL_FILE, create=True)
         try:
             file.append([bytes(_TRIAL_BYTES)])

@@ -177,12 +177,12 @@ def parse_placement(text: str) -> Placement:
             for name, entry in document.get("advertised", {}).items()
         }
     except (AttributeError, KeyError, TypeError, ValueError) as error:
-        raise ValueError(f"not a placement: {error!r}") from error
+        raise ValueError(f"invalid placement: {error!r}") from error
     for host, port in advertised.values():
         if not isinstance(host, str) or not host or not isinstance(port, int) or not 0 < port <= _MAX_PORT:
-            raise ValueError(f"not an address: {host!r}, port {port!r}")
+            raise ValueError(f"invalid address: {host!r}, port {port!r}")
     if rack is not None and not isinstance(rack, str):
-        raise ValueError(f"not a rack: {rack!r}")
+        raise ValueError(f"invalid rack: {rack!r}")
     return Placement(rack or None, advertised)
 
 
@@ -219,7 +219,7 @@ class PlacementFile:
         try:
             self.current = parse_placement(text)
         except ValueError as error:
-            logger.error("%s is not used: %s", self._path, error)
+            logger.error("ignoring %s: %s", self._path, error)
             return False
         logger.info("placement of this broker: %s", text)
         return True

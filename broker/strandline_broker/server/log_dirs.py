@@ -36,7 +36,7 @@ async def describe(
     try:
         await blocking(measure)  # a hanging disk must not block the event loop
     except OSError as error:
-        logger.error("%s cannot be described: %s", directory, error)
+        logger.error("cannot measure the disk usage of %s: %s", directory, error)
         return LogDir(directory, ErrorCode.KAFKA_STORAGE_ERROR, _UNKNOWN, _UNKNOWN, ())
     total_bytes, usable_bytes = space
     return LogDir(directory, ErrorCode.NONE, total_bytes, usable_bytes, replicas)

@@ -71,7 +71,7 @@ class LogFailures:
             try:
                 await self._replicas.open_unopened()
             except OSError as error:
-                logger.warning("logs that could not be opened wait for the cluster state: %s", error)
+                logger.warning("cannot retry unopened logs until the cluster state is saved: %s", error)
             failed = self._replicas.failed()
             for partition in failed:
                 if not partition.log.failed or self._ended:
@@ -92,7 +92,9 @@ class LogFailures:
         try:
             await self._renew_generation()
         except OSError as error:
-            logger.critical("the loss of records of %s-%d cannot be recorded: %s", topic, index, error)
+            logger.critical(
+                "cannot persist a new log generation after %s-%d lost records: %s", topic, index, error
+            )
             return False
         return True
 
@@ -101,6 +103,6 @@ class LogFailures:
             return
         self._ended = True
         self._end(
-            f"the log of {topic}-{index} failed and lost records that other brokers count on: this broker ends, and "
-            "comes back under a new log generation"
+            f"the log of {topic}-{index} failed and lost records that other brokers rely on; this broker exits and "
+            "will restart with a new log generation"
         )

@@ -68,7 +68,7 @@ async def wait_for_cluster_state(view: ClusterView, *, knows_cluster: bool) -> N
             STALE_AFTER_S,
         )
     if view.fresh_since is None:
-        logger.warning("the cluster store does not answer; serving from the last known cluster state")
+        logger.warning("the cluster store is unavailable; serving from the last known cluster state")
 
 
 async def wait_for_acls(view: ClusterView) -> None:
@@ -87,8 +87,8 @@ async def wait_for_acls(view: ClusterView) -> None:
         )
     if view.access_rules() is None:
         logger.error(
-            "no access rules can be read, so only super users are served; apply the definitions in crds/, and look at what "
-            "the cluster store answers"
+            "cannot read the ACLs, so only super users are served; apply the CRDs in crds/, and check the errors of the "
+            "cluster store"
         )
 
 
@@ -220,6 +220,6 @@ class Registration:
                 await self.keeper.release()
 
     def _lost(self, successor: BrokerLease | None) -> None:
-        held_by = successor.incarnation if successor is not None else "something unknown"
+        held_by = successor.incarnation if successor is not None else "unknown"
         own = self.keeper.lease.broker_id
         self._on_lost(f"another process runs as broker {own} (incarnation {held_by})")

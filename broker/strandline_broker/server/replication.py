@@ -123,7 +123,7 @@ def _make_fetchers(
     listener = next((one.name for one in config.resolve_listeners() if one.internal), None)
     if config.replica_fetch_min_bytes > 1:
         logger.warning(
-            "replica_fetch_min_bytes has no effect, leave it out: followers copy at once, because producers wait for them"
+            "replica_fetch_min_bytes has no effect and can be removed; followers always fetch without delay"
         )
     settings = FetchSettings(
         partition_max_bytes=config.replica_fetch_max_bytes,
@@ -152,7 +152,7 @@ def _load_attempts(disk: Disk) -> Mapping[TopicIdPartition, list[PartitionState]
     except FileNotFoundError:
         return {}
     except ValueError as error:
-        logger.warning("no epoch is resumed: %s", error)
+        logger.warning("leader epochs will not be resumed: %s", error)
         return None
 
 

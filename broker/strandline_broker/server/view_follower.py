@@ -69,7 +69,7 @@ class ViewFollower:
                 await self._replicas.reconcile()
             except OSError as error:
                 # The state was not applied. A later round retries it.
-                logger.error("the cluster state cannot be kept on disk: %s", error)
+                logger.error("cannot save the cluster state: %s", error)
                 self._storage.write_failed(error)
                 if self._storage.health.writable:
                     # Too many files are open. This is transient, so the retry does not wait for the disk to recover.

@@ -174,7 +174,7 @@ class Volume:
         except FileNotFoundError:
             return False
         except MALFORMED as error:
-            logger.warning("%s is not used: %r", STATE_FILE, error)
+            logger.warning("ignoring the malformed %s: %r", STATE_FILE, error)
             return False
         return True
 
@@ -265,7 +265,7 @@ async def _cluster_id(store: ClusterStore, cluster: str) -> str:
             state = ClusterState.from_object(await store.get(CLUSTER_STATE, cluster_state_name(cluster)))
             if state.cluster_id and not state.restoring:
                 return state.cluster_id
-            reason = "it is being restored" if state.restoring else "the operator has not given it one"
+            reason = "it is being restored" if state.restoring else "the operator has not assigned an id yet"
         except (NotFound, Unavailable) as error:
             reason = str(error)
         if not waited:
@@ -361,7 +361,9 @@ def load(disk: Disk) -> Identity | None:
     try:
         data = json.loads(disk.read_bytes(META_FILE))
         if data["version"] != VERSION:
-            raise IdentityError(f"{META_FILE} has version {data['version']}, this broker knows {VERSION}")
+            raise IdentityError(
+                f"{META_FILE} has version {data['version']}, but this broker supports {VERSION}"
+            )
         return Identity(
             str(data["cluster_id"]),
             int(data["broker_id"]),

@@ -232,4 +232,4 @@ def test_notes_survive_and_damage_is_told(caplog: pytest.LogCaptureFixture) -> N
     disk = SimDisk()
     disk.write_atomic(GIVEN_UP_FILE, b"")
     assert len(FormerCopies(disk)) == 0
-    assert "may count on copies that are gone" in caplog.text
+    assert "may rely on replicas that were deleted" in caplog.text

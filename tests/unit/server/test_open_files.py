@@ -51,7 +51,7 @@ def test_the_soft_limit_is_raised_to_the_hard_one(
     monkeypatch.setattr(resource, "setrlimit", refuse)
     with caplog.at_level(logging.WARNING):
         assert raise_limit() == 1024
-    assert "stays at 1024" in caplog.text
+    assert "above 1024" in caplog.text
 
 
 def test_the_limit_of_this_process_can_be_read() -> None:
