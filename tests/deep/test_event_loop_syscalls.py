@@ -1,4 +1,4 @@
-"""`strace` shows that the event loops of three real brokers make no call that waits for the disk (design section 6.4)."""
+"""`strace` shows that the event loops of three real brokers make no call that waits for the disk (design section 6.5)."""
 
 from __future__ import annotations
 

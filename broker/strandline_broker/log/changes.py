@@ -1,4 +1,4 @@
-"""The ordered queue of one log's file changes, which keeps the event loop from waiting for the disk (design section 6.4).
+"""The ordered queue of one log's file changes, which keeps the event loop from waiting for the disk (design section 6.5).
 
 The event loop changes a log's state in memory and adds a *step* for each call that creates, preallocates, renames,
 truncates, syncs or deletes. Threads run the steps one at a time and in order, so a crash leaves the files as they were

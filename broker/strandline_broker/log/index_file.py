@@ -95,7 +95,7 @@ class IndexFile(Generic[Entry]):
         return self._changes.add(write, done, failed, background=True) is None
 
     def _mark_incomplete(self, path: str) -> None:
-        """Called after a failed write, for an index that recovery could not tell from a complete one. Blocks."""
+        """Make recovery reject the file after a failed write. Indexes that are replayed need no mark. Blocks."""
 
     def _cut(self, count: int) -> bool:
         """Keep the first `count` entries, and return whether the file changes. Raises DiskError."""

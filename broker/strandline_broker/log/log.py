@@ -17,7 +17,7 @@ A truncation lowers the recovery point first, so that recovery after a crash val
 have touched. The log rejects appends until the truncation is durable.
 
 The event loop only appends to files and reads them. Every other change to a file is a step of `changes`, which threads run
-in order (design section 6.4). `open`, `reopen`, `abandon`, `delete` and `SyncWork.run` block, so they must run in a thread.
+in order (design section 6.5). `open`, `reopen`, `abandon`, `delete` and `SyncWork.run` block, so they must run in a thread.
 
 Source: Kafka `UnifiedLog` (`appendAsFollower`, `roll`, `truncateTo`, `truncateFullyAndStartAt`), `LogSegment.shouldRoll`.
 """
@@ -789,7 +789,7 @@ class Log:
         return check
 
     def _sync_companions(self, offset: int) -> None:
-        """Schedule a sync of the written indexes and snapshots, and keep the recovery point at or below `offset` meanwhile.
+        """Schedule a sync of the written indexes and snapshots. Until then the recovery point is at most `offset`.
 
         Recovery rebuilds these files from the recovery point on, so acknowledgements need not wait for them.
         """
@@ -982,8 +982,8 @@ class Log:
             return
         try:
             if self._wanted_start > self.start_offset:
-                # The new log end depends on the pending log start, whose step may fail without taking the log offline. Write
-                # the log start again in a step that has no error handler.
+                # The new log end depends on the pending log start, whose step may fail without taking the log offline.
+                # Write the log start again, in a step that has no error handler.
                 self.changes.add(
                     self._start_writer(self._wanted_start), partial(self._adopt_start, self._wanted_start)
                 )
@@ -1162,7 +1162,7 @@ class Log:
         return self.tier
 
     def _store_start(self, job: Callable[[], None], done: Callable[[], None] | None = None) -> None:
-        """Add a step that writes a log start. A failure leaves the log online, and raises KafkaError only if inline."""
+        """Add a step that writes a log start. A failure leaves the log online. Raises KafkaError if inline."""
 
         def failed(error: OSError) -> None:
             logger.error("%s: cannot record the log start offset: %s", self.directory, error)

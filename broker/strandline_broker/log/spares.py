@@ -1,4 +1,4 @@
-"""Empty files that a thread creates in advance, so that a roll on the event loop needs no new file (design section 6.4).
+"""Empty files that a thread creates in advance, so that a roll on the event loop needs no new file (design section 6.5).
 
 All logs share one small pool, and a spare is not open, so the cost does not depend on the number of partitions. A roll
 appends to the spare at once and has a thread rename it. No record in a spare is acknowledged before that, so recovery never

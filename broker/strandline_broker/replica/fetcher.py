@@ -13,7 +13,7 @@ delay the others.
 | a diverging epoch | durably truncate the log to the point of divergence (KIP-595) |
 | OFFSET_OUT_OF_RANGE, below the leader's log start | discard the log and restart at the leader's log start |
 | OFFSET_MOVED_TO_TIERED_STORAGE | discard the log and restart after the records in the bucket |
-| compaction removed a tombstone or marker beyond this log's end | discard the log and fetch it again (`replica.compaction`) |
+| a tombstone or marker beyond this log's end was removed | discard the log and fetch it again (`replica.compaction`) |
 | NOT_LEADER_OR_FOLLOWER, an epoch error, an unknown topic id | retry soon, because one side has stale metadata |
 | any other error, or a local disk error | retry this partition after `replica.fetch.backoff.ms` |
 
@@ -65,7 +65,7 @@ _SLOW_SYNC_S = 0.1
 _SLOW_SYNC_POLL_MS = 50
 """Maximum wait of a Fetch while some partitions are left out until their sync completes."""
 _DISK_POLL_MS = 10
-"""Maximum wait of a Fetch while a thread truncates a log or writes its start offset, so that the next Fetch follows soon."""
+"""Maximum wait of a Fetch while a thread truncates a log or writes its start offset, which the next Fetch reports."""
 _SESSION_ERRORS = (
     ErrorCode.FETCH_SESSION_ID_NOT_FOUND,
     ErrorCode.INVALID_FETCH_SESSION_EPOCH,

@@ -24,7 +24,7 @@ The older records of a tiered partition are in the bucket, so timestamp lookups 
 has loaded the manifest, requests that need it fail with the retriable LEADER_NOT_AVAILABLE (design section 7.3).
 
 All code here runs on the event loop's thread and never waits for the disk. Appends go to the page cache, and the flusher
-makes them durable. Truncations and new log start offsets complete in threads (design section 6.4).
+makes them durable. Truncations and new log start offsets complete in threads (design section 6.5).
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ The durability contract is the weakest that POSIX allows:
 - There is no other ordering. A crash may keep any subset of the unsynced changes, and may tear writes.
 
 The event loop may open existing files, read them and append to them. Only threads may create, preallocate, rename,
-truncate, sync or delete (design section 6.4). `SimDisk` fails the test in which a broker's event loop makes such a call.
+truncate, sync or delete (design section 6.5). `SimDisk` fails the test in which a broker's event loop makes such a call.
 """
 
 from __future__ import annotations

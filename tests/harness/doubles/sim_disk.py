@@ -272,7 +272,7 @@ MUTATIONS = frozenset(
     }
 )
 BLOCKING = (MUTATIONS - {"append"}) | {"allocate"}
-"""The operations that only threads may perform (design section 6.4)."""
+"""The operations that only threads may perform (design section 6.5)."""
 
 
 class BlockedEventLoopError(AssertionError):

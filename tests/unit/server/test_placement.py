@@ -35,7 +35,7 @@ def test_a_placement_names_rack_and_addresses() -> None:
     ],
 )
 def test_what_is_no_placement_is_refused(text: str) -> None:
-    with pytest.raises(ValueError, match="^invalid "):
+    with pytest.raises(ValueError, match=r"^invalid "):
         parse_placement(text)
 
 
