@@ -15,6 +15,7 @@ from strandline_broker.net.metrics import NetMetrics
 from strandline_broker.replica.disk_pressure import DiskPressure
 from strandline_broker.seams.clock import ManualClock
 from strandline_broker.security.quotas import DEFAULT, Entity, Limit
+from strandline_broker.server.loop_delay import LoopDelay
 from strandline_broker.server.replication import Throttles, make_copying
 from strandline_broker.txn.config import TransactionConfig
 from strandline_broker.txn.shard import TransactionShard
@@ -75,6 +76,9 @@ def fake_broker(*partitions: Any) -> Any:
             markers=SimpleNamespace(waiting=5, retries=6),
         ),
         flusher=SimpleNamespace(groups=9),
+        loop_delay=LoopDelay(),
+        file_worker=SimpleNamespace(pending=0),
+        logs=SimpleNamespace(spares=SimpleNamespace(misses=0)),
         replication=replication(),
         tasks=SimpleNamespace(failures={"Tiering.run": 2}),
         storage=SimpleNamespace(health=SimpleNamespace(writable=True, failures=0)),
