@@ -106,7 +106,7 @@ def test_bodies_that_are_no_objects_are_refused(body: bytes) -> None:
 
 
 def test_a_later_version_is_refused() -> None:
-    with pytest.raises(UnsupportedVersion, match="SLTM of version 2"):
+    with pytest.raises(UnsupportedVersion, match="SLTM of version 3"):
         decode_topic_manifest(seal(MAGIC, 3, b"{}"))
 
 
