@@ -233,6 +233,15 @@ async def test_topics_of_kafka_clients_count_towards_the_limits(site):
     ):
         assert (response.error_code, limit in response.error_message) == (ErrorCode.POLICY_VIOLATION, True)
 
+    many = [
+        {"name": f"shop.{n}", "num_partitions": 1, "replication_factor": 1, "assignments": [], "configs": []}
+        for n in "xyz"
+    ]
+    checked = await client.ask(
+        ApiKey.CREATE_TOPICS, 7, {"topics": many, "timeout": TIMEOUT, "validate_only": True}
+    )
+    assert [one.error_code for one in checked.topics] == [ErrorCode.NONE, *2 * [ErrorCode.POLICY_VIOLATION]]
+
     # The broker's check passes for both of two concurrent requests, so the operator decides.
     other = await site.client(SHOP)
     responses = await asyncio.gather(create(client, "shop.a"), create(other, "shop.b"))

@@ -154,19 +154,32 @@ def check_owner(topic: TopicView) -> None:
 
 
 def check_tenant_limits(
-    view: ClusterCache, name: str, *, partitions: int = 0, config: Mapping[str, str] | None = None
+    view: ClusterCache,
+    name: str,
+    *,
+    partitions: int = 0,
+    config: Mapping[str, str] | None = None,
+    planned: Iterable[NewTopic] = (),
 ) -> None:
-    """Raise KafkaError(POLICY_VIOLATION) if more partitions or new settings of a topic exceed its tenant's limits."""
+    """Raise KafkaError(POLICY_VIOLATION) if more partitions or new settings of a topic exceed its tenant's limits.
+
+    `planned` are the topics that the same request is already creating.
+    """
     topic = view.topic_by_name(name)
     owner = topic.slices[0].owner if topic is not None else None
     tenant = tenancy.tenant_of_topic(tenancy.recorded_tenants(view.state), name, owner)
-    if tenant is None:
+    if tenant is None or not tenant.limits:
         return
     sizes = [
         one.partition_count
         for one in view.topics.values()
         if (found := one.slices[0].owner) is not None and found.namespace == tenant.namespace
     ]
+    sizes += (
+        one.partitions
+        for one in planned
+        if one.name.startswith(tenant.prefix) and one.name not in view.topics
+    )
     used, more = tenancy.Usage(len(sizes), sum(sizes)), tenancy.Usage(int(topic is None), partitions)
     reason = tenancy.size_rejection(tenant, used, more) or tenancy.retention_rejection(
         tenant, config or {}, allow_unlimited=topic is None
@@ -303,11 +316,12 @@ def plan_topic(
     configs: Iterable[tuple[str, str | None]] = (),
     assignments: Mapping[int, Sequence[int]] | None = None,
     is_shown: Callable[[str], bool] = lambda _: True,
+    planned: Iterable[NewTopic] = (),
 ) -> NewTopic:
     """Validate a new topic with Kafka's checks, in Kafka's order. Raises KafkaError.
 
     `assignments` maps partitions to replicas, and requires `partitions` and `replicas` to be -1. `is_shown` returns whether
-    the client may learn that another topic exists.
+    the client may learn that another topic exists. `planned` are the topics that the same request is already creating.
     """
     check_create(view)
     check_name(name)
@@ -353,7 +367,7 @@ def plan_topic(
         assignments or {},
     )
     _check_size(plan, len(live))
-    check_tenant_limits(view, name, partitions=plan.partitions, config=config)
+    check_tenant_limits(view, name, partitions=plan.partitions, config=config, planned=planned)
     return plan
 
 

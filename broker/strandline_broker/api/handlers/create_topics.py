@@ -70,8 +70,9 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
         gate = asyncio.Semaphore(_MAX_CONCURRENCY)
         sizes = (max(item.num_partitions, len(item.assignments), 1) for item in allowed)
         room = await find_capacity(broker, sum(sizes))
+        planned: list[NewTopic] = []
         rows += await asyncio.gather(
-            *(_create(broker, request, item, room, gate, deadline) for item in allowed)
+            *(_create(broker, request, item, room, planned, gate, deadline) for item in allowed)
         )
     return {"topics": rows, "throttle_time": broker.quotas.apply_mutation_throttle(request.connection)}
 
@@ -81,14 +82,16 @@ async def _create(
     request: Request,
     item: Any,
     room: PartitionCapacity,
+    planned: list[NewTopic],
     gate: asyncio.Semaphore,
     deadline: float,
 ) -> dict[str, Any]:
     try:
         async with gate:
             await asyncio.sleep(0)  # yield to other connections between topics
-            plan = _plan(broker, request, item)
+            plan = _plan(broker, request, item, planned)
             check_room(room, plan.partitions, plan.replicas)
+            planned.append(plan)
         topic_id = None
         if not request.body.validate_only:
             broker.quotas.record_mutation(
@@ -117,7 +120,7 @@ async def _create(
     }
 
 
-def _plan(broker: BrokerApi, request: Request, item: Any) -> NewTopic:
+def _plan(broker: BrokerApi, request: Request, item: Any, planned: list[NewTopic]) -> NewTopic:
     assignments: dict[int, tuple[int, ...]] = {}
     for assignment in item.assignments:
         if assignment.partition_index in assignments:
@@ -135,6 +138,7 @@ def _plan(broker: BrokerApi, request: Request, item: Any) -> NewTopic:
         configs=((config.name, config.value) for config in item.configs),
         assignments=assignments,
         is_shown=lambda name: broker.access.may(request.connection, DESCRIBE_TOPIC, name),
+        planned=planned,
     )
 
 
