@@ -213,12 +213,7 @@ CASES = [
     Case("no flag", TOPIC, _config(preallocate="yes"), "true or false"),
     Case("no replicas", TOPIC, _config(leader_replication_throttled_replicas="x"), "throttled.replicas"),
     Case("true without quotes", TOPIC, lambda t: t["spec"].update(config={"preallocate": True}), "spec.config.preallocate"),
-    Case(
-        "tiered and compacted",
-        TOPIC,
-        _config(remote_storage_enable="TRUE", cleanup_policy="compact,delete"),
-        "compacted topics are not tiered",
-    ),
+    Case("tiered and compacted", TOPIC, _config(remote_storage_enable="TRUE", cleanup_policy="compact,delete")),
     Case("compacted", TOPIC, _config(remote_storage_enable="false", cleanup_policy="compact")),
     # -- Cluster
     Case("cluster", CLUSTER, lambda c: None),
