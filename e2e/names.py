@@ -4,7 +4,7 @@ from __future__ import annotations
 
 SYSTEM = "strandline-system"
 DEPLOYMENT = "strandline-operator"
-# The tests delete these namespaces. The upgrade test uses `shop`, as the docs do.
+# The tests delete these namespaces. The last three are those of the docs and examples.
 TEST_NAMESPACES = (
     "strandline-e2e",
     "strandline-mistakes",
@@ -12,4 +12,6 @@ TEST_NAMESPACES = (
     "strandline-recovery",
     "strandline-staging",
     "shop",
+    "billing",
+    "kafka",
 )
