@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 _M_TRIM_THRESHOLD = -1
 _M_MMAP_THRESHOLD = -3
-_KEPT_BYTES = 64 << 20
+_RETAINED_BYTES = 64 << 20
 
 
 def run(config: BrokerConfig) -> int:
@@ -63,7 +63,7 @@ def run(config: BrokerConfig) -> int:
         limit = raise_limit()
         # Threads prepare uploads and change files while producers wait, so they must hand the GIL back quickly.
         with quick_switches():
-            return asyncio.run(_serve(fit_to_file_limit(config, limit), most_connections(limit)))
+            return asyncio.run(_serve(fit_to_file_limit(config, limit), connection_limit(limit)))
     except (IdentityError, OSError, StoreError) as error:
         print(f"strandline broker: {error}", file=sys.stderr)  # noqa: T201 - command output
         return 1
@@ -73,20 +73,20 @@ def _keep_memory_mapped() -> None:
     """Make malloc retain large buffers, which avoids new page faults for every megabyte received."""
     try:
         libc = ctypes.CDLL(None)
-        libc.mallopt(_M_MMAP_THRESHOLD, _KEPT_BYTES)
-        libc.mallopt(_M_TRIM_THRESHOLD, _KEPT_BYTES)
+        libc.mallopt(_M_MMAP_THRESHOLD, _RETAINED_BYTES)
+        libc.mallopt(_M_TRIM_THRESHOLD, _RETAINED_BYTES)
     except (OSError, AttributeError):
         logger.debug("no mallopt in this C library")
 
 
-async def _serve(config: BrokerConfig, most_clients: int) -> int:
+async def _serve(config: BrokerConfig, max_clients: int) -> int:
     store = await _open_store(config)
     # Lease renewals skip fsync, because the disk may be the bottleneck and losing one in a power failure is harmless.
     lease_thread = LeaseThread(lambda: _open_store(config, durable=False))
     try:
         if isinstance(store, SqliteStore):
             config = await with_stored_name(config, store)
-        return await _run_broker(config, store, most_clients, lease_thread)
+        return await _run_broker(config, store, max_clients, lease_thread)
     finally:
         lease_thread.stop()
         await store.close()
@@ -119,7 +119,7 @@ def warn_of_open_listeners(config: BrokerConfig) -> None:
 
 
 async def _run_broker(
-    config: BrokerConfig, store: ClusterStore, most_clients: int, lease_thread: LeaseThread
+    config: BrokerConfig, store: ClusterStore, max_clients: int, lease_thread: LeaseThread
 ) -> int:
     loop = asyncio.get_running_loop()
     end = asyncio.Event()
@@ -141,7 +141,7 @@ async def _run_broker(
         threads=SystemThreads(),
         boot_id=read_boot_id(),
         on_lost=fail,
-        most_connections=most_clients,
+        connection_limit=max_clients,
     )
     preparation = _Preparation(broker)
     starting = loop.create_task(broker.start(preparation.begin, lease_thread))
@@ -214,7 +214,7 @@ async def _open_store(config: BrokerConfig, *, durable: bool = True) -> ClusterS
 
 # -- open files and connections ------------------------------------------------------------------------------------------
 
-LEAST_LIMIT: Final = 256
+MIN_FILE_LIMIT: Final = 256
 """The lowest open file limit with which a broker starts."""
 RESERVED: Final = 128
 """Descriptors reserved for the store, the bucket, the HTTP port, other brokers and briefly opened files."""
@@ -234,7 +234,7 @@ def raise_limit() -> int:
     return _UNLIMITED if soft == resource.RLIM_INFINITY else soft
 
 
-def most_connections(limit: int) -> int:
+def connection_limit(limit: int) -> int:
     """Return the maximum number of client connections that the open file limit allows."""
     return (limit - RESERVED) * 2 // 5
 
@@ -244,12 +244,12 @@ def fit_to_file_limit(config: BrokerConfig, limit: int) -> BrokerConfig:
 
     Raises OSError with a message for the user if `limit` is too low for a broker.
     """
-    if limit < LEAST_LIMIT:
+    if limit < MIN_FILE_LIMIT:
         raise OSError(
-            f"this process may open only {limit} files and connections, but needs at least {LEAST_LIMIT}; raise the "
+            f"this process may open only {limit} files and connections, but needs at least {MIN_FILE_LIMIT}; raise the "
             "limit (ulimit -n, LimitNOFILE= of systemd, --ulimit nofile= of containers)"
         )
-    connections = min(config.max_connections, most_connections(limit))
+    connections = min(config.max_connections, connection_limit(limit))
     before_login = min(config.max_connections_before_login, max(1, connections // 4))
     # Subtract `before_login` separately, because the inter-broker listener has its own allowance of that size.
     files = min(config.log_open_files_max, limit - RESERVED - connections - before_login)

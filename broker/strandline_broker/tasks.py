@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-OPENINGS_AT_ONCE = 8
+OPENING_THREADS = 8
 Work: TypeAlias = Callable[[], Coroutine[object, object, None]]
 MAX_FIRST_DELAY_S: Final = 30.0
 """As Kafka's `log.initial.task.delay.ms`. Otherwise a broker that restarts often would never apply retention."""
@@ -130,9 +130,9 @@ class DiskThreads:
         # One thread, so that unlinking large files does not compete with the producers' syncs from several threads.
         self.removals = threads.pool("disk-removals")
         self.spares = threads.pool("log-spares")
-        self._openings = threads.pool("log-openings", OPENINGS_AT_ONCE)
-        self._under_way: set[asyncio.Future[object]] = set()
-        self.on_error: Callable[[OSError], None] = _nothing
+        self._openings = threads.pool("log-openings", OPENING_THREADS)
+        self._parallel_jobs: set[asyncio.Future[object]] = set()
+        self.on_error: Callable[[OSError], None] = _ignore
         """Called on the event loop's thread with each OSError that `run` raises."""
 
     async def run(self, work: Callable[[], object]) -> object:
@@ -143,17 +143,17 @@ class DiskThreads:
             self.on_error(error)
             raise
 
-    async def beside(self, work: Callable[[], object]) -> object:
+    async def run_parallel(self, work: Callable[[], object]) -> object:
         """Run a job that opens or closes logs. These jobs run in parallel, because file systems batch their syncs."""
         opening = self._loop.run_in_executor(self._openings, work)
-        self._under_way.add(opening)
-        opening.add_done_callback(self._under_way.discard)
+        self._parallel_jobs.add(opening)
+        opening.add_done_callback(self._parallel_jobs.discard)
         return await asyncio.shield(opening)
 
-    async def opened(self) -> None:
+    async def wait_for_parallel(self) -> None:
         """Wait until no log is being opened or closed, including jobs whose callers were cancelled."""
-        while self._under_way:
-            await asyncio.wait(self._under_way)
+        while self._parallel_jobs:
+            await asyncio.wait(self._parallel_jobs)
 
     def shutdown(self) -> None:
         """Wait for all submitted jobs and stop the threads."""
@@ -165,5 +165,5 @@ class DiskThreads:
         self.removals.shutdown()
 
 
-def _nothing(error: OSError) -> None:
+def _ignore(error: OSError) -> None:
     pass

@@ -436,7 +436,7 @@ def test_uploads_begin_when_every_broker_has_the_format_version(tmp_path, monkey
             (key,) = [key for key in topic.bucket.objects if key.endswith(str(topic.manifest.name))]
             with pytest.raises(UnsupportedVersion):
                 unseal(MANIFEST_MAGIC, 1, topic.bucket.objects[key])
-            assert topic.leader.tier.news.tiered_through == 0
+            assert topic.leader.tier.follower_update.tiered_through == 0
 
     run(scenario())
 

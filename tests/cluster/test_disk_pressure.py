@@ -46,7 +46,7 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     """Look often, and let so small a disk seem large."""
     for module in (disk_space, retention):
         monkeypatch.setattr(module, "CHECK_INTERVAL_S", 0.01)
-    monkeypatch.setattr(disk_pressure, "LEAST_RATE", 2000)
+    monkeypatch.setattr(disk_pressure, "MIN_RATE", 2000)
     monkeypatch.setattr(disk_pressure, "BURST_S", 0.1)
     monkeypatch.setattr(disk_pressure, "MAX_PAUSE_S", 0.02)
 

@@ -321,7 +321,7 @@ def error_row(
     start_offset = partition.log_start_offset if partition is not None and partition.is_leader else -1
     tier = None
     if error.code is ErrorCode.OFFSET_MOVED_TO_TIERED_STORAGE and partition is not None and partition.tier:
-        tier = partition.tier.beginning
+        tier = partition.tier.restart_update
     return (
         target.index,
         int(error.code),

@@ -110,7 +110,7 @@ class HeldRequests:
 
     def _end_of_wait(self, name: PartitionName, now: float) -> float:
         """Return the time until which requests for a partition are held, or 0 if they are not held."""
-        if self._replicas.is_coming(*name):
+        if self._replicas.is_about_to_lead(*name):
             max_wait_s = PENDING_LEADER_WAIT_S
         elif can_name_topic(name[0]) and self._replicas.may_be_new(*name):
             name = (name[0], _ANY)  # one wait per topic, because a producer may try each partition in turn
@@ -135,7 +135,9 @@ class HeldRequests:
             elif not any(self._end_of_wait(name, now) > now for name in held.awaited):
                 self._resume(connection)
         for name, since in list(self._awaited_since.items()):
-            if now - since > _WAIT_EXPIRY_S or not (name[1] == _ANY or self._replicas.is_coming(*name)):
+            if now - since > _WAIT_EXPIRY_S or not (
+                name[1] == _ANY or self._replicas.is_about_to_lead(*name)
+            ):
                 del self._awaited_since[name]
 
     def _resume(self, connection: Connection) -> None:

@@ -137,7 +137,7 @@ class MarkerWriter:
         try:
             partition = self._replicas.find_for_broker(key, index)
             if partition is None:
-                raise self._replicas.why_absent(key, index)
+                raise self._replicas.absence_error(key, index)
             row = new_result(index)
             partition.write_marker(_Append(ticket), row, marker, self._clock.now_ms())
         except KafkaError as error:

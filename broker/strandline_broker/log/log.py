@@ -733,7 +733,9 @@ class Log:
         This also retries failed index writes and schedules the sync of the written files. Until that sync completes, the
         recovery point stays at or below `roll_offset`, the end of the oldest segment that the caller has just sealed.
         """
-        self._sealing = [one for one in self._sealing if one.has_unwritten_index and one in self.segments]
+        self._sealing = [
+            segment for segment in self._sealing if segment.has_unwritten_index and segment in self.segments
+        ]
         for segment in self._sealing:
             if files := segment.retry_indexes():
                 self._companions += files

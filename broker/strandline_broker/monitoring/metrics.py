@@ -406,7 +406,7 @@ _SERVICE: Final[tuple[_Row[Broker], ...]] = (
         "strandline_replication_fetch_errors",
         _COUNTER,
         "Failures to replicate a partition, caused by the leader's response or the local disk.",
-        lambda broker: broker.replication.fetchers.counters.refusals,
+        lambda broker: broker.replication.fetchers.counters.postponed_fetches,
     ),
     _Row(
         "strandline_replication_compaction_restarts",

@@ -34,14 +34,14 @@ if TYPE_CHECKING:
     from strandline_broker.replica.partition import Partition
     from strandline_broker.replica.throttle import ReplicationThrottle
 
-LOOK_INTERVAL_S: Final = 1.0
-"""Time between two calls of `Copying.look`."""
+UPDATE_INTERVAL_S: Final = 1.0
+"""Time between two calls of `Copying.update`."""
 FIRST_RATE: Final = 64.0 * (1 << 20)
-LEAST_RATE: Final = 2.0 * (1 << 20)
-MOST_RATE: Final = 4.0 * (1 << 30)
+MIN_RATE: Final = 2.0 * (1 << 20)
+MAX_RATE: Final = 4.0 * (1 << 30)
 """The initial, minimum and maximum rate, in bytes per second."""
-ABOVE_WRITTEN: Final = 1.5
-"""The floor is this multiple of the produce rate of the copied partitions, plus `LEAST_RATE`."""
+FLOOR_FACTOR: Final = 1.5
+"""The floor is this multiple of the produce rate of the copied partitions, plus `MIN_RATE`."""
 
 _SLOW_FACTOR: Final = 1.3
 """A request is slow if it exceeds the baseline p99 by this factor."""
@@ -60,9 +60,9 @@ _MIN_UTILIZATION: Final = 1 / 8
 _NEAR_FLOOR: Final = 2.0
 """Up to this multiple of the floor, copying is slow enough for the baseline latency to be measured."""
 _BURST_S: Final = 0.02
-LEAST_PIECE: Final = 64 << 10
-_PIECE_S: Final = 0.004
-"""One fetch carries this many seconds' worth of the rate, but at least `LEAST_PIECE` bytes."""
+MIN_FETCH_BYTES: Final = 64 << 10
+_FETCH_DURATION_S: Final = 0.004
+"""One fetch carries this many seconds' worth of the rate, but at least `MIN_FETCH_BYTES` bytes."""
 _TRACKING_TIMEOUT_S: Final = 5.0
 """A partition that is not requested for this long is no longer tracked. Throttled followers retry every second."""
 
@@ -88,38 +88,39 @@ def _slower_than(counts: Sequence[int], seconds: float) -> float:
 class CopyPace:
     """Derives this broker's copy rate from its produce latency.
 
-    `rate` is in bytes per second. `calm_s` is the baseline: the produce p99 while nothing is copied or the rate is near the
+    `rate` is in bytes per second. `baseline_s` is the produce p99 while nothing is copied or the rate is near the
     floor. Latency that rises for other reasons thus becomes the new baseline. Without a baseline, the floor applies.
     """
 
     def __init__(self) -> None:
         self.rate = FIRST_RATE
-        self.calm_s: float | None = None
+        self.baseline_s: float | None = None
         self._baseline_samples = 0
         # The measurements since the last evaluation.
-        self._known: Sequence[int] = ()
+        self._last_histogram: Sequence[int] = ()
         self._counts = [0] * (len(DURATION_BOUNDS_S) + 1)
         self._copied = 0
         self._since: float | None = None
-        self._was_silent = False
+        self._had_no_requests = False
         self._idle_s = 0.0
         # The rate at which copying last slowed down producers.
-        self._congested_rate = MOST_RATE
+        self._congested_rate = MAX_RATE
         # Cumulative number of slow requests above the tolerated share.
         self._excess = 0.0
 
-    def look(self, produced: Sequence[int], copied: int, floor: float, now: float) -> None:
+    def update(self, produced: Sequence[int], copied: int, floor: float, now: float) -> None:
         """Add the latest measurements, and adjust the rate once there are enough.
 
         `produced` is the cumulative histogram of produce latency over `DURATION_BOUNDS_S`. `copied` is the number of bytes
         copied since the last call, and `floor` is the minimum rate.
         """
         if self._since is None:
-            self._since, self._known = now, tuple(produced)
+            self._since, self._last_histogram = now, tuple(produced)
             return
-        known, self._known = self._known, tuple(produced)
+        previous, self._last_histogram = self._last_histogram, tuple(produced)
         self._counts = [
-            count + new - old for count, new, old in zip(self._counts, self._known, known, strict=True)
+            count + new - old
+            for count, new, old in zip(self._counts, self._last_histogram, previous, strict=True)
         ]
         self._copied += copied
         elapsed, requests = now - self._since, sum(self._counts)
@@ -132,52 +133,54 @@ class CopyPace:
         self._copied = 0
 
     def _adjust_rate(self, used: float, elapsed: float, requests: int, floor: float) -> None:
-        silent, self._was_silent = self._was_silent, requests == 0
+        had_no_requests, self._had_no_requests = self._had_no_requests, requests == 0
         if used == 0:
             self._idle_s += elapsed
             if self._idle_s >= _IDLE_RESET_S:
-                self.rate, self._congested_rate = FIRST_RATE, MOST_RATE
+                self.rate, self._congested_rate = FIRST_RATE, MAX_RATE
             self._update_baseline(requests)
             return
         self._idle_s = 0.0
         if requests == 0:
             # One interval without requests may mean that all producers are waiting for responses.
-            if silent:
-                self._rise(used, quickly=True)
-        elif self.calm_s is None:
+            if had_no_requests:
+                self._raise_rate(used, quickly=True)
+        elif self.baseline_s is None:
             self.rate = 0.0
         elif self._is_slow(requests):
             self._congested_rate = min(self.rate, 4 * used)
             self.rate = self._congested_rate / 2
         else:
             # Rise slowly if little of the rate is used, because a higher rate then acts only later, through larger fetches.
-            self._rise(used, quickly=used > self.rate / 2 and self.rate < self._congested_rate / 2)
+            self._raise_rate(used, quickly=used > self.rate / 2 and self.rate < self._congested_rate / 2)
         if self.rate <= _NEAR_FLOOR * floor:
             self._update_baseline(requests)
         self.rate = max(self.rate, floor)
 
     def _is_slow(self, requests: int) -> bool:
         """Return whether more requests are slow than chance explains, either at once or over several intervals."""
-        assert self.calm_s is not None
+        assert self.baseline_s is not None
         usual = _SLOW_SHARE * requests
-        slow = _slower_than(self._counts, _SLOW_FACTOR * self.calm_s)
+        slow = _slower_than(self._counts, _SLOW_FACTOR * self.baseline_s)
         self._excess = max(0.0, self._excess + slow - _TOLERANCE * usual)
         if self._excess <= 1 + 2 * sqrt(usual):
             return False
         self._excess = 0.0
         return True
 
-    def _rise(self, used: float, *, quickly: bool) -> None:
+    def _raise_rate(self, used: float, *, quickly: bool) -> None:
         """Raise the rate if enough of it is used."""
         if used > _MIN_UTILIZATION * self.rate:
-            self.rate = min(MOST_RATE, self.rate * (2.0 if quickly else 1.1))
+            self.rate = min(MAX_RATE, self.rate * (2.0 if quickly else 1.1))
 
     def _update_baseline(self, requests: int) -> None:
         if requests:
             self._baseline_samples = min(self._baseline_samples + 1, _BASELINE_SAMPLES)
             p99 = _quantile(self._counts, 1 - _SLOW_SHARE)
-            self.calm_s = (
-                p99 if self.calm_s is None else self.calm_s + (p99 - self.calm_s) / self._baseline_samples
+            self.baseline_s = (
+                p99
+                if self.baseline_s is None
+                else self.baseline_s + (p99 - self.baseline_s) / self._baseline_samples
             )
 
 
@@ -186,7 +189,7 @@ class Standing(Enum):
 
     IN_SYNC = "in sync"
     """The replica is in the ISR and is never limited."""
-    BEHIND = "behind"
+    LAGGING = "lagging"
     AWAITED = "awaited"
     """The replica is out of sync, and `acks=all` requests are rejected until a replica catches up."""
 
@@ -195,7 +198,7 @@ def standing(state: PartitionState, min_isr: int, broker_id: int) -> Standing:
     """Return the standing of a broker's replica. `min_isr` is the effective minimum."""
     if broker_id in state.isr_ids:
         return Standing.IN_SYNC
-    return Standing.AWAITED if len(state.isr) < min_isr else Standing.BEHIND
+    return Standing.AWAITED if len(state.isr) < min_isr else Standing.LAGGING
 
 
 class _Sample(NamedTuple):
@@ -221,7 +224,7 @@ class CopyLimit:
         self._bucket = TokenBucket(_BURST_S)
         # The time of the last request for each partition that is being copied.
         self._requested_at: dict[Partition, float] = {}
-        self._seen: dict[Partition, _Sample] = {}
+        self._samples: dict[Partition, _Sample] = {}
         self.copied_bytes = 0
         self.held_back = 0
         """Bytes copied by out-of-sync replicas, and the number of times that a replica was delayed, for metrics."""
@@ -235,7 +238,7 @@ class CopyLimit:
         """Return a partition's limit in bytes per second, or None if it is not being copied or has no limit."""
         if partition not in self._requested_at:
             return None
-        named = self._throttle.names(partition.topic, partition.index)
+        named = self._throttle.applies_to(partition.topic, partition.index)
         return self._throttle.rate if named else self._bucket.rate
 
     def wait_s(self, partition: Partition, broker_id: int, now: float) -> float:
@@ -243,31 +246,31 @@ class CopyLimit:
         standing = self._standing_of(partition, broker_id)
         if standing is not Standing.IN_SYNC:
             self._requested_at[partition] = now
-        if self._throttle.names(partition.topic, partition.index):
+        if self._throttle.applies_to(partition.topic, partition.index):
             return self._throttle.wait_s(partition.topic, partition.index, now)
-        if standing is not Standing.BEHIND:
+        if standing is not Standing.LAGGING:
             return 0.0
         wait_s = self._bucket.wait_s(now)
         self.held_back += wait_s > 0
         return wait_s
 
-    def most_bytes(self, partition: Partition, broker_id: int, usual: int) -> int:
+    def max_fetch_bytes(self, partition: Partition, broker_id: int, usual: int) -> int:
         """Return the maximum fetch size for a broker's replica. A large fetch would delay the logs synced with it."""
         if (
             partition not in self._requested_at
-            or self._standing_of(partition, broker_id) is not Standing.BEHIND
+            or self._standing_of(partition, broker_id) is not Standing.LAGGING
         ):
             return usual
         rate = self._bucket.rate
-        if rate is None or self._throttle.names(partition.topic, partition.index):
+        if rate is None or self._throttle.applies_to(partition.topic, partition.index):
             return usual
-        return min(usual, max(LEAST_PIECE, int(_PIECE_S * rate)))
+        return min(usual, max(MIN_FETCH_BYTES, int(_FETCH_DURATION_S * rate)))
 
-    def passed(self, partition: Partition, broker_id: int, byte_count: int, now: float) -> None:
+    def count_bytes(self, partition: Partition, broker_id: int, byte_count: int, now: float) -> None:
         """Count bytes that a broker copied, whether its replica is in sync or not."""
-        named = self._throttle.names(partition.topic, partition.index)
+        named = self._throttle.applies_to(partition.topic, partition.index)
         if named:
-            self._throttle.passed(partition.topic, partition.index, byte_count, now)
+            self._throttle.count_bytes(partition.topic, partition.index, byte_count, now)
         if (
             partition in self._requested_at
             and self._standing_of(partition, broker_id) is not Standing.IN_SYNC
@@ -276,22 +279,22 @@ class CopyLimit:
             if not named:
                 self._bucket.spend(byte_count, now)
 
-    def look(self, now: float) -> int:
+    def update(self, now: float) -> int:
         """Sample the copied partitions and return how many bytes producers have added to them since the last call."""
         written = 0
-        before, self._seen = self._seen, {}
+        before, self._samples = self._samples, {}
         for partition, requested_at in list(self._requested_at.items()):
             if now - requested_at > _TRACKING_TIMEOUT_S:
                 del self._requested_at[partition]
                 continue
-            seen = self._seen[partition] = _Sample(
+            sample = self._samples[partition] = _Sample(
                 partition.bytes_in,
                 partition.replicated_in,
                 partition.log.end_offset,
                 partition.leader_high_watermark,
             )
             if partition in before:
-                written += _written(partition, before[partition], seen)
+                written += _written(partition, before[partition], sample)
         return written
 
     def set_rate(self, rate: float, now: float) -> None:
@@ -325,7 +328,7 @@ class Copying:
         self.follower = follower
         self.pace = CopyPace()
         self._copied_bytes = 0
-        self._looked_at: float | None = None
+        self._updated_at: float | None = None
 
     @property
     def directions(self) -> Mapping[str, CopyLimit]:
@@ -336,15 +339,15 @@ class Copying:
         """Return the limit for a partition that is being copied to or from here, in bytes per second; None for others."""
         return (self.leader if partition.is_leader else self.follower).rate_of(partition)
 
-    def look(self, produced: Sequence[int], now: float) -> None:
-        """Update the rate and apply it to both limits. See `CopyPace.look` for `produced`."""
-        elapsed = now - self._looked_at if self._looked_at is not None else LOOK_INTERVAL_S
-        self._looked_at = now
-        written = sum(limit.look(now) for limit in self.directions.values()) / max(
-            elapsed, LOOK_INTERVAL_S / 2
+    def update(self, produced: Sequence[int], now: float) -> None:
+        """Update the rate and apply it to both limits. See `CopyPace.update` for `produced`."""
+        elapsed = now - self._updated_at if self._updated_at is not None else UPDATE_INTERVAL_S
+        self._updated_at = now
+        written = sum(limit.update(now) for limit in self.directions.values()) / max(
+            elapsed, UPDATE_INTERVAL_S / 2
         )
         copied = sum(limit.copied_bytes for limit in self.directions.values())
-        self.pace.look(produced, copied - self._copied_bytes, LEAST_RATE + ABOVE_WRITTEN * written, now)
+        self.pace.update(produced, copied - self._copied_bytes, MIN_RATE + FLOOR_FACTOR * written, now)
         self._copied_bytes = copied
         for limit in self.directions.values():
             limit.set_rate(self.pace.rate, now)

@@ -29,7 +29,7 @@ HYSTERESIS: Final = 0.02
 """Fraction of the disk by which usage must fall below a threshold before the level is lowered."""
 HORIZON_S: Final = 300.0
 """Time in which throttled producers would fill the disk up to the rejection threshold."""
-LEAST_RATE: Final = 64 << 10
+MIN_RATE: Final = 64 << 10
 """Minimum throttled rate, in bytes per second."""
 BURST_S: Final = 1.0
 """Producers may run this far ahead of the rate before they are paused."""
@@ -55,24 +55,24 @@ class DiskPressure:
     __slots__ = (
         "_paid_at",
         "_rate",
-        "_refuse",
-        "_throttle",
+        "_reject_ratio",
+        "_throttle_ratio",
         "free_bytes",
+        "is_rejecting",
         "level",
         "refused",
-        "refuses",
         "throttled",
         "total_bytes",
     )
 
     def __init__(self, throttle_percent: int = NEVER, refuse_percent: int = NEVER) -> None:
-        self._throttle = throttle_percent / 100 if throttle_percent < NEVER else 2.0
-        self._refuse = refuse_percent / 100 if refuse_percent < NEVER else 2.0
+        self._throttle_ratio = throttle_percent / 100 if throttle_percent < NEVER else 2.0
+        self._reject_ratio = refuse_percent / 100 if refuse_percent < NEVER else 2.0
         self._rate = 0.0
         # The monotonic time at which all bytes written so far would have been written at the allowed rate.
         self._paid_at = 0.0
         self.level = Pressure.FREE
-        self.refuses = False
+        self.is_rejecting = False
         """Whether the level is REFUSED. This is a separate field because it is read for every batch."""
         self.free_bytes = -1
         self.total_bytes = -1
@@ -93,7 +93,11 @@ class DiskPressure:
         if self.total_bytes < 0:
             return None
         return max(
-            0, round(self.free_bytes - max(1 - min(self._throttle, self._refuse), 0.0) * self.total_bytes)
+            0,
+            round(
+                self.free_bytes
+                - max(1 - min(self._throttle_ratio, self._reject_ratio), 0.0) * self.total_bytes
+            ),
         )
 
     @property
@@ -102,10 +106,10 @@ class DiskPressure:
 
         Deletion starts `HYSTERESIS` below the first threshold and aims for twice that distance.
         """
-        mark = min(self._throttle, self._refuse) - HYSTERESIS
-        if self.used_ratio < mark:
+        threshold = min(self._throttle_ratio, self._reject_ratio) - HYSTERESIS
+        if self.used_ratio < threshold:
             return 0
-        return round((self.used_ratio - mark + HYSTERESIS) * self.total_bytes)
+        return round((self.used_ratio - threshold + HYSTERESIS) * self.total_bytes)
 
     @property
     def rate(self) -> float | None:
@@ -117,16 +121,16 @@ class DiskPressure:
         self.free_bytes, self.total_bytes = free_bytes, total_bytes
         former = self.level
         self.level = self._next_level(self.used_ratio)
-        self.refuses = self.level is Pressure.REFUSED
-        room = free_bytes - max(1 - self._refuse, 0.0) * total_bytes
-        self._rate = max(room / HORIZON_S, float(LEAST_RATE))
+        self.is_rejecting = self.level is Pressure.REFUSED
+        room = free_bytes - max(1 - self._reject_ratio, 0.0) * total_bytes
+        self._rate = max(room / HORIZON_S, float(MIN_RATE))
         return self.level is not former
 
     def _next_level(self, used: float) -> Pressure:
-        held = self.level
-        if used >= self._refuse - (HYSTERESIS if held is Pressure.REFUSED else 0.0):
+        current = self.level
+        if used >= self._reject_ratio - (HYSTERESIS if current is Pressure.REFUSED else 0.0):
             return Pressure.REFUSED
-        if used >= self._throttle - (HYSTERESIS if held is not Pressure.FREE else 0.0):
+        if used >= self._throttle_ratio - (HYSTERESIS if current is not Pressure.FREE else 0.0):
             return Pressure.THROTTLED
         return Pressure.FREE
 
@@ -137,7 +141,7 @@ class DiskPressure:
         """
         if self.level is Pressure.FREE:
             return 0.0
-        if self.refuses:
+        if self.is_rejecting:
             return MAX_PAUSE_S
         paid_at = max(now, self._paid_at) + byte_count / self._rate
         self._paid_at = min(paid_at, now + MAX_DEBT_S)
@@ -146,7 +150,7 @@ class DiskPressure:
             self.throttled += 1
         return pause_s
 
-    def refusal(self) -> KafkaError:
+    def reject_batch(self) -> KafkaError:
         """Count a rejected batch and return the error for its producer."""
         self.refused += 1
         return KafkaError(

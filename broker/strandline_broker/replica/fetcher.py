@@ -71,7 +71,7 @@ _SESSION_ERRORS = (
     ErrorCode.INVALID_FETCH_SESSION_EPOCH,
     ErrorCode.FETCH_SESSION_TOPIC_ID_ERROR,
 )
-_GAPS = "its log was compacted against records that the new leader may not have"
+_UNVERIFIABLE_GAPS = "its log was compacted against records that the new leader may not have"
 _MISSED_REMOVAL = "the leader has removed tombstones or transaction markers that this replica had not copied"
 _STALE_METADATA_ERRORS = (
     ErrorCode.NOT_LEADER_OR_FOLLOWER,
@@ -95,14 +95,14 @@ class FetchSettings(NamedTuple):
 class FetchCounters:
     """Metrics of all fetchers of a broker."""
 
-    __slots__ = ("compaction_restarts", "connections", "failures", "refusals")
+    __slots__ = ("compaction_restarts", "connections", "failures", "postponed_fetches")
 
     def __init__(self) -> None:
         self.connections = 0
         """Connections opened to leaders."""
         self.failures = 0
         """Connections that failed or could not be opened."""
-        self.refusals = 0
+        self.postponed_fetches = 0
         """Partition fetches that were postponed because of an error from the leader or the local disk."""
         self.compaction_restarts = 0
         """Logs that were discarded because compaction removed records that they depended on."""
@@ -144,7 +144,7 @@ class Fetchers:
         self._fetchers: dict[int, LeaderFetcher] = {}
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._leader_of: dict[FetchKey, int] = {}
-        self._ending: set[asyncio.Task[None]] = set()
+        self._stopping: set[asyncio.Task[None]] = set()
         self._closed = False
 
     def follow(self, partition: Partition, leader_id: int, epoch: int) -> None:
@@ -152,10 +152,10 @@ class Fetchers:
         key = (partition.topic_id, partition.index)
         if self._closed:
             return
-        present = self._leader_of.get(key)
-        if present == leader_id and self._fetchers[leader_id].epoch_of(key) == epoch:
+        current_leader = self._leader_of.get(key)
+        if current_leader == leader_id and self._fetchers[leader_id].epoch_of(key) == epoch:
             return
-        if present is not None and present != leader_id:
+        if current_leader is not None and current_leader != leader_id:
             self.unfollow(partition)
         if self._peers is None:
             if self._leader_of.get(key) is None:
@@ -179,7 +179,7 @@ class Fetchers:
                 bootstrap=self._bootstrap,
             )
             self._tasks[leader_id] = self._loop.create_task(fetcher.run(), name=f"fetch-from-{leader_id}")
-            self._tasks[leader_id].add_done_callback(_report)
+            self._tasks[leader_id].add_done_callback(_log_task_failure)
         self._leader_of[key] = leader_id
         fetcher.follow(partition, epoch)
 
@@ -195,8 +195,8 @@ class Fetchers:
             del self._fetchers[leader_id]
             task = self._tasks.pop(leader_id)
             task.cancel()
-            self._ending.add(task)
-            task.add_done_callback(self._ending.discard)
+            self._stopping.add(task)
+            task.add_done_callback(self._stopping.discard)
 
     @property
     def followed_count(self) -> int:
@@ -221,7 +221,7 @@ class Fetchers:
     async def close(self) -> None:
         """Stop all fetchers."""
         self._closed = True
-        tasks = [*self._tasks.values(), *self._ending]
+        tasks = [*self._tasks.values(), *self._stopping]
         for task in tasks:
             task.cancel()
         with contextlib.suppress(asyncio.CancelledError):
@@ -231,7 +231,7 @@ class Fetchers:
         self._leader_of.clear()
 
 
-def _report(task: asyncio.Task[None]) -> None:
+def _log_task_failure(task: asyncio.Task[None]) -> None:
     if not task.cancelled() and task.exception() is not None:
         logger.critical("%s failed", task.get_name(), exc_info=task.exception())
 
@@ -389,54 +389,53 @@ class LeaderFetcher:
             forgotten=forgotten,
         )
         sent_at = self._clock.monotonic()
-        answer = await connection.request(ApiKey.FETCH, FETCH_VERSION, body)
-        response = decode_fetch_response(answer, FETCH_VERSION)
+        response_body = await connection.request(ApiKey.FETCH, FETCH_VERSION, body)
+        response = decode_fetch_response(response_body, FETCH_VERSION)
         if response.error_code:
             code = ErrorCode(response.error_code)
             if code in _SESSION_ERRORS:
                 self._session.reset()
                 return
             raise PeerError(f"broker {self.leader_id} rejected a fetch: {code.name}")
-        self._session.answered(response.session_id)
+        self._session.advance(response.session_id)
         for topic_id, rows in response.topics:
             for row in rows:
-                self._take((topic_id, row.index), row, sent_at)
+                self._apply_response((topic_id, row.index), row, sent_at)
 
     def _entries(self) -> dict[FetchKey, FetchPartition]:
         """Return the fetch entries of the changed partitions, or of all partitions if there is no session."""
-        followed = self._followed
         max_bytes = self._settings.partition_max_bytes
         entries: dict[FetchKey, FetchPartition] = {}
         self._awaiting_disk.clear()
-        for key in list(self._changed) if self._session.established else list(followed):
+        for key in list(self._changed) if self._session.established else list(self._followed):
             if key in self._delayed:
                 continue
-            one = followed[key]
-            log = one.partition.log
+            followed = self._followed[key]
+            log = followed.partition.log
             if log.failed:
-                self._delay(one, self._settings.backoff_s)
+                self._delay(followed, self._settings.backoff_s)
                 continue
             if (
-                not one.requested
+                not followed.requested
                 and not log.changes.blocks_appends
-                and has_unverifiable_gaps(log, one.epoch)
-                and not self._copy_again(one, _GAPS)
+                and has_unverifiable_gaps(log, followed.epoch)
+                and not self._discard_log(followed, _UNVERIFIABLE_GAPS)
             ):
                 continue
             if log.changes.blocks_appends:
                 self._awaiting_disk.append(key)
-                self._delay(one, 0.0)
+                self._delay(followed, 0.0)
                 continue
-            if self._hold_back(one):
+            if self._throttle(followed):
                 continue
             if log.changes.pending and log.is_moving_start:
                 self._awaiting_disk.append(key)
-            one.requested = True
-            log_start, most = one.partition.log_start_offset, max_bytes
+            followed.requested = True
+            log_start, limit_bytes = followed.partition.log_start_offset, max_bytes
             if self._limit is not None:
-                most = self._limit.most_bytes(one.partition, self._own.broker_id, max_bytes)
-            offset = max(log.end_offset, one.min_fetch_offset)
-            entries[key] = (key[1], one.epoch, offset, log.last_epoch, log_start, most)
+                limit_bytes = self._limit.max_fetch_bytes(followed.partition, self._own.broker_id, max_bytes)
+            offset = max(log.end_offset, followed.min_fetch_offset)
+            entries[key] = (key[1], followed.epoch, offset, log.last_epoch, log_start, limit_bytes)
         return entries
 
     # -- durability ----------------------------------------------------------------------------------------------------
@@ -454,12 +453,12 @@ class LeaderFetcher:
         while True:
             self._wake.clear()
             for key in list(self._unsynced):
-                one = self._followed[key]
-                if one.partition.log.failed:
-                    self._synced(one)
-                elif not one.partition.wants_sync:
-                    self._synced(one)
-                    self._learn(one)
+                followed = self._followed[key]
+                if followed.partition.log.failed:
+                    self._mark_synced(followed)
+                elif not followed.partition.wants_sync:
+                    self._mark_synced(followed)
+                    self._adopt_leader_offsets(followed)
             if len(self._unsynced) == len(self._slow):
                 break
             if self._loop.time() >= deadline:
@@ -470,35 +469,37 @@ class LeaderFetcher:
             await self._wake.wait()
         timer.cancel()
 
-    def _synced(self, one: _Followed) -> None:
-        del self._unsynced[one.key]
-        if one.key in self._slow:
-            self._slow.remove(one.key)
-            one.delayed_until = 0.0  # `_entries` checks the other reasons for a delay
+    def _mark_synced(self, followed: _Followed) -> None:
+        del self._unsynced[followed.key]
+        if followed.key in self._slow:
+            self._slow.remove(followed.key)
+            followed.delayed_until = 0.0  # `_entries` checks the other reasons for a delay
 
-    def _learn(self, one: _Followed) -> None:
+    def _adopt_leader_offsets(self, followed: _Followed) -> None:
         try:
-            one.partition.learn_from_leader(one.partition.leader_high_watermark, one.leader_log_start)
+            followed.partition.learn_from_leader(
+                followed.partition.leader_high_watermark, followed.leader_log_start
+            )
         except KafkaError as error:
-            logger.error("%r: %s", one.partition, error)
-            self._delay(one, self._settings.backoff_s)
+            logger.error("%r: %s", followed.partition, error)
+            self._delay(followed, self._settings.backoff_s)
 
     # -- delays --------------------------------------------------------------------------------------------------------
 
-    def _delay(self, one: _Followed, seconds: float) -> None:
-        one.delayed_until = self._loop.time() + seconds
-        self._delayed[one.key] = None
-        self._changed.pop(one.key, None)
-        self._dropped[one.key] = None
+    def _delay(self, followed: _Followed, seconds: float) -> None:
+        followed.delayed_until = self._loop.time() + seconds
+        self._delayed[followed.key] = None
+        self._changed.pop(followed.key, None)
+        self._dropped[followed.key] = None
 
-    def _hold_back(self, one: _Followed) -> bool:
+    def _throttle(self, followed: _Followed) -> bool:
         """Delay a lagging partition if the replication limit requires it. Return whether it was delayed."""
-        partition = one.partition
+        partition = followed.partition
         if self._limit is None or 0 <= partition.leader_high_watermark <= partition.log.end_offset:
             return False
         wait_s = self._limit.wait_s(partition, self._own.broker_id, self._clock.monotonic())
         if wait_s > 0:
-            self._delay(one, wait_s)
+            self._delay(followed, wait_s)
         return wait_s > 0
 
     def _resume_delayed(self) -> int:
@@ -509,9 +510,9 @@ class LeaderFetcher:
         if self._delayed:
             now = self._loop.time()
             for key in list(self._delayed):
-                left = self._followed[key].delayed_until - now
-                if left > 0:
-                    wait_s = min(wait_s, left)
+                remaining_s = self._followed[key].delayed_until - now
+                if remaining_s > 0:
+                    wait_s = min(wait_s, remaining_s)
                 else:
                     del self._delayed[key]
                     self._dropped.pop(key, None)
@@ -520,20 +521,20 @@ class LeaderFetcher:
 
     # -- responses -----------------------------------------------------------------------------------------------------
 
-    def _take(self, key: FetchKey, row: FetchedPartition, sent_at: float) -> None:
-        one = self._followed.get(key)
+    def _apply_response(self, key: FetchKey, row: FetchedPartition, sent_at: float) -> None:
+        followed = self._followed.get(key)
         if (
-            one is None
-            or not one.requested
-            or one.partition.is_leader
-            or one.partition.leader_epoch != one.epoch
+            followed is None
+            or not followed.requested
+            or followed.partition.is_leader
+            or followed.partition.leader_epoch != followed.epoch
         ):
             return  # the partition's role has changed since the request was sent
         self._changed[key] = None
         if row.error_code:
-            self._refused(one, ErrorCode(row.error_code), row)
+            self._handle_error(followed, ErrorCode(row.error_code), row)
             return
-        partition = one.partition
+        partition = followed.partition
         try:
             if row.diverging is not None:
                 offset = truncation_offset(partition.log, *row.diverging)
@@ -543,33 +544,33 @@ class LeaderFetcher:
                     offset,
                     row.diverging[0],
                 )
-                partition.cut(offset)
-                one.requested = False  # the next request checks the shorter log for gaps
+                partition.truncate_to(offset)
+                followed.requested = False  # the next request checks the shorter log for gaps
             elif row.compaction is not None and missed_removal(
-                partition.log, row.compaction, one.epoch, row.tier
+                partition.log, row.compaction, followed.epoch, row.tier
             ):
-                self._copy_again(one, _MISSED_REMOVAL)
+                self._discard_log(followed, _MISSED_REMOVAL)
                 return
             else:
                 if row.compaction is not None:
-                    learn_compaction(partition.log, row.compaction, one.epoch)
+                    learn_compaction(partition.log, row.compaction, followed.epoch)
                     if partition.log.changes.blocks_appends:
                         # The records are fetched again. The backoff grows if the offsets cannot be written.
-                        self._delay(one, one.backoff.next_s())
+                        self._delay(followed, followed.backoff.next_s())
                         return
                 if row.tier is not None:
                     # Ages count from the request, because a delayed response must not make records look younger.
                     elapsed_ms = round((self._clock.monotonic() - sent_at) * 1000)
                     partition.start_tiering().learn(row.tier, self._clock.now_ms() - elapsed_ms)
                 if len(row.records):
-                    if not partition.log.active.size and self._restart_at_first_batch(one, row):
+                    if not partition.log.active.size and self._restart_at_first_batch(followed, row):
                         return
                     partition.append_from_leader(row.records, self._clock.now_ms())
                     if self._limit is not None:
                         now = self._clock.monotonic()
-                        self._limit.passed(partition, self._own.broker_id, len(row.records), now)
+                        self._limit.count_bytes(partition, self._own.broker_id, len(row.records), now)
                 partition.note_leader_high_watermark(row.high_watermark)
-                one.leader_log_start = row.log_start_offset
+                followed.leader_log_start = row.log_start_offset
                 if partition.wants_sync:
                     self._unsynced[key] = None
                     partition.log.sync_soon()
@@ -577,53 +578,53 @@ class LeaderFetcher:
                     partition.learn_from_leader(row.high_watermark, row.log_start_offset)
         except KafkaError as error:
             logger.error("%r: cannot apply the leader's response: %s", partition, error)
-            self._counters.refusals += 1
-            self._delay(one, self._settings.backoff_s)
+            self._counters.postponed_fetches += 1
+            self._delay(followed, self._settings.backoff_s)
             return
         except Exception:
             # One partition must not stop the replication of the others.
             logger.exception("%r: replication failed, retrying", partition)
-            self._start_later(one)
+            self._retry_later(followed)
             return
-        one.backoff.reset()
-        self._hold_back(one)
+        followed.backoff.reset()
+        self._throttle(followed)
 
-    def _restart_at_first_batch(self, one: _Followed, row: FetchedPartition) -> bool:
+    def _restart_at_first_batch(self, followed: _Followed, row: FetchedPartition) -> bool:
         """Restart an empty log at the start of the first batch, if DeleteRecords has put the log start inside that batch.
 
         Returns whether the records must be fetched again. Raises KafkaError.
         """
-        log = one.partition.log
+        log = followed.partition.log
         if log.size_bytes or len(row.records) < HEADER_SIZE:
             return False
         base_offset = read_header(row.records, 0).base_offset
         if base_offset >= log.end_offset:
             return False
-        one.min_fetch_offset = log.end_offset
-        one.partition.start_over(base_offset)
+        followed.min_fetch_offset = log.end_offset
+        followed.partition.start_over(base_offset)
         return True
 
-    def _copy_again(self, one: _Followed, reason: str) -> bool:
+    def _discard_log(self, followed: _Followed, reason: str) -> bool:
         """Discard a log that compaction has made unusable; return False if the disk failed."""
-        partition = one.partition
+        partition = followed.partition
         logger.warning("%r: copying the partition again, because %s", partition, reason)
         try:
             partition.start_over(partition.log_start_offset)
         except KafkaError as error:
             logger.error("%r: %s", partition, error)
-            self._delay(one, self._settings.backoff_s)
+            self._delay(followed, self._settings.backoff_s)
             return False
         self._counters.compaction_restarts += 1
         return True
 
-    def _refused(self, one: _Followed, code: ErrorCode, row: FetchedPartition) -> None:
-        partition = one.partition
+    def _handle_error(self, followed: _Followed, code: ErrorCode, row: FetchedPartition) -> None:
+        partition = followed.partition
         if code in _STALE_METADATA_ERRORS:
             logger.debug("%r: broker %d responded with %s", partition, self.leader_id, code.name)
-            self._delay(one, one.backoff.next_s())
+            self._delay(followed, followed.backoff.next_s())
             return
         if code is ErrorCode.OFFSET_MOVED_TO_TIERED_STORAGE and row.tier is not None:
-            self._moved(one, row, row.tier)
+            self._handle_moved_to_tier(followed, row, row.tier)
             return
         if code is ErrorCode.OFFSET_OUT_OF_RANGE and row.log_start_offset > partition.log.end_offset:
             try:
@@ -633,47 +634,47 @@ class LeaderFetcher:
             else:
                 return
         else:
-            self._counters.refusals += 1
+            self._counters.postponed_fetches += 1
             logger.error("%r: broker %d rejected a fetch at offset %d: %s", partition, self.leader_id,
                          partition.log.end_offset, code.name)  # fmt: skip
-        self._delay(one, self._settings.backoff_s)
+        self._delay(followed, self._settings.backoff_s)
 
-    def _moved(self, one: _Followed, row: FetchedPartition, news: TierUpdate) -> None:
+    def _handle_moved_to_tier(self, followed: _Followed, row: FetchedPartition, update: TierUpdate) -> None:
         """Restart the log after the tiered records, first reading the state at that offset from the bucket if needed."""
         log_start = row.log_start_offset
-        if news.start is not None:
+        if update.start is not None:
             try:
-                tail = TailState(news.start.epochs, decode_producers(news.start.producers))
+                tail = TailState(update.start.epochs, decode_producers(update.start.producers))
             except CorruptSnapshot as error:
                 logger.error(
                     "%r: broker %d sent an invalid producer snapshot: %s",
-                    one.partition,
+                    followed.partition,
                     self.leader_id,
                     error,
                 )
-                self._start_later(one)
+                self._retry_later(followed)
             else:
-                self._start_over(one, news.start.offset, log_start, tail)
-        elif news.segment_key and news.tiered_through >= news.local_log_start:
-            self._delay(one, math.inf)
+                self._start_over(followed, update.start.offset, log_start, tail)
+        elif update.segment_key and update.tiered_through >= update.local_log_start:
+            self._delay(followed, math.inf)
             self._bootstraps.begin(
-                one.key,
-                news,
-                lambda tail: self._start_over(one, news.tiered_through, log_start, tail),
-                lambda: self._start_later(one),
+                followed.key,
+                update,
+                lambda tail: self._start_over(followed, update.tiered_through, log_start, tail),
+                lambda: self._retry_later(followed),
             )
-        elif log_start >= news.local_log_start:
-            self._start_over(one, log_start, log_start, None)
+        elif log_start >= update.local_log_start:
+            self._start_over(followed, log_start, log_start, None)
         else:
             # The leader has not loaded the manifest yet.
-            self._delay(one, one.backoff.next_s())
+            self._delay(followed, followed.backoff.next_s())
 
-    def _start_over(self, one: _Followed, offset: int, log_start: int, tail: TailState | None) -> None:
-        partition = one.partition
+    def _start_over(self, followed: _Followed, offset: int, log_start: int, tail: TailState | None) -> None:
+        partition = followed.partition
         if (
-            self._followed.get(one.key) is not one
+            self._followed.get(followed.key) is not followed
             or partition.is_leader
-            or partition.leader_epoch != one.epoch
+            or partition.leader_epoch != followed.epoch
         ):
             return
         try:
@@ -681,17 +682,17 @@ class LeaderFetcher:
             partition.start_over(offset, tail)
         except KafkaError as error:
             logger.error("%r: %s", partition, error)
-            self._start_later(one)
+            self._retry_later(followed)
             return
-        one.backoff.reset()
-        one.delayed_until = 0.0
-        self._changed[one.key] = None
+        followed.backoff.reset()
+        followed.delayed_until = 0.0
+        self._changed[followed.key] = None
         self._wake.set()
 
-    def _start_later(self, one: _Followed) -> None:
-        self._counters.refusals += 1
-        if self._followed.get(one.key) is one:
-            self._delay(one, self._settings.backoff_s)
+    def _retry_later(self, followed: _Followed) -> None:
+        self._counters.postponed_fetches += 1
+        if self._followed.get(followed.key) is followed:
+            self._delay(followed, self._settings.backoff_s)
             self._wake.set()
 
 
@@ -773,15 +774,15 @@ class FollowerSession:
             self._sent = dict(changed)
             return SessionRequest(self._id, _INITIAL_EPOCH, _by_topic(self._sent), [])
         sent = self._sent
-        news = {key: entry for key, entry in changed.items() if sent.get(key) != entry}
+        updated = {key: entry for key, entry in changed.items() if sent.get(key) != entry}
         forgotten: dict[bytes, list[int]] = {}
         for key in dropped:
             if sent.pop(key, None) is not None:
                 forgotten.setdefault(key[0], []).append(key[1])
-        sent.update(news)
-        return SessionRequest(self._id, self._epoch, _by_topic(news), list(forgotten.items()))
+        sent.update(updated)
+        return SessionRequest(self._id, self._epoch, _by_topic(updated), list(forgotten.items()))
 
-    def answered(self, session_id: int) -> None:
+    def advance(self, session_id: int) -> None:
         """Advance the session after a successful response. `session_id` is 0 if the leader keeps no session."""
         if session_id == 0:
             self._id = 0
@@ -831,32 +832,32 @@ class Bootstraps:
         self._tasks: dict[Hashable, asyncio.Task[None]] = {}
 
     def begin(
-        self, key: Hashable, news: TierUpdate, done: Callable[[TailState], None], failed: Callable[[], None]
+        self, key: Hashable, update: TierUpdate, done: Callable[[TailState], None], failed: Callable[[], None]
     ) -> None:
-        """Read the state at `news.tiered_through`, then call `done` or `failed`. Cancels an earlier read for `key`."""
+        """Read the state at `update.tiered_through`, then call `done` or `failed`. Cancels an earlier read for `key`."""
         self.cancel(key)
-        self._tasks[key] = task = self._loop.create_task(self._read(key, news, done, failed))
-        task.add_done_callback(_report_bootstrap)
+        self._tasks[key] = task = self._loop.create_task(self._read(key, update, done, failed))
+        task.add_done_callback(_log_bootstrap_failure)
 
     async def _read(
-        self, key: Hashable, news: TierUpdate, done: Callable[[TailState], None], failed: Callable[[], None]
+        self, key: Hashable, update: TierUpdate, done: Callable[[TailState], None], failed: Callable[[], None]
     ) -> None:
         try:
             if self._source is None:
                 raise RemoteUnavailable("this broker has no bucket: see tiering_bucket")
             async with self._limit:
-                tail = await self._source.tail_state(news.segment_key, news.tiered_through)
+                tail = await self._source.tail_state(update.segment_key, update.tiered_through)
         except RemoteError as error:
             logger.warning(
                 "cannot read a new replica's state at offset %d from %s, retrying: %s",
-                news.tiered_through,
-                news.segment_key,
+                update.tiered_through,
+                update.segment_key,
                 error,
             )
             self._tasks.pop(key, None)
             failed()
         except Exception:
-            logger.exception("cannot start a replica at offset %d, retrying", news.tiered_through)
+            logger.exception("cannot start a replica at offset %d, retrying", update.tiered_through)
             self._tasks.pop(key, None)
             failed()
         else:
@@ -875,6 +876,6 @@ class Bootstraps:
             self.cancel(key)
 
 
-def _report_bootstrap(task: asyncio.Task[None]) -> None:
+def _log_bootstrap_failure(task: asyncio.Task[None]) -> None:
     if not task.cancelled() and task.exception() is not None:
         logger.critical("the bootstrap of a replica failed", exc_info=task.exception())

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 GIVEN_UP_FILE: Final = "given-up.json"
 VERSION: Final = 1
-MAX_NOTES: Final = 20_000
+MAX_ENTRIES: Final = 20_000
 """Maximum number of recorded partitions (about 200 KB). Beyond it, former replicas stay on disk."""
 
 _Key = tuple[UUID, int]
@@ -102,7 +102,7 @@ class FormerCopies:
     def note(self, given_up: Mapping[_Key, int]) -> bool:
         """Record replicas before they are deleted. Return False if the file is full. Raises DiskError."""
         epochs = {**self._epochs, **given_up}
-        if len(epochs) > MAX_NOTES:
+        if len(epochs) > MAX_ENTRIES:
             if not self._is_full:
                 logger.error(
                     "former replicas are no longer deleted, because %s is full (%d entries)",

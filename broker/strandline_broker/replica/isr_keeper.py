@@ -104,13 +104,13 @@ class IsrKeeper:
         self._persist = persist
         self._run_blocking = run_blocking
         self._wake = asyncio.Event()
-        # The next round checks either all partitions or only those in `_some`.
-        self._all = True
-        self._some: dict[TopicIdPartition, None] = {}
+        # The next round checks either all partitions or only those in `_requested`.
+        self._is_full_scan_requested = True
+        self._requested: dict[TopicIdPartition, None] = {}
         # Partitions of a rejected patch, which another partition may have caused. The next round checks them again.
-        self._refused: dict[TopicIdPartition, None] = {}
+        self._rejected: dict[TopicIdPartition, None] = {}
         # The earliest loop time for a requested full scan, and the time at which a full scan is due anyway.
-        self._all_from = self._all_until = 0.0
+        self._full_scan_allowed_at = self._full_scan_due_at = 0.0
         self._led_count = 0
         self._on_disk: bytes = encode_attempts(())
         # Partitions with a write in flight.
@@ -126,9 +126,9 @@ class IsrKeeper:
     def wake(self, keys: Iterable[TopicIdPartition] | None = None) -> None:
         """Schedule a check of these partitions, or of all, because a follower may have caught up or roles changed."""
         if keys is None:
-            self._all = True
+            self._is_full_scan_requested = True
         else:
-            self._some.update(dict.fromkeys(keys))
+            self._requested.update(dict.fromkeys(keys))
         self._wake.set()
 
     async def run(self) -> None:
@@ -136,42 +136,44 @@ class IsrKeeper:
         backoff = Backoff(self._rng, cap_s=RETRY_MAX_S)
         loop = asyncio.get_running_loop()
         while True:
-            some, self._some, self._refused = self._refused | self._some, {}, {}
+            keys, self._requested, self._rejected = self._rejected | self._requested, {}, {}
             now = loop.time()
-            is_full_scan = now >= (self._all_from if self._all else self._all_until)
+            is_full_scan = now >= (
+                self._full_scan_allowed_at if self._is_full_scan_requested else self._full_scan_due_at
+            )
             if is_full_scan:
-                self._all = False
+                self._is_full_scan_requested = False
             try:
-                succeeded = not (is_full_scan or some) or await self._round(None if is_full_scan else some)
+                succeeded = not (is_full_scan or keys) or await self._round(None if is_full_scan else keys)
             except OSError as error:
                 logger.error("ISR changes are delayed because they cannot be persisted: %s", error)
                 succeeded = False
             if not succeeded:
                 # `wake` does not shorten the backoff, because every fetch may call it.
                 await asyncio.sleep(backoff.next_s())
-                self._all, self._all_from = True, 0.0
+                self._is_full_scan_requested, self._full_scan_allowed_at = True, 0.0
                 continue
             backoff.reset()
             if is_full_scan:
-                self._all_from = now + self._led_count * _PAUSE_S
-                self._all_until = now + self._lag_max_s() / 2
-            until = self._all_from if self._all else self._all_until
+                self._full_scan_allowed_at = now + self._led_count * _PAUSE_S
+                self._full_scan_due_at = now + self._lag_max_s() / 2
+            until = self._full_scan_allowed_at if self._is_full_scan_requested else self._full_scan_due_at
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout_at(until):
                     await self._wake.wait()
             self._wake.clear()
 
-    async def _round(self, some: Collection[TopicIdPartition] | None = None) -> bool:
-        """Write the changes that are due for `some` partitions, or for all.
+    async def _round(self, keys: Collection[TopicIdPartition] | None = None) -> bool:
+        """Write the changes that are due for the partitions in `keys`, or for all partitions.
 
         Returns False if a write must be retried after a backoff.
         """
         live = live_brokers(self._view)
         # Step-downs go first because they need no disk write, and a disk failure may be their cause.
-        stepped_down = await self._write_all(self._step_downs(live, some))
+        stepped_down = await self._write_all(self._step_downs(live, keys))
         due: _Due = {}
-        candidates = list(self._led() if some is None else self._led(some))
-        if some is None:
+        candidates = list(self._led() if keys is None else self._led(keys))
+        if keys is None:
             self._led_count = len(candidates)
         for key, partition in candidates:
             if key in self._writing or partition.leadership is None:
@@ -182,17 +184,17 @@ class IsrKeeper:
                 due.setdefault(slice_.name, (slice_, {}))[1][key[1]] = _Change(partition, state)
         if not due:
             return stepped_down
-        await self._record()
+        await self._persist_attempts()
         return await self._write_all(due) and stepped_down
 
-    def _step_downs(self, live: Live, some: Collection[TopicIdPartition] | None) -> _Due:
+    def _step_downs(self, live: Live, keys: Collection[TopicIdPartition] | None) -> _Due:
         """Return the changes that give up leadership of partitions whose logs are unusable."""
         due: _Due = {}
-        candidates = self._led() if some is None else self._led(some)
+        candidates = self._led() if keys is None else self._led(keys)
         unfit = [
             (key, p, p.unfit_epoch) for key, p in candidates if p.leadership is None and p.unfit_epoch >= 0
         ]
-        unusable = self._unusable() if some is None else ()
+        unusable = self._unusable() if keys is None else ()
         for key, partition, epoch in [*unfit, *((key, None, -1) for key in unusable)]:
             topic = self._view.visible_or_hidden(key[0])
             slice_ = topic.partition_set(key[1]) if topic is not None else None
@@ -233,9 +235,9 @@ class IsrKeeper:
             return None  # the view and the applied state differ; the keeper is woken again when they match
         self._stored.pop(key, None)
         if key in self._unknown_outcomes:
-            doubtful = [doubt for doubt in self._unknown_outcomes.pop(key) if doubt in leadership.attempts]
-            if doubtful:
-                self._unknown_outcomes[key] = doubtful
+            unknown = [change for change in self._unknown_outcomes.pop(key) if change in leadership.attempts]
+            if unknown:
+                self._unknown_outcomes[key] = unknown
         end, high_watermark, now = partition.log.end_offset, partition.high_watermark, self._clock.monotonic()
         min_isr = slice_.min_insync_replicas
         lagging = leadership.lagging(end, high_watermark, now, self._lag_max_s())
@@ -268,7 +270,7 @@ class IsrKeeper:
             return None
         return slice_, new
 
-    async def _record(self) -> None:
+    async def _persist_attempts(self) -> None:
         """Persist all attempts that add an ISR member. Raises OSError."""
         image = encode_attempts(
             (key, attempt)
@@ -299,10 +301,10 @@ class IsrKeeper:
                     )
         except (Conflict, NotFound, Invalid) as error:
             logger.info("ISR change of %s was rejected, re-evaluating: %s", slice_.name, error)
-            self._refused.update(dict.fromkeys((slice_.topic_id, index) for index in changes))
+            self._rejected.update(dict.fromkeys((slice_.topic_id, index) for index in changes))
             for index, (partition, state) in changes.items():
-                doubtful = self._unknown_outcomes.get((slice_.topic_id, index), ())
-                if partition is not None and state not in doubtful:
+                unknown = self._unknown_outcomes.get((slice_.topic_id, index), ())
+                if partition is not None and state not in unknown:
                     partition.withdraw_isr_change(state)
             return not isinstance(error, Invalid)
         except (Unavailable, TimeoutError) as error:
@@ -336,9 +338,9 @@ class IsrKeeper:
     def _record_unknown_outcome(self, slice_: PartitionSet, changes: dict[int, _Change]) -> None:
         """Remember that these changes may have been stored. They are attempts, so `MAX_ATTEMPTS` limits their number."""
         for index, (_, state) in changes.items():
-            doubtful = self._unknown_outcomes.setdefault((slice_.topic_id, index), [])
-            if state not in doubtful:
-                doubtful.append(state)
+            unknown = self._unknown_outcomes.setdefault((slice_.topic_id, index), [])
+            if state not in unknown:
+                unknown.append(state)
 
 
 def live_brokers(view: ClusterCache) -> dict[int, BrokerIdentity]:

@@ -131,9 +131,9 @@ class ReplicaManager:
         self._closed: dict[TopicIdPartition, None] = {}
         self.by_key: dict[str | bytes, TopicReplicas] = {}
         self._hidden: dict[str | bytes, TopicReplicas] = {}
-        self.on_roles: Callable[[Collection[TopicIdPartition]], None] = _nothing
+        self.on_roles: Callable[[Collection[TopicIdPartition]], None] = _ignore
         """Called with the partitions whose roles may have changed, so that coordinators can load or unload them."""
-        self.on_recovered: Callable[[Collection[TopicIdPartition]], None] = _nothing
+        self.on_recovered: Callable[[Collection[TopicIdPartition]], None] = _ignore
         """Called when a led partition has a change for the store. Set it before partitions are opened."""
         self._partition_of: dict[Log, Partition] = {}
         # How many partitions each broker replicates from this one, and the replica lists included in that count.
@@ -142,12 +142,12 @@ class ReplicaManager:
         self._waiting: set[tuple[bytes, int]] = set()
         self._open: dict[tuple[UUID, int], Partition] = {}
         # The assigned partitions by topic name, and the partitions whose roles must be re-evaluated.
-        self._topics_here: dict[str, _TopicHere] = {}
+        self._assignments: dict[str, _Assignment] = {}
         self._due: dict[TopicIdPartition, None] = {}
         self._opens_logs = True
         self._unopened = UnopenedLogs()
         # For failed logs: the end offset that this broker had reported, and the logs that now end below it.
-        self._vouched: dict[TopicIdPartition, int] = {}
+        self._reported_ends: dict[TopicIdPartition, int] = {}
         self._lost: set[TopicIdPartition] = set()
         self._reconciling = asyncio.Lock()
         self._has_purged = True
@@ -167,11 +167,11 @@ class ReplicaManager:
                 yield from topic.partitions.values()
 
     def partition(self, key: str | bytes, index: int) -> Partition:
-        """Return a partition that has a replica here. Raises the KafkaError from `why_absent`."""
+        """Return a partition that has a replica here. Raises the KafkaError from `absence_error`."""
         topic = self.by_key.get(key)
         partition = topic.partitions.get(index) if topic is not None else None
         if partition is None:
-            raise self.why_absent(key, index)
+            raise self.absence_error(key, index)
         return partition
 
     def find(self, key: str | bytes, index: int) -> Partition | None:
@@ -268,7 +268,7 @@ class ReplicaManager:
         """Return the high watermark of every open partition, keyed as in the checkpoint file."""
         return {_log_key(partition): partition.high_watermark for partition in self._open.values()}
 
-    def why_absent(self, key: str | bytes, index: int) -> KafkaError:
+    def absence_error(self, key: str | bytes, index: int) -> KafkaError:
         """Return the error for a partition that is not open here: unknown, elsewhere, or not usable."""
         topic = self._topic_view(key)
         if topic is None:
@@ -280,7 +280,7 @@ class ReplicaManager:
             return KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "the log of this partition could not be opened")
         return KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
 
-    def is_coming(self, key: str | bytes, index: int) -> bool:
+    def is_about_to_lead(self, key: str | bytes, index: int) -> bool:
         """Return whether this broker is about to lead a partition according to the newest cluster state."""
         topic = self._topic_view(key)
         state = topic.partition(index) if topic is not None else None
@@ -412,8 +412,8 @@ class ReplicaManager:
     async def _reconcile_once(self) -> bool:
         """Apply one cluster state. Return whether a newer state has arrived and needs another pass."""
         if self._view.version != self._persisted_version:
-            await self._take_state()
-        await self._take_all_roles()
+            await self._persist_state()
+        await self._apply_all_roles()
         await self._finish_closing()
         missing = self._missing()
         while missing and self._opens_logs:
@@ -424,7 +424,7 @@ class ReplicaManager:
             next_logs = users or missing[:_INTERNAL_LOGS_PER_PASS]
             await self._open_logs(next_logs)
             del missing[: len(next_logs)]
-            await self._take_all_roles()
+            await self._apply_all_roles()
             if self._view.version != self._persisted_version:
                 return True  # each pass opens some logs, so frequent changes cannot starve them
         if self._view.version != self._persisted_version:
@@ -432,14 +432,19 @@ class ReplicaManager:
         await self._purge()
         return False
 
-    async def _take_state(self) -> None:
+    async def _persist_state(self) -> None:
         """Persist the newest cluster state and derive this broker's assignments from it."""
         version = self._view.version
         serves_hidden = self._view.format_version >= HIDDEN_PARTITIONS_VERSION
         scope = _Scope(self.has_retired, serves_hidden, self.protects_compacted)
-        found = {name: self._find_topic_here(name, scope) for name in self._changed_names(scope)}
+        found = {name: self._find_assignment(name, scope) for name in self._changed_names(scope)}
         new_replicas = self._former_copies.ended(
-            ((key, one[2]) for here in found.values() for key, one in here.partitions.items()), self._own_ref
+            (
+                (key, entry[2])
+                for assignment in found.values()
+                for key, entry in assignment.partitions.items()
+            ),
+            self._own_ref,
         )
         save = self._persist_view(self._view)
 
@@ -451,27 +456,27 @@ class ReplicaManager:
         # Apply the persisted state even if the view has changed, because frequent changes would otherwise prevent progress.
         self._persisted_version, self._scope = version, scope
         to_close: list[TopicIdPartition] = []
-        for name, here in found.items():
-            former = self._topics_here.pop(name, None)
-            if here.partitions:
-                self._topics_here[name] = here
+        for name, assignment in found.items():
+            former = self._assignments.pop(name, None)
+            if assignment.partitions:
+                self._assignments[name] = assignment
             if (
                 former is not None
-                and former.has_same_topics(here.topics)
-                and former.partitions == here.partitions
+                and former.has_same_topics(assignment.topics)
+                and former.partitions == assignment.partitions
             ):
                 continue
             for key in former.partitions if former is not None else ():
-                if key not in here.partitions:
+                if key not in assignment.partitions:
                     self._wanted.pop(key, None)
                     to_close.append(key)
-            self._wanted.update(here.partitions)
-            changed = here.partitions if new_replicas else here.changed_since(former)
+            self._wanted.update(assignment.partitions)
+            changed = assignment.partitions if new_replicas else assignment.changed_since(former)
             self._due.update(dict.fromkeys(changed))
             for key in changed:
                 if key not in self._open:
                     self._closed[key] = None
-                elif self._open[key].hidden != here.partitions[key][0].deleting:
+                elif self._open[key].hidden != assignment.partitions[key][0].deleting:
                     to_close.append(key)  # deleted or undeleted: the log is reopened in its other directory
         self._close(to_close)
         self._due.update(dict.fromkeys(to_close))
@@ -482,7 +487,7 @@ class ReplicaManager:
         hidden = self._view.hidden_topics
         if changes is None or scope != self._scope:
             return dict.fromkeys(
-                (*self._view.topics, *self._topics_here, *(one.topic_name for one in hidden.values()))
+                (*self._view.topics, *self._assignments, *(entry.topic_name for entry in hidden.values()))
             )
         # Topics are opened in the order in which they changed.
         names = [name for change in reversed(changes) for name in change.topics]
@@ -492,14 +497,14 @@ class ReplicaManager:
             )
         return dict.fromkeys(names)
 
-    def _find_topic_here(self, name: str, scope: _Scope) -> _TopicHere:
+    def _find_assignment(self, name: str, scope: _Scope) -> _Assignment:
         """Return the partitions of all topics with this name that the newest cluster state assigns to this broker."""
         if scope.has_retired:
-            return _TopicHere((), {})
+            return _Assignment((), {})
         visible = self._view.topic_by_name(name)
         hidden = self._view.hidden_named(name) if scope.serves_hidden else []
         topics = tuple(hidden) if visible is None else (visible, *hidden)
-        former = self._topics_here.get(name)
+        former = self._assignments.get(name)
         if former is not None and former.has_same_topics(topics) and not self._former_copies:
             return former
         is_older = self._former_copies.is_older
@@ -509,7 +514,7 @@ class ReplicaManager:
             for index, state in topic.partitions()
             if self._broker_id in state.replicas and not is_older((topic.topic_id, index), state)
         }
-        return _TopicHere(topics, partitions)
+        return _Assignment(topics, partitions)
 
     def _missing(self) -> list[_Wanted]:
         """Return the partitions whose logs are to be opened now, the most urgent ones first."""
@@ -530,17 +535,17 @@ class ReplicaManager:
         missing.sort(key=urgency)
         return missing
 
-    async def _take_all_roles(self) -> None:
+    async def _apply_all_roles(self) -> None:
         """Apply the roles that are due, including those that must first wait for their log's file changes."""
-        self._take_roles()
+        self._apply_due_roles()
         while self._awaiting_disk:
             key, log = next(iter(self._awaiting_disk.items()))
             await log.changes.wait()
             del self._awaiting_disk[key]
             self._due[key] = None
-            self._take_roles()
+            self._apply_due_roles()
 
-    def _take_roles(self) -> None:
+    def _apply_due_roles(self) -> None:
         """Apply the roles of the partitions that are due, and notify `on_roles`."""
         due, self._due = self._due, {}
         for key in due:
@@ -595,14 +600,14 @@ class ReplicaManager:
         with quick_switches():
             # New logs open without waiting for the disk, so more threads would only compete with the event loop.
             results = cast("list[_Opened]", await self._open_blocking(create_and_open))
-            made = {(one.topic.topic_id, one.partition) for one in results}
+            created = {(entry.topic.topic_id, entry.partition) for entry in results}
             results += cast(
                 "list[_Opened]",
                 await asyncio.gather(
                     *(
                         self._open_blocking(partial(open_one, topic, index))
                         for topic, index, _ in missing
-                        if (topic.topic_id, index) not in made
+                        if (topic.topic_id, index) not in created
                     )
                 ),
             )
@@ -637,10 +642,10 @@ class ReplicaManager:
             unfit_epoch=self._unfit_epochs.pop(key, -1),
             on_store_update=partial(self.on_recovered, (key,)),
         )
-        vouched = self._vouched.pop(key, 0)
-        if log.end_offset < vouched and self._is_shared(key):
+        reported_end = self._reported_ends.pop(key, 0)
+        if log.end_offset < reported_end and self._is_shared(key):
             self._lost.add(key)
-            log.fail(f"ends at {log.end_offset}, below {vouched}")
+            log.fail(f"ends at {log.end_offset}, below {reported_end}")
         self._partition_of[log] = partition
         self._open[key] = partition
         self._closed.pop(key, None)
@@ -760,11 +765,11 @@ class ReplicaManager:
         self._waiting.discard((partition.topic_id, partition.index))
         self._fetchers.follow(partition, state.leader, state.leader_epoch)
 
-    def _log_idle_once(self, partition: Partition, why: str) -> None:
+    def _log_idle_once(self, partition: Partition, reason: str) -> None:
         key = (partition.topic_id, partition.index)
         if key not in self._waiting:
             self._waiting.add(key)
-            logger.info("%r is neither leading nor following: %s", partition, why)
+            logger.info("%r is neither leading nor following: %s", partition, reason)
 
     def _may_lead(self, state: PartitionState) -> bool:
         return (
@@ -795,10 +800,10 @@ class ReplicaManager:
             self._unfit_epochs.pop(key, None)
             partition = self._open.pop(key, None)
             if partition is None:
-                self._vouched.pop(key, None)
+                self._reported_ends.pop(key, None)
                 continue
             leadership = partition.leadership
-            vouched = self._vouched.pop(key, partition.replicated_end)
+            reported_end = self._reported_ends.pop(key, partition.replicated_end)
             self._fetchers.unfollow(partition)
             partition.resign(-1, partition.leader_epoch)
             self._unlist(partition)
@@ -807,7 +812,7 @@ class ReplicaManager:
             if key not in self._wanted:
                 continue
             self._closed[key] = None
-            self._vouched[key] = vouched
+            self._reported_ends[key] = reported_end
             # The reopened partition would forget ISR changes in flight, and a failed log may lack what followers copied.
             if leadership is not None and (leadership.attempts or not clean):
                 self._unfit_epochs[key] = leadership.epoch
@@ -881,7 +886,7 @@ class ReplicaManager:
         self._fetchers.unfollow(partition)
         partition.suspend_for_recovery()
         # Keep the offset from before the first attempt, because each attempt may shorten the log.
-        vouched = self._vouched.setdefault(key, partition.replicated_end)
+        reported_end = self._reported_ends.setdefault(key, partition.replicated_end)
         if key in self._lost or self.has_lost(partition):
             self._lost.add(key)
             return False
@@ -890,11 +895,11 @@ class ReplicaManager:
         except KafkaError as error:
             logger.warning("%r stays out of service: %s", partition, error)
             return True
-        if partition.log.end_offset < vouched and self._is_shared(key):
+        if partition.log.end_offset < reported_end and self._is_shared(key):
             self._lost.add(key)
-            partition.log.fail(f"ends at {partition.log.end_offset}, below {vouched}")
+            partition.log.fail(f"ends at {partition.log.end_offset}, below {reported_end}")
             return False
-        del self._vouched[key]
+        del self._reported_ends[key]
         logger.info("%r is back in service, its log ends at %d", partition, partition.log.end_offset)
         return True
 
@@ -916,8 +921,8 @@ class ReplicaManager:
     def has_lost(self, partition: Partition) -> bool:
         """Return whether reopening a failed log would truncate records that this broker has reported to other brokers."""
         key = (UUID(bytes=partition.topic_id), partition.index)
-        vouched = self._vouched.get(key, partition.replicated_end)
-        return bool(partition.log.failed) and partition.log.synced_end < vouched and self._is_shared(key)
+        reported_end = self._reported_ends.get(key, partition.replicated_end)
+        return bool(partition.log.failed) and partition.log.synced_end < reported_end and self._is_shared(key)
 
     def _is_shared(self, key: TopicIdPartition) -> bool:
         """Return whether the newest known state has other replicas of this partition."""
@@ -937,7 +942,7 @@ class ReplicaManager:
 
         def purge_all() -> bool:
             left = [topic_id for topic_id in purged if not self._logs.purge(topic_id)]
-            return self._give_up(taken_over) and not left
+            return self._delete_former_replicas(taken_over) and not left
 
         # A failed deletion does not affect the open partitions and is retried later.
         self._has_purged = bool(await self._run_blocking(purge_all))
@@ -949,7 +954,7 @@ class ReplicaManager:
             if state is not None and may_delete(state, self._broker_id, log_epoch):
                 yield (topic_id, name[1]), name, state.leader_epoch
 
-    def _give_up(self, taken_over: list[tuple[TopicIdPartition, TopicPartition, int]]) -> bool:
+    def _delete_former_replicas(self, taken_over: list[tuple[TopicIdPartition, TopicPartition, int]]) -> bool:
         """Record the replicas in `FormerCopies`, then delete them. Return False if a retry is needed. Blocks."""
         names = [name for _, name, _ in taken_over]
         try:
@@ -962,13 +967,13 @@ class ReplicaManager:
         return self._logs.delete(names)
 
 
-class _TopicHere(NamedTuple):
+class _Assignment(NamedTuple):
     """The visible and hidden topics of one name, and their partitions that a cluster state assigns to this broker."""
 
     topics: tuple[TopicView, ...]
     partitions: dict[TopicIdPartition, _Wanted]
 
-    def changed_since(self, former: _TopicHere | None) -> Collection[TopicIdPartition]:
+    def changed_since(self, former: _Assignment | None) -> Collection[TopicIdPartition]:
         """Return the partitions that are new or have changed, or all of them if the topic's settings have changed."""
         if former is None or _settings(former.topics) != _settings(self.topics):
             return self.partitions
@@ -1035,7 +1040,7 @@ def _start_tiering(partition: Partition) -> None:
         logger.error("%r is not tiered yet: %s", partition, error)
 
 
-def _nothing(_: object) -> None:
+def _ignore(_: object) -> None:
     """Do nothing. This is the default callback."""
 
 
@@ -1078,16 +1083,11 @@ class UnopenedLogs:
 
     def any_due(self, now: float) -> bool:
         """Return whether any log is due for a retry."""
-        return any(now >= one.retry_at for one in self._logs.values())
+        return any(now >= entry.retry_at for entry in self._logs.values())
 
     def opened(self, key: TopicIdPartition) -> bool:
         """Remove a log from the schedule. Return whether an earlier attempt had failed."""
         return self._logs.pop(key, None) is not None
-
-    def keep_only(self, wanted: Collection[TopicIdPartition]) -> None:
-        """Forget the logs that are no longer assigned to this broker."""
-        for key in [key for key in self._logs if key not in wanted]:
-            del self._logs[key]
 
 
 class _Unopened(NamedTuple):

@@ -458,7 +458,7 @@ class Partition:
             or self.recovery is _RECOVERING_LOG
             or (waiter.acks == -1 and self.isr_size < self.min_isr)
         ):
-            self._refuse_append()
+            self._reject_append()
         if self._gap_grace_since_ms < 0:
             self._gap_grace_since_ms = now_ms
         try:
@@ -478,7 +478,7 @@ class Partition:
         self._staged.append((waiter, row, staged.last_offset + 1))
         return len(self._staged) == 1
 
-    def _refuse_append(self) -> NoReturn:
+    def _reject_append(self) -> NoReturn:
         """Raise the KafkaError for a rejected append: NOT_LEADER_OR_FOLLOWER or NOT_ENOUGH_REPLICAS."""
         if not self.is_leader:
             raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
@@ -520,7 +520,7 @@ class Partition:
         KAFKA_STORAGE_ERROR.
         """
         if not self.is_leader or self.recovery is _RECOVERING_LOG or self.isr_size < self.min_isr:
-            self._refuse_append()
+            self._reject_append()
         offset = self.log.stage_marker(self.leader_epoch, now_ms, **marker._asdict())
         row.base_offset = offset
         self._staged.append((waiter, row, offset + 1))
@@ -686,7 +686,7 @@ class Partition:
         if log_start > self.log_start_offset or log_start > self.log.start_offset:
             self.raise_log_start(min(log_start, self.log.end_offset))
 
-    def cut(self, offset: int) -> None:
+    def truncate_to(self, offset: int) -> None:
         """Truncate the log to `offset`, where it diverges from the leader's. Raises KafkaError(KAFKA_STORAGE_ERROR)."""
         if offset < self.high_watermark:
             logger.warning(
@@ -749,7 +749,9 @@ class Partition:
         if not self.log.has_aborted_transactions(offset):
             return []
         end = min(self.log.end_of(offset, records), self.last_stable_offset)
-        return [(one.producer_id, one.first_offset) for one in self.log.aborted_transactions(offset, end)]
+        return [
+            (entry.producer_id, entry.first_offset) for entry in self.log.aborted_transactions(offset, end)
+        ]
 
     def wait_for_stable(self, waiter: FetchWaiter) -> None:
         """Notify a `read_committed` fetch when the last stable offset advances."""
@@ -817,7 +819,7 @@ class Partition:
         )
 
     async def _search_bucket(
-        self, end: int, ask: Callable[[RemoteLog, int], Awaitable[OffsetAt | None]]
+        self, end: int, lookup: Callable[[RemoteLog, int], Awaitable[OffsetAt | None]]
     ) -> OffsetAt | None:
         """Run a lookup on the records below `end` that exist only in the bucket. Raises KafkaError."""
         if self.tier is None or self.tier.is_fully_local:
@@ -825,7 +827,7 @@ class Partition:
         while True:
             local_start = self.log.start_offset
             try:
-                found = await ask(self.tier.loaded(), min(end, local_start))
+                found = await lookup(self.tier.loaded(), min(end, local_start))
             except RemoteError as error:
                 raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, str(error)) from error
             if found is not None or self.log.start_offset == local_start:
@@ -968,7 +970,7 @@ class Partition:
                 f"offset {offset} is beyond the high watermark {self.high_watermark}",
             )
         if self.tier is not None:
-            self.tier.ask_log_start(offset)
+            self.tier.request_log_start(offset)
         else:
             self.raise_log_start(offset)
             await self.log.changes.wait()

@@ -72,13 +72,13 @@ def _count_local(log: Log, start: int, stable_offset: int, max_batches: int) -> 
         return RecordCount(0, start)
     headers: list[BatchHeader] = []
     end, plain = stable_offset, 0
-    for header in takewhile(lambda one: one.base_offset < stable_offset, _headers(log, start)):
+    for header in takewhile(lambda batch: batch.base_offset < stable_offset, _headers(log, start)):
         headers.append(header)
         plain = 0 if header.is_transactional or log.config.compact else plain + 1
         if len(headers) >= max_batches or plain >= _MAX_PLAIN_BATCHES:
             end = header.next_offset
             break
-    aborted = log.aborted_transactions(start, end) if any(one.is_transactional for one in headers) else ()
+    aborted = log.aborted_transactions(start, end) if any(batch.is_transactional for batch in headers) else ()
     return RecordCount(_visible_records(headers, start, aborted), end)
 
 

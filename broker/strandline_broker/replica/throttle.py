@@ -132,7 +132,7 @@ class ReplicationThrottle:
         """Change the limit."""
         self._bucket.set_rate(rate, now)
 
-    def names(self, topic: str, partition: int) -> bool:
+    def applies_to(self, topic: str, partition: int) -> bool:
         """Whether this broker's replica of a partition is throttled."""
         if self._bucket.rate is None:
             return False
@@ -141,15 +141,15 @@ class ReplicationThrottle:
 
     def wait_s(self, topic: str, partition: int, now: float) -> float:
         """Return how many seconds an out-of-sync replica must wait before it copies more."""
-        if not self.names(topic, partition):
+        if not self.applies_to(topic, partition):
             return 0.0
         wait_s = self._bucket.wait_s(now)
         if wait_s > 0:
             self.held_back += 1
         return wait_s
 
-    def passed(self, topic: str, partition: int, byte_count: int, now: float) -> None:
+    def count_bytes(self, topic: str, partition: int, byte_count: int, now: float) -> None:
         """Count bytes that were copied, whether the replica is in sync or not."""
-        if self.names(topic, partition):
+        if self.applies_to(topic, partition):
             self.passed_bytes += byte_count
             self._bucket.spend(byte_count, now)

@@ -35,8 +35,8 @@ class PartitionTier:
         "_log",
         "_moved",
         "lost_until",
-        "on_newcomer",
-        "on_wanted",
+        "on_log_start_requested",
+        "on_new_replica",
         "remote",
         "removal_limit",
         "renewal",
@@ -61,11 +61,11 @@ class PartitionTier:
         """While leading: the requested log start offset, which takes effect once it is recorded in the bucket."""
         self.lost_until = 0
         """While leading: the offset below which the bucket has lost all records."""
-        self.on_wanted: Callable[[], None] | None = None
+        self.on_log_start_requested: Callable[[], None] | None = None
         """While leading: called when `wanted_log_start` increases."""
         self.start: TierStart | None = None
         """While leading: the start offset and state for new replicas. If None, they read the state from the bucket."""
-        self.on_newcomer: Callable[[], bool] | None = None
+        self.on_new_replica: Callable[[], bool] | None = None
         """While leading: called when a follower needs a new start offset. Returns whether `start` is ready."""
         self.removal_limit: Callable[[], int] | None = None
         """While leading: returns the offset from which uploads still need the tombstones and markers."""
@@ -113,13 +113,13 @@ class PartitionTier:
         self.segment_key = ""
         self.wanted_log_start = 0
         self.lost_until = 0
-        self.on_wanted = None
+        self.on_log_start_requested = None
         self.start = None
-        self.on_newcomer = None
+        self.on_new_replica = None
         self.removal_limit = None
         self.renewal = None
 
-    def authorise(self, offset: int, segment_key: str) -> None:
+    def authorize(self, offset: int, segment_key: str) -> None:
         """Allow replicas to delete local records below `offset`, after this leader has written and checked its manifest.
 
         `segment_key` is the segment object that ends at `offset`. New replicas read their initial state from it.
@@ -136,28 +136,28 @@ class PartitionTier:
         """Whether the local log may begin at `offset`. A compacted log stays on the volume (design section 7.5)."""
         return not self._log.config.compact and offset >= self._log.compaction.offsets.removed_below
 
-    def learn(self, news: TierUpdate, requested_at_ms: int) -> None:
+    def learn(self, update: TierUpdate, requested_at_ms: int) -> None:
         """On a follower, apply the tiered offset and the record ages that the leader has sent."""
-        uploaded_end = news.tiered_through
+        uploaded_end = update.tiered_through
         if not self._log.config.compact:
-            self._bounds.raise_tiered_through(news.tiered_through)
-        elif news.ages:
+            self._bounds.raise_tiered_through(update.tiered_through)
+        elif update.ages:
             # The leader of a compacted log allows no local deletion, but its first age shows where its uploads end.
-            uploaded_end = news.ages[0].offset
+            uploaded_end = update.ages[0].offset
         self._log.append_times.note_uploaded(uploaded_end)
-        if news.ages:
-            self._log.append_times.learn(news.ages, requested_at_ms, self._log.active.base_offset)
+        if update.ages:
+            self._log.append_times.learn(update.ages, requested_at_ms, self._log.active.base_offset)
 
     @property
-    def news(self) -> TierUpdate:
+    def follower_update(self) -> TierUpdate:
         """The tier state to send to followers."""
         segment_key = self.segment_key if self.tiered_through else ""
         return TierUpdate(self.tiered_through, self._log.start_offset, segment_key)
 
     @property
-    def beginning(self) -> TierUpdate:
+    def restart_update(self) -> TierUpdate:
         """The tier state to send to a follower that must restart its log."""
-        return self.news._replace(start=self.start)
+        return self.follower_update._replace(start=self.start)
 
     def has_moved(self, fetch_offset: int, last_fetched_epoch: int, *, is_added: bool = False) -> bool:
         """Return whether a follower must restart its log, because its offset is not local or it can skip tiered records.
@@ -169,9 +169,9 @@ class PartitionTier:
             return False
         if not self._needs_new_start(fetch_offset, last_fetched_epoch, is_added=is_added):
             return False
-        if self.on_newcomer is None:
+        if self.on_new_replica is None:
             return True
-        if not self.on_newcomer():
+        if not self.on_new_replica():
             raise KafkaError(
                 ErrorCode.UNKNOWN_LEADER_EPOCH, "the start offset for new replicas is not ready yet"
             )
@@ -196,7 +196,7 @@ class PartitionTier:
             return last_fetched_epoch < 0 and fetch_offset == log.start_offset
         if not self.segment_key:
             # The manifest is being loaded.
-            return is_added and self.on_newcomer is not None and fetch_offset < log.end_offset
+            return is_added and self.on_new_replica is not None and fetch_offset < log.end_offset
         if last_fetched_epoch < 0:
             return fetch_offset <= end
         if fetch_offset >= end or log.segment_of(fetch_offset) == log.segment_of(end):
@@ -205,15 +205,15 @@ class PartitionTier:
 
     # -- the log start -------------------------------------------------------------------------------------------------
 
-    def ask_log_start(self, offset: int) -> None:
+    def request_log_start(self, offset: int) -> None:
         """Request `offset` as the log start offset. It takes effect once the bucket records it for all later leaders.
 
         Otherwise a deposed leader could delete records that its successor still serves.
         """
         if offset > self.wanted_log_start:
             self.wanted_log_start = offset
-            if self.on_wanted is not None:
-                self.on_wanted()
+            if self.on_log_start_requested is not None:
+                self.on_log_start_requested()
 
     def raise_log_start(self, offset: int) -> None:
         """Advance the log start offset of both tiers once it is durable. Raises KafkaError(KAFKA_STORAGE_ERROR)."""

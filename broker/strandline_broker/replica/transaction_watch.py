@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 WATCH_INTERVAL_S: Final = 30.0
 GRACE_S: Final = 60.0
 """How long a transaction may exceed the maximum timeout before it is reported."""
-MAX_SHOWN: Final = 100
+MAX_REPORTED: Final = 100
 
 
 class HangingTransaction(NamedTuple):
@@ -59,7 +59,7 @@ class TransactionWatch:
         self._since: dict[tuple[bytes, int], tuple[int, float]] = {}
         self.hanging: tuple[HangingTransaction, ...] = ()
 
-    def look(self, partitions: Iterable[Partition]) -> None:
+    def update(self, partitions: Iterable[Partition]) -> None:
         """Update `hanging` from the currently open transactions."""
         now = self._clock.monotonic()
         former, self._since = self._since, {}
@@ -86,5 +86,5 @@ class TransactionWatch:
                         now - since,
                     )
                 )
-        hanging.sort(key=lambda one: -one.open_s)
-        self.hanging = tuple(hanging[:MAX_SHOWN])
+        hanging.sort(key=lambda transaction: -transaction.open_s)
+        self.hanging = tuple(hanging[:MAX_REPORTED])

@@ -50,7 +50,7 @@ from strandline_broker.log.flusher import Flusher
 from strandline_broker.log.manager import LogManager
 from strandline_broker.net.server import Server
 from strandline_broker.replica.compaction import removal_limit
-from strandline_broker.replica.copying import LOOK_INTERVAL_S
+from strandline_broker.replica.copying import UPDATE_INTERVAL_S
 from strandline_broker.replica.transaction_watch import WATCH_INTERVAL_S, TransactionWatch
 from strandline_broker.seams.local_disk import LocalDisk
 from strandline_broker.server import log_dirs
@@ -70,7 +70,7 @@ from strandline_broker.server.registration import (
 from strandline_broker.server.replication import Replication
 from strandline_broker.server.view_follower import DynamicConfig, ViewFollower
 from strandline_broker.server.volume import Volume, write_incarnation
-from strandline_broker.tasks import OPENINGS_AT_ONCE, DiskThreads, Tasks
+from strandline_broker.tasks import OPENING_THREADS, DiskThreads, Tasks
 from strandline_broker.tiering.bucket import BucketKeeper, Tiering
 from strandline_broker.tiering.bucket_watch import BucketWatch
 from strandline_broker.tiering.flush import FlushService
@@ -106,7 +106,7 @@ logger = logging.getLogger(__name__)
 EXPIRY_INTERVAL_S: Final = 0.25
 """Interval between checks for timed-out requests."""
 _PRODUCERS_INTERVAL_S: Final = 5.0
-_SWEPT_AT_ONCE: Final = 16
+_LOGS_PER_SWEEP: Final = 16
 _SYNC_PAUSE_S: Final = 0.05
 
 
@@ -127,7 +127,7 @@ class Broker:
         on_lost: Callable[[str], None],
         peers: Peers | None = None,
         bucket: ObjectStore | None = None,
-        most_connections: int = INT_MAX,
+        connection_limit: int = INT_MAX,
     ) -> None:
         """`boot_id` identifies the current kernel boot, and is empty if unknown.
 
@@ -135,7 +135,7 @@ class Broker:
 
         `peers` overrides the socket connections to other brokers. A caller that sets it must authenticate brokers itself.
 
-        `most_connections` caps `max.connections`, which admin clients can change at runtime.
+        `connection_limit` caps `max.connections`, which admin clients can change at runtime.
 
         `on_lost` is called when the process must exit, because another process runs with the same broker id or because a
         log has lost records that other brokers rely on.
@@ -150,7 +150,7 @@ class Broker:
         self._threads = threads
         self._boot_id = boot_id
         self._on_lost = on_lost
-        self._most_connections = most_connections
+        self._most_connections = connection_limit
         self._loop = asyncio.get_running_loop()
         self.disk_threads = DiskThreads(self._loop, threads)
         self.tasks = Tasks(self._loop, rng)
@@ -250,27 +250,27 @@ class Broker:
             await self.disk_threads.run(lambda: write_incarnation(path, self._volume.incarnation))
         self.tasks.keep(self._spare_supply.run)
         await self._open_inter_broker()
-        self._make_replication()
-        knows_cluster = self._volume.load_view(self.view)
-        self._make_handlers()
+        self._create_replication()
+        has_saved_state = self._volume.load_view(self.view)
+        self._create_handlers()
         dynamic_config = DynamicConfig(
             config,
             self.server,
             self.logs,
             self.replication.throttles,
             self.clock,
-            most_connections=self._most_connections,
+            connection_limit=self._most_connections,
         )
         self._view_follower = ViewFollower(
             self.view, dynamic_config=dynamic_config, replicas=self.replicas, storage=self.storage
         )
         self.tasks.keep(self.view.run)
-        await wait_for_cluster_state(self.view, knows_cluster=knows_cluster)
+        await wait_for_cluster_state(self.view, has_saved_state=has_saved_state)
         if self.access.enabled:
             await wait_for_acls(self.view)
         await self._listen()
         dynamic_config.apply(self.view.state)
-        known = self.view.leases.get(config.broker_id)
+        own_lease = self.view.leases.get(config.broker_id)
         self._registration = Registration(
             config,
             self._volume,
@@ -279,12 +279,12 @@ class Broker:
             clock=self.clock,
             rng=self.rng,
             on_lost=self._on_lost,
-            retired=known.retired if known is not None else 0,
+            retired=own_lease.retired if own_lease is not None else 0,
             certificate=self._inter_broker.certificate if self._inter_broker is not None else "",
         )
         if lease_thread is not None:
             lease_thread.start(self._registration.keeper)
-        await take_lease(self._registration.keeper, self.view, self._take_roles)
+        await take_lease(self._registration.keeper, self.view, self._apply_roles)
         await self.view.wait_fresh()
         self.replicas.stay_retired(self._registration.keeper.lease.retired)
         await self.replicas.reconcile()
@@ -310,7 +310,7 @@ class Broker:
         if self._inter_broker is not None:
             self._peers = self._inter_broker.peers(self._network)
 
-    def _make_replication(self) -> None:
+    def _create_replication(self) -> None:
         config, volume = self.config, self._volume
         self.tiering = Tiering.open(
             config,
@@ -335,7 +335,7 @@ class Broker:
             clock=self.clock,
             rng=self.rng,
             run_blocking=self.disk_threads.run,
-            open_blocking=self.disk_threads.beside,
+            open_blocking=self.disk_threads.run_parallel,
         )
         self.replicas = self.replication.replicas
         self.transaction_watch = TransactionWatch(self.clock, self.config.transaction_max_timeout_ms)
@@ -343,7 +343,7 @@ class Broker:
             config, self._disk, self.logs, self.clock, self.replicas.high_watermark_of, self.disk_threads.run
         )
 
-    def _make_handlers(self) -> None:
+    def _create_handlers(self) -> None:
         config, volume = self.config, self._volume
         self.coordinators = Coordinators(
             config,
@@ -362,7 +362,7 @@ class Broker:
             replicas=self.replicas,
             view=self.view,
             gate=self.gate,
-            of_followers=self.replication.handler,
+            replica_handler=self.replication.handler,
             pressure=self.disk_watch.pressure,
             access=self.access,
             quotas=self.quotas,
@@ -374,7 +374,7 @@ class Broker:
             before_retry=self.coordinators.reconcile,
             after_retry=self._roles_changed,
             renew_generation=lambda: self.disk_threads.run(lambda: volume.renew_generation(self.rng)),
-            end=self._on_lost,
+            stop_process=self._on_lost,
             clock=self.clock,
         )
         self.replicas.on_roles = self._roles_changed
@@ -397,7 +397,7 @@ class Broker:
             run_blocking=self.disk_threads.run,
         )
 
-    async def _take_roles(self) -> None:
+    async def _apply_roles(self) -> None:
         self.replicas.stay_retired(self._registration.keeper.lease.retired)
         await self.replicas.reconcile()
         self.tasks.keep(self._view_follower.run)
@@ -456,7 +456,7 @@ class Broker:
             run_blocking=self.disk_threads.run,
         )
         upkeep.start(self.tasks)
-        self.tasks.every(LOOK_INTERVAL_S, self._pace_copying)
+        self.tasks.every(UPDATE_INTERVAL_S, self._pace_copying)
         self.tasks.every(WATCH_INTERVAL_S, self._watch_transactions)
         self.tasks.every(ORPHAN_CHECK_INTERVAL_S, self.coordinators.orphans.check)
         self.log_failures.start(self.tasks)
@@ -466,10 +466,10 @@ class Broker:
 
     async def _pace_copying(self) -> None:
         produced = self.server.metrics.durations[ApiKey.PRODUCE].counts
-        self.replication.copying.look(produced, self.clock.monotonic())
+        self.replication.copying.update(produced, self.clock.monotonic())
 
     async def _watch_transactions(self) -> None:
-        self.transaction_watch.look(self.replicas)
+        self.transaction_watch.update(self.replicas)
 
     def _start_cleaning(self) -> None:
         if self.config.log_cleaner_enable:
@@ -495,7 +495,7 @@ class Broker:
 
     async def _announce_storage(self, writable: bool) -> None:
         if writable:
-            self._view_follower.look_again()
+            self._view_follower.request_round()
             self.tasks.spawn(self.log_failures.retry())
         await self._registration.announce_storage(writable, full=self.storage.health.full)
 
@@ -546,7 +546,7 @@ class Broker:
         await self.file_worker.drain()
         await self._spare_supply.remove_all()
         await self.log_failures.before_stop()
-        await self.disk_threads.opened()
+        await self.disk_threads.wait_for_parallel()
         clean = await self._close_logs()
         if clean and self.replicas.may_be_resumed:
             await self.disk_threads.run(self._volume.mark_clean_stop)
@@ -557,8 +557,8 @@ class Broker:
     async def _close_logs(self) -> bool:
         high_watermarks = self.replicas.high_watermarks()
         logs = tuple(self.logs)
-        shares = (logs[first::OPENINGS_AT_ONCE] for first in range(min(OPENINGS_AT_ONCE, len(logs))))
-        closings = (self.disk_threads.beside(partial(self.logs.close_logs, share)) for share in shares)
+        shares = (logs[first::OPENING_THREADS] for first in range(min(OPENING_THREADS, len(logs))))
+        closings = (self.disk_threads.run_parallel(partial(self.logs.close_logs, share)) for share in shares)
         closed = all(await asyncio.gather(*closings))
         return bool(await self.disk_threads.run(lambda: self.logs.close(high_watermarks, closed=closed)))
 
@@ -616,14 +616,14 @@ class RequestHandlers:
         replicas: ReplicaManager,
         view: ClusterView,
         gate: TransactionGate,
-        of_followers: ReplicaFetchHandler,
+        replica_handler: ReplicaFetchHandler,
         pressure: DiskPressure,
         access: Access,
         quotas: ClientQuotas,
         clock: Clock,
         rng: random.Random,
     ) -> None:
-        """`of_followers` handles the fetches of other brokers."""
+        """`replica_handler` handles the fetches of other brokers."""
         loop = asyncio.get_running_loop()
         self.held = HeldRequests(replicas, loop)
         self.produce = ProduceHandler(
@@ -644,7 +644,7 @@ class RequestHandlers:
             self.sessions,
             clock,
             loop,
-            of_followers,
+            replica_handler,
             self.held,
             access,
             quotas,
@@ -691,12 +691,12 @@ class Upkeep:
 
     async def _sweep(self) -> None:
         logs = tuple(self._logs)
-        for start in range(0, len(logs), _SWEPT_AT_ONCE):
-            some = logs[start : start + _SWEPT_AT_ONCE]
-            unsynced = self._logs.sweep(self._clock.now_ms(), self._replicas.high_watermark_of, some)
+        for start in range(0, len(logs), _LOGS_PER_SWEEP):
+            group = logs[start : start + _LOGS_PER_SWEEP]
+            unsynced = self._logs.sweep(self._clock.now_ms(), self._replicas.high_watermark_of, group)
             for log in unsynced:
                 log.sync_soon()
-            for log in some:
+            for log in group:
                 await log.changes.wait()
             # Partitions that were created together roll together, and keep their files open until they are synced.
             await asyncio.sleep(_SYNC_PAUSE_S if unsynced else 0)

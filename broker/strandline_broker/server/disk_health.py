@@ -134,7 +134,7 @@ class DiskHealthWatch:
         while True:
             await self._keep_reserve()
             await self._not_writable.wait()
-            await self._tell(writable=False)
+            await self._publish(writable=False)
             while not self.health.writable:
                 await self.free_space()
                 await asyncio.sleep(self.health.next_trial_s(self._clock.monotonic()))
@@ -146,7 +146,7 @@ class DiskHealthWatch:
                     self.health.succeeded(self._clock.monotonic())
             logger.warning("the disk is writable again")
             self._not_writable.clear()
-            await self._tell(writable=True)
+            await self._publish(writable=True)
 
     async def free_space(self) -> None:
         """Delete expendable data if the disk is full. Also call this when the cluster state has changed."""
@@ -180,7 +180,7 @@ class DiskHealthWatch:
             except OSError as error:
                 logger.info("cannot create the space reserve: %s", error)
 
-    async def _tell(self, *, writable: bool) -> None:
+    async def _publish(self, *, writable: bool) -> None:
         try:
             async with asyncio.timeout(_ANNOUNCE_TIMEOUT_S):
                 await self._announce(writable)

@@ -65,10 +65,10 @@ class DiskSpace:
 
     async def _measure_periodically(self) -> None:
         while True:
-            await self.look()
+            await self.measure()
             await asyncio.sleep(CHECK_INTERVAL_S)
 
-    async def look(self) -> None:
+    async def measure(self) -> None:
         """Measure the disk, log a change of level and free space if needed. A failed measurement changes nothing."""
         try:
             measured = await self._run_blocking(lambda: (self._disk.free_bytes(), self._disk.total_bytes()))

@@ -161,8 +161,10 @@ class Placement:
     ) -> dict[str, Endpoint]:
         """Return the advertised address of each listener. `bound` returns the address on which a listener listens."""
         configured = {
-            one.name: Endpoint(one.advertised_host, one.advertised_port or bound(one.name)[1])
-            for one in listeners
+            listener.name: Endpoint(
+                listener.advertised_host, listener.advertised_port or bound(listener.name)[1]
+            )
+            for listener in listeners
         }
         return {name: self.advertised.get(name, endpoint) for name, endpoint in configured.items()}
 

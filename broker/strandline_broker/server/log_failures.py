@@ -31,7 +31,7 @@ RETRY_INTERVAL_S = 5.0
 
 
 class LogFailures:
-    """Retries failed logs. `end` stops the process with a reason, and `renew_generation` may raise DiskError.
+    """Retries failed logs. `stop_process` stops the process with a reason, and `renew_generation` may raise DiskError.
 
     `before_retry` lets coordinators unload state that came from failed logs. `after_retry` is called when partitions may
     have returned to service.
@@ -44,16 +44,16 @@ class LogFailures:
         before_retry: Callable[[], None],
         after_retry: Callable[[], None],
         renew_generation: Callable[[], Awaitable[object]],
-        end: Callable[[str], None],
+        stop_process: Callable[[str], None],
         clock: Clock,
     ) -> None:
         self._replicas = replicas
         self._before_retry = before_retry
         self._after_retry = after_retry
         self._renew_generation = renew_generation
-        self._end = end
+        self._stop_process = stop_process
         self._clock = clock
-        self._ended = False
+        self._is_stopping = False
         self._retrying = asyncio.Lock()
 
     def start(self, tasks: Tasks) -> None:
@@ -74,10 +74,10 @@ class LogFailures:
                 logger.warning("cannot retry unopened logs until the cluster state is saved: %s", error)
             failed = self._replicas.failed()
             for partition in failed:
-                if not partition.log.failed or self._ended:
+                if not partition.log.failed or self._is_stopping:
                     continue
                 if not await self._replicas.revive(partition, self._clock.now_ms()):
-                    await self._give_up(partition.topic, partition.index)
+                    await self._restart_after_loss(partition.topic, partition.index)
         if failed or unusable:
             self._after_retry()
 
@@ -85,10 +85,10 @@ class LogFailures:
         """Renew the log generation for any unrecorded loss, which the next start could not detect."""
         async with self._retrying:
             lost = self._replicas.lost()
-            if lost is not None and not self._ended:
-                self._ended = await self._record(lost.topic, lost.index)
+            if lost is not None and not self._is_stopping:
+                self._is_stopping = await self._record_loss(lost.topic, lost.index)
 
-    async def _record(self, topic: str, index: int) -> bool:
+    async def _record_loss(self, topic: str, index: int) -> bool:
         try:
             await self._renew_generation()
         except OSError as error:
@@ -98,11 +98,11 @@ class LogFailures:
             return False
         return True
 
-    async def _give_up(self, topic: str, index: int) -> None:
-        if not await self._record(topic, index):
+    async def _restart_after_loss(self, topic: str, index: int) -> None:
+        if not await self._record_loss(topic, index):
             return
-        self._ended = True
-        self._end(
+        self._is_stopping = True
+        self._stop_process(
             f"the log of {topic}-{index} failed and lost records that other brokers rely on; this broker exits and "
             "will restart with a new log generation"
         )

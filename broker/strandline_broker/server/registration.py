@@ -47,19 +47,19 @@ STALE_AFTER_S: Final = 2.0
 UNAVAILABLE_AFTER_FAILURES: Final = 16
 """After this many failed list requests, a few per kind of object, startup treats the store as unavailable."""
 
-RETIRE_AGAIN_S: Final = 1.0
+RETIRE_RETRY_S: Final = 1.0
 """Delay before retirement is retried because a partition was assigned here or the store was unavailable."""
 SHUTDOWN_UPDATE_TIMEOUT_S: Final = 2.0
 """How long shutdown waits for each of its two Lease updates."""
 
 
-async def wait_for_cluster_state(view: ClusterView, *, knows_cluster: bool) -> None:
-    """Wait for the current cluster state before clients connect. `knows_cluster` means that a saved state is loaded.
+async def wait_for_cluster_state(view: ClusterView, *, has_saved_state: bool) -> None:
+    """Wait for the current cluster state before clients connect. `has_saved_state` means that a saved state is loaded.
 
     Without any state, the broker would report that topics do not exist. A saved state may have outdated leaders, so it
     is used only if the store does not respond.
     """
-    if not knows_cluster:
+    if not has_saved_state:
         await view.wait_fresh()
         return
     with contextlib.suppress(TimeoutError):
@@ -93,17 +93,17 @@ async def wait_for_acls(view: ClusterView) -> None:
 
 
 async def take_lease(
-    keeper: LeaseKeeper, view: ClusterView, take_roles: Callable[[], Awaitable[None]]
+    keeper: LeaseKeeper, view: ClusterView, apply_roles: Callable[[], Awaitable[None]]
 ) -> None:
     """Acquire the Lease and then apply the roles. If the store is unavailable, apply the roles first (invariant 3).
 
     Otherwise a leader could see the previous incarnation's Lease and add this broker to an ISR, from which the controller
-    would remove it again. Returns when both steps are done. Raises Invalid, and the exceptions of `take_roles`.
+    would remove it again. Returns when both steps are done. Raises Invalid, and the exceptions of `apply_roles`.
     """
     acquiring = asyncio.get_running_loop().create_task(keeper.acquire())
     try:
         await asyncio.wait((acquiring,), timeout=STALE_AFTER_S if view.fresh_since is not None else 0.0)
-        await take_roles()
+        await apply_roles()
         await acquiring
     finally:
         acquiring.cancel()
@@ -197,7 +197,7 @@ class Registration:
         while True:
             await view.wait_until(lambda _: replicas.retirement_round() > 0)
             if not (await view.refresh(PARTITION_SET) and (leaving_round := await replicas.retire())):
-                await asyncio.sleep(RETIRE_AGAIN_S)
+                await asyncio.sleep(RETIRE_RETRY_S)
                 continue
             logger.info("this broker has no partitions left and is retiring from the cluster")
             with contextlib.suppress(LeaseLost):

@@ -120,7 +120,7 @@ def _make_fetchers(
     bootstrap: TierBootstrap | None,
 ) -> Fetchers:
     """Return this broker's fetchers. They need `peers` to fetch at all, and `bootstrap` to read from the bucket."""
-    listener = next((one.name for one in config.resolve_listeners() if one.internal), None)
+    listener = next((entry.name for entry in config.resolve_listeners() if entry.internal), None)
     if config.replica_fetch_min_bytes > 1:
         logger.warning(
             "replica_fetch_min_bytes has no effect and can be removed; followers always fetch without delay"
@@ -273,7 +273,9 @@ class Replication:
 
     def _may_join(self, keys: Iterable[tuple[str | bytes, int]]) -> None:
         found = (self.replicas.find_for_broker(*key) for key in keys)
-        self.keeper.wake([(UUID(bytes=one.topic_id), one.index) for one in found if one is not None])
+        self.keeper.wake(
+            [(UUID(bytes=replica.topic_id), replica.index) for replica in found if replica is not None]
+        )
 
     def is_awaited(self) -> bool:
         """Return whether the cluster needs this starting broker urgently."""

@@ -55,7 +55,7 @@ class ViewFollower:
         self._changed = asyncio.Event()
         view.on_change(self._on_change)
 
-    def look_again(self) -> None:
+    def request_round(self) -> None:
         """Trigger a round even if the view is unchanged. Call this when the disk becomes writable again."""
         self._changed.set()
 
@@ -104,10 +104,10 @@ class DynamicConfig:
         throttles: Throttles,
         clock: Clock,
         *,
-        most_connections: int = INT_MAX,
+        connection_limit: int = INT_MAX,
     ) -> None:
-        """`most_connections` is the process's upper limit for `max.connections`."""
-        self._most_connections = most_connections
+        """`connection_limit` is the process's upper limit for `max.connections`."""
+        self._most_connections = connection_limit
         self._broker_id = config.broker_id
         self._configured = {
             "max.connections": config.max_connections,

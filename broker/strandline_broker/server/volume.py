@@ -65,7 +65,7 @@ class Volume:
         "_cluster",
         "_disk",
         "_saved_version",
-        "_whole_bytes",
+        "_snapshot_bytes",
         "identity",
         "incarnation",
         "resumable_incarnation",
@@ -79,7 +79,7 @@ class Volume:
         # The view version in the state file (-1 until this incarnation writes it), the size of the last full snapshot, and
         # the size of the changes appended since.
         self._saved_version = -1
-        self._whole_bytes = self._appended_bytes = 0
+        self._snapshot_bytes = self._appended_bytes = 0
         self._cluster = ""
 
     @classmethod
@@ -94,8 +94,8 @@ class Volume:
         boot_id: str,
     ) -> Volume:
         """Check identity, recover the logs, decide the log generation. Raises IdentityError, DiskError."""
-        known = load(disk)
-        cluster_id = config.cluster_id or (known.cluster_id if known is not None else "")
+        stored = load(disk)
+        cluster_id = config.cluster_id or (stored.cluster_id if stored is not None else "")
         if not cluster_id:
             cluster_id = await _cluster_id(store, config.cluster_name)
         opening = partial(
@@ -103,7 +103,9 @@ class Volume:
         )
         identity, _ = cast("tuple[Identity, bool]", await blocking(opening))
         await _check_bucket(identity, config)
-        resumable = cast("str | None", await blocking(partial(_take_clean_stop, disk, identity.generation)))
+        resumable = cast(
+            "str | None", await blocking(partial(_consume_clean_stop, disk, identity.generation))
+        )
         await blocking(logs.open)
         before = identity.generation
         identity = identity.after_start(
@@ -141,7 +143,7 @@ class Volume:
         """
         version, self._cluster = view.version, view.cluster_name
         changes = view.changed_since(self._saved_version) if self._saved_version >= 0 else None
-        if changes is None or self._appended_bytes > max(self._whole_bytes, _APPENDED_MIN_BYTES):
+        if changes is None or self._appended_bytes > max(self._snapshot_bytes, _APPENDED_MIN_BYTES):
             image, appended = view.to_bytes(), 0
         else:
             image = view.changes_to_bytes(changes)
@@ -154,7 +156,7 @@ class Volume:
                 self._append(image)
             else:
                 self._disk.write_atomic(STATE_FILE, image)
-                self._whole_bytes = len(image)
+                self._snapshot_bytes = len(image)
             self._saved_version, self._appended_bytes = version, appended
 
         return save
@@ -188,9 +190,9 @@ class Volume:
         """Record that this incarnation ended in a clean stop, so that the next one may resume its epochs."""
         if self._appended_bytes:
             # Older versions cannot read appended changes, so rewrite the file as one snapshot in case of a downgrade.
-            kept = ClusterCache(self._cluster)
-            kept.from_bytes(self._disk.read_bytes(STATE_FILE))
-            self._disk.write_atomic(STATE_FILE, kept.to_bytes())
+            snapshot = ClusterCache(self._cluster)
+            snapshot.from_bytes(self._disk.read_bytes(STATE_FILE))
+            self._disk.write_atomic(STATE_FILE, snapshot.to_bytes())
             self._appended_bytes = 0
         mark = {"incarnation": self.incarnation, "generation": self.identity.generation}
         self._disk.write_atomic(CLEAN_STOP_FILE, orjson.dumps(mark))
@@ -242,7 +244,7 @@ def write_incarnation(path: str, incarnation: str) -> None:
         logger.warning("%s cannot be written: %s", path, error.strerror)
 
 
-def _take_clean_stop(disk: Disk, generation: int) -> str | None:
+def _consume_clean_stop(disk: Disk, generation: int) -> str | None:
     """Return the incarnation that stopped cleanly, if any, and durably remove the marker before any log is written."""
     try:
         mark = orjson.loads(disk.read_bytes(CLEAN_STOP_FILE))

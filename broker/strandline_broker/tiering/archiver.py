@@ -198,8 +198,8 @@ class Archiver:
             may_write=self._may_write,
             recovering=self.partition.recovery is Recovery.LOG,
         )
-        self._tier.on_wanted = self._raise_log_start
-        self._tier.on_newcomer = self._newcomer
+        self._tier.on_log_start_requested = self._raise_log_start
+        self._tier.on_new_replica = self._newcomer
         self._tier.removal_limit = self._removal_limit
         self._carry_out(effects)
 
@@ -472,7 +472,7 @@ class Archiver:
             self.partition.raise_log_start(release.log_start)
         except KafkaError as error:
             logger.error("%r: cannot raise the log start offset: %s", self.partition, error)
-        self._tier.authorise(release.tiered_through, segment_key)
+        self._tier.authorize(release.tiered_through, segment_key)
 
     async def _run_bucket_effect(self, effect: Any) -> None:
         manifest = self.state.published

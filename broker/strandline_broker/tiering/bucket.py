@@ -436,13 +436,13 @@ class Tiering:
             now_ms = self._retention_time_ms(config.retention_ms)
             log_start = expired_below(partition.log, partition.high_watermark, now_ms)
             if log_start > manifest.log_start:
-                tier.ask_log_start(log_start)
+                tier.request_log_start(log_start)
             return
         policy = Policy(retention_ms=config.retention_ms, retention_bytes=config.retention_bytes)
         waiting = bytes_from(partition.log, manifest.end_offset)
         plan = remote_retention(manifest, waiting, self._retention_time_ms(config.retention_ms), policy)
         if plan.log_start > manifest.log_start:
-            tier.ask_log_start(plan.log_start)
+            tier.request_log_start(plan.log_start)
         if plan.needs_page is not None:
             archiver.handle(PageNeeded())
 

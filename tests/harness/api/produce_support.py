@@ -48,7 +48,7 @@ class Bench:
             lead_alone(self.partitions[index], 1)
         replicas = SimpleNamespace(
             by_key={"t": SimpleNamespace(partitions=self.partitions, internal=False)},
-            why_absent=lambda key, index: KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION),
+            absence_error=lambda key, index: KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION),
             current_leader=lambda key, index: None,
         )
         free = SimpleNamespace(level=Pressure.FREE, refuses=False)

@@ -92,12 +92,12 @@ class Broker:
         self.partitions = {index: self._open(disk, index) for index in (0, 1)}
         tier = self.tiered.start_tiering()
         tier.remote = cast("Any", self.remote)
-        tier.authorise(LOCAL_START, "key")
+        tier.authorize(LOCAL_START, "key")
         self.tiered.log.advance_start(LOCAL_START)
         self.replicas = SimpleNamespace(
             by_key={"t": SimpleNamespace(partitions=self.partitions)},
             find=lambda key, index: self.partitions.get(index),
-            why_absent=lambda key, index: KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION),
+            absence_error=lambda key, index: KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION),
             current_leader=lambda key, index: None,
         )
         self.handler = FetchHandler(

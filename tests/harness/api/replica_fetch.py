@@ -107,7 +107,7 @@ class Replicas:
     def followed_by(self, broker_id: int) -> int:
         return len(self.partitions)
 
-    def why_absent(self, key: str | bytes, index: int) -> KafkaError:
+    def absence_error(self, key: str | bytes, index: int) -> KafkaError:
         return KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
 
     def current_leader(self, key: str | bytes, index: int) -> None:
@@ -122,7 +122,7 @@ class Limit:
     def wait_s(self, partition: Partition, broker_id: int, now: float) -> float:
         return self.waits_s
 
-    def most_bytes(self, partition: Partition, broker_id: int, usual: int) -> int:
+    def max_fetch_bytes(self, partition: Partition, broker_id: int, usual: int) -> int:
         return usual
 
     def passed(self, partition: Partition, broker_id: int, byte_count: int, now: float) -> None:

@@ -170,7 +170,7 @@ class World:
         partition = self.partition
         offset = self.uncommitted_end()
         partition.resign(1, self.epoch)
-        partition.cut(offset)
+        partition.truncate_to(offset)
         self.forget(partition.log.end_offset)
         self.lead()
 

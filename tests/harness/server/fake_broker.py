@@ -32,7 +32,7 @@ def replication() -> Any:
         fetchers=SimpleNamespace(
             followed_count=12,
             leader_count=2,
-            counters=SimpleNamespace(compaction_restarts=0, connections=3, failures=1, refusals=5),
+            counters=SimpleNamespace(compaction_restarts=0, connections=3, failures=1, postponed_fetches=5),
         ),
         keeper=SimpleNamespace(shrinks=6, expansions=7),
         throttles=throttles,

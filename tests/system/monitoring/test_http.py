@@ -387,7 +387,7 @@ def test_how_full_the_disk_is_as_metrics_and_json() -> None:
             async with http.get("/metrics") as answer:
                 assert "strandline_disk_" not in await answer.text(), "nobody looked"
             broker.disk_watch.pressure.measured(100, 1000)
-            broker.disk_watch.pressure.refusal()
+            broker.disk_watch.pressure.reject_batch()
             async with http.get("/metrics") as answer:
                 found = samples(await answer.text())
             async with http.get("/v1/storage") as answer:

@@ -81,7 +81,7 @@ def test_a_fetch_session_keeps_no_name_that_is_too_long_for_a_topic():
 
 def test_no_request_waits_for_a_name_that_is_too_long_for_a_topic():
     async def scenario():
-        replicas = SimpleNamespace(is_coming=lambda *_: False, may_be_new=lambda *_: True)
+        replicas = SimpleNamespace(is_about_to_lead=lambda *_: False, may_be_new=lambda *_: True)
         held = HeldRequests(replicas, asyncio.get_running_loop())
         assert not held.hold(Client(), 1, [("x" * 250, 0)], 5.0)
         assert held.hold(Client(), 1, [("x" * 249, 0)], 5.0)

@@ -39,7 +39,7 @@ def test_news_is_told_once_and_soon() -> None:
     _, tier = tiered(leader)
     follower = settled(leader)
     assert follower.waiting is not None
-    tier.authorise(3, KEY)
+    tier.authorize(3, KEY)
     rows = follower.turn(0.05)
     assert rows is not None
     assert rows[0].tier._replace(ages=()) == TierUpdate(3, 0, KEY)
@@ -53,7 +53,7 @@ def test_news_is_told_once_and_soon() -> None:
 def test_the_log_start_of_both_tiers_is_told() -> None:
     leader = Leader(1)
     partition, tier = tiered(leader)
-    tier.authorise(4, KEY)
+    tier.authorize(4, KEY)
     follower = settled(leader)
     partition.raise_log_start(1)
     give_up_locally(partition, 4)
@@ -65,7 +65,7 @@ def test_the_log_start_of_both_tiers_is_told() -> None:
 def test_who_lacks_what_is_only_in_the_bucket_begins_behind_it() -> None:
     leader = Leader(1)
     partition, tier = tiered(leader)
-    tier.authorise(4, KEY)
+    tier.authorize(4, KEY)
     give_up_locally(partition, 3)
     follower = Follower(leader)
     follower.ends[0] = 2
@@ -81,7 +81,7 @@ def test_who_lacks_what_is_only_in_the_bucket_begins_behind_it() -> None:
 def test_a_new_replica_begins_behind_the_bucket_although_more_is_here() -> None:
     leader = Leader(1)
     _, tier = tiered(leader)
-    tier.authorise(4, KEY)
+    tier.authorize(4, KEY)
     new = Follower(leader)
     new.fetch()
     assert new.rows is not None

@@ -372,7 +372,7 @@ def test_who_resumed_an_epoch_reads_and_writes_nothing_but_the_claim() -> None:
         await settled(archiver)
         archiver.poll_log()
         archiver.scrub()
-        tier.ask_log_start(30)
+        tier.request_log_start(30)
         await settled(archiver)
         assert world.bucket.objects == before
         assert tier.loaded().end_offset > 0

@@ -12,11 +12,11 @@ import pytest
 from strandline_broker.cluster.model import PartitionState, ReplicaRef
 from strandline_broker.net.metrics import Durations
 from strandline_broker.replica.copying import (
-    ABOVE_WRITTEN,
     FIRST_RATE,
-    LEAST_PIECE,
-    LEAST_RATE,
-    LOOK_INTERVAL_S,
+    FLOOR_FACTOR,
+    MIN_FETCH_BYTES,
+    MIN_RATE,
+    UPDATE_INTERVAL_S,
     Copying,
     CopyLimit,
     CopyPace,
@@ -38,7 +38,7 @@ class Machine:
         self.written = written
         """Bytes per second that producers write."""
         self.usual_s = 0.002
-        self.floor = LEAST_RATE
+        self.floor = MIN_RATE
         self.pace = CopyPace()
         self.now = 0.0
         self._durations = Durations()
@@ -47,16 +47,16 @@ class Machine:
     def run(self, seconds: float, *, copying: bool) -> tuple[float, float]:
         """Return the bytes copied, and the p99 of produce."""
         copied, took = 0.0, []
-        for _ in range(int(seconds / LOOK_INTERVAL_S)):
+        for _ in range(int(seconds / UPDATE_INTERVAL_S)):
             rate = min(self.pace.rate, 0.95 * self.disk - self.written) if copying else 0.0
             busy = (self.written + rate) / self.disk
             seen = [self._rng.expovariate((1 - busy) / self.usual_s) for _ in range(self.requests)]
             for duration in seen:
                 self._durations.add(duration)
             took += seen
-            copied += rate * LOOK_INTERVAL_S
-            self.now += LOOK_INTERVAL_S
-            self.pace.look(self._durations.counts, int(rate * LOOK_INTERVAL_S), self.floor, self.now)
+            copied += rate * UPDATE_INTERVAL_S
+            self.now += UPDATE_INTERVAL_S
+            self.pace.update(self._durations.counts, int(rate * UPDATE_INTERVAL_S), self.floor, self.now)
         return copied, sorted(took)[int(0.99 * len(took))] if took else 0.0
 
 
@@ -85,7 +85,7 @@ def test_nobody_waits_on_an_idle_broker() -> None:
 
 def test_a_slow_disk_is_left_to_producers_but_for_the_floor() -> None:
     machine = Machine(12 * MIB, written=8 * MIB)
-    machine.floor = LEAST_RATE + MIB
+    machine.floor = MIN_RATE + MIB
     machine.run(60, copying=False)
     copied, _ = machine.run(60, copying=True)
     assert machine.pace.rate < 2 * machine.floor
@@ -100,16 +100,16 @@ def test_a_load_that_has_grown_by_itself_becomes_the_measure() -> None:
     machine.run(10, copying=True)
     assert machine.pace.rate < FIRST_RATE / 4
     copied, _ = machine.run(600, copying=True)
-    assert copied / 600 > 5 * LEAST_RATE
+    assert copied / 600 > 5 * MIN_RATE
 
 
 def test_without_a_measure_a_copy_begins_slowly() -> None:
     machine = Machine(200 * MIB)
     machine.run(2, copying=True)
-    assert machine.pace.rate == LEAST_RATE
-    assert machine.pace.calm_s is not None
+    assert machine.pace.rate == MIN_RATE
+    assert machine.pace.baseline_s is not None
     machine.run(10, copying=True)
-    assert machine.pace.rate > 10 * LEAST_RATE
+    assert machine.pace.rate > 10 * MIN_RATE
 
 
 def test_producers_that_all_hang_do_not_look_like_none() -> None:
@@ -143,26 +143,26 @@ def fake_partition(**changes: Any) -> Any:
 
 
 def limits(
-    standing_of: Callable[[Any, int], Standing] = lambda partition, broker: Standing.BEHIND, named: str = ""
+    standing_of: Callable[[Any, int], Standing] = lambda partition, broker: Standing.LAGGING, named: str = ""
 ) -> tuple[Copying, ReplicationThrottle]:
     throttle = ReplicationThrottle(1, {"t": named}.__getitem__)
     copying = Copying(CopyLimit(throttle, standing_of), CopyLimit(throttle, standing_of))
-    copying.look(Durations().counts, 0.0)
+    copying.update(Durations().counts, 0.0)
     return copying, throttle
 
 
 def test_only_who_is_behind_waits() -> None:
-    by_broker = {1: Standing.BEHIND, 2: Standing.IN_SYNC, 3: Standing.AWAITED}
+    by_broker = {1: Standing.LAGGING, 2: Standing.IN_SYNC, 3: Standing.AWAITED}
     copying, _ = limits(lambda _, broker: by_broker[broker])
     limit, partition = copying.leader, fake_partition()
     assert limit.wait_s(partition, 2, 0.0) == 0
     assert limit.rate_of(partition) is None
-    limit.passed(partition, 2, 1 << 40, 0.0)
+    limit.count_bytes(partition, 2, 1 << 40, 0.0)
     assert limit.wait_s(partition, 1, 0.0) == 0
-    limit.passed(partition, 2, 1 << 40, 0.0)
+    limit.count_bytes(partition, 2, 1 << 40, 0.0)
     assert limit.copied_bytes == 0
     assert limit.wait_s(partition, 1, 0.0) == 0, "what goes to those in sync takes nothing away"
-    limit.passed(partition, 1, int(FIRST_RATE), 0.0)
+    limit.count_bytes(partition, 1, int(FIRST_RATE), 0.0)
     assert limit.wait_s(partition, 1, 0.0) == pytest.approx(0.98, abs=0.001)
     assert limit.wait_s(partition, 2, 0.0) == limit.wait_s(partition, 3, 0.0) == 0
     assert copying.rate_of(partition) == FIRST_RATE
@@ -171,19 +171,19 @@ def test_only_who_is_behind_waits() -> None:
 
 def test_a_copy_comes_in_small_pieces() -> None:
     """What is synced together waits for all of it."""
-    by_broker = {1: Standing.BEHIND, 2: Standing.IN_SYNC, 3: Standing.AWAITED}
+    by_broker = {1: Standing.LAGGING, 2: Standing.IN_SYNC, 3: Standing.AWAITED}
     copying, throttle = limits(lambda _, broker: by_broker[broker], named="5:1")
     limit, partition, named = copying.leader, fake_partition(), fake_partition(index=5)
     throttle.set_rate(1e12, 0.0)
     for one in (partition, named):
         limit.wait_s(one, 1, 0.0)
     limit.set_rate(100 * MIB, 0.0)
-    assert LEAST_PIECE < limit.most_bytes(partition, 1, MIB) < MIB
+    assert MIN_FETCH_BYTES < limit.max_fetch_bytes(partition, 1, MIB) < MIB
     limit.set_rate(1.0, 0.0)
-    assert limit.most_bytes(partition, 1, MIB) == LEAST_PIECE
-    assert limit.most_bytes(partition, 1, 100) == 100
-    assert limit.most_bytes(named, 1, MIB) == MIB
-    assert limit.most_bytes(partition, 2, MIB) == limit.most_bytes(partition, 3, MIB) == MIB
+    assert limit.max_fetch_bytes(partition, 1, MIB) == MIN_FETCH_BYTES
+    assert limit.max_fetch_bytes(partition, 1, 100) == 100
+    assert limit.max_fetch_bytes(named, 1, MIB) == MIB
+    assert limit.max_fetch_bytes(partition, 2, MIB) == limit.max_fetch_bytes(partition, 3, MIB) == MIB
 
 
 def test_a_throttle_that_names_the_replica_holds_instead() -> None:
@@ -192,9 +192,9 @@ def test_a_throttle_that_names_the_replica_holds_instead() -> None:
     throttle.set_rate(1e12, 0.0)
     for _ in range(100):
         assert copying.follower.wait_s(partition, 1, 0.0) == 0
-        copying.follower.passed(partition, 1, int(FIRST_RATE), 0.0)
+        copying.follower.count_bytes(partition, 1, int(FIRST_RATE), 0.0)
     throttle.set_rate(10.0, 0.0)
-    copying.follower.passed(partition, 1, 20, 0.0)
+    copying.follower.count_bytes(partition, 1, 20, 0.0)
     assert copying.follower.wait_s(partition, 1, 0.0) == 1.0
     assert copying.follower.rate_of(partition) == 10
     throttle.set_rate(None, 0.0)
@@ -219,21 +219,21 @@ def test_a_copy_is_faster_than_what_producers_write_to_it() -> None:
         if not calm:
             for limit, partition in ((copying.leader, led), (copying.follower, followed)):
                 limit.wait_s(partition, 1, second)
-                limit.passed(partition, 1, 100 * MIB, second)
+                limit.count_bytes(partition, 1, 100 * MIB, second)
             led.bytes_in += 7 * MIB
             followed.leader_high_watermark += 30  # of 1 MiB each, as what was copied
             followed.replicated_in += 100 * MIB
             followed.log.end_offset += 100
-        copying.look(durations.counts, float(second))
+        copying.update(durations.counts, float(second))
         if second > 40:
-            assert copying.pace.rate >= LEAST_RATE + ABOVE_WRITTEN * (2 * 7 + 30) * MIB * 0.99
+            assert copying.pace.rate >= MIN_RATE + FLOOR_FACTOR * (2 * 7 + 30) * MIB * 0.99
     for second in range(60, 70):
-        copying.look(durations.counts, float(second))
+        copying.update(durations.counts, float(second))
     assert copying.rate_of(led) is copying.rate_of(followed) is None, "nobody asks for more any longer"
 
 
 def test_how_a_replica_stands() -> None:
     state = PartitionState(replicas=(1, 2, 3), isr=(ReplicaRef(1, 0),), leader=1)
     assert standing(state, 1, 1) is Standing.IN_SYNC
-    assert standing(state, 1, 2) is Standing.BEHIND
+    assert standing(state, 1, 2) is Standing.LAGGING
     assert standing(state, 2, 2) is Standing.AWAITED

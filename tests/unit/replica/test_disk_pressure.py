@@ -8,9 +8,9 @@ from strandline_broker.errors import ErrorCode
 from strandline_broker.replica.disk_pressure import (
     BURST_S,
     HORIZON_S,
-    LEAST_RATE,
     MAX_DEBT_S,
     MAX_PAUSE_S,
+    MIN_RATE,
     DiskPressure,
     Pressure,
 )
@@ -67,9 +67,9 @@ def test_a_change_is_news_once() -> None:
     assert made.measured(10 * free, SIZE)
     assert not made.measured(9 * free, SIZE)
     assert made.measured(4 * free, SIZE)
-    assert made.refuses
+    assert made.is_rejecting
     assert made.measured(50 * free, SIZE)
-    assert (made.refuses, made.level) == (False, Pressure.FREE)
+    assert (made.is_rejecting, made.level) == (False, Pressure.FREE)
 
 
 @pytest.mark.parametrize(
@@ -103,7 +103,7 @@ def test_what_is_left_would_last_for_the_horizon() -> None:
     fill(made, 90)
     assert made.rate == pytest.approx(0.05 * SIZE / HORIZON_S)
     fill(made, 94.9999)
-    assert made.rate == LEAST_RATE
+    assert made.rate == MIN_RATE
     assert pressure(90, 85, 100).rate == pytest.approx(0.10 * SIZE / HORIZON_S)
 
 
@@ -142,6 +142,6 @@ def test_who_is_refused_pauses_and_pays_for_nothing() -> None:
     assert made.pause_s(1 << 40, 100.0) == MAX_PAUSE_S
     fill(made, 90)
     assert made.pause_s(1, 100.0) == 0
-    error = pressure(96).refusal()
+    error = pressure(96).reject_batch()
     assert error.code is ErrorCode.KAFKA_STORAGE_ERROR
     assert "96%" in str(error)

@@ -183,7 +183,7 @@ def test_nothing_goes_that_cannot_be_noted(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 def test_there_is_a_bound_beyond_which_copies_stay(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("strandline_broker.replica.former_copies.MAX_NOTES", 0)
+    monkeypatch.setattr("strandline_broker.replica.former_copies.MAX_ENTRIES", 0)
     broker = broker_that_lost_its_replica()
     assert broker.has_copy
     assert len(broker.former) == 0
@@ -215,7 +215,7 @@ def test_an_empty_log_does_not_lead_by_a_state_from_a_backup(*, restarts: bool) 
     assert broker.followed[-1:] == [1], "it copies"
     broker.see(replace(HERE, leader=0, leader_epoch=7))
     assert not broker.replicas.partition("t", 0).is_leader
-    assert not broker.replicas.is_coming("t", 0)
+    assert not broker.replicas.is_about_to_lead("t", 0)
     assert list(broker.replicas.unusable()) == [KEY], "the ISR keeper steps down"
 
     broker.see(state_of((1, 1), leader=1, epoch=8, replicas=(0, 1)))

@@ -273,7 +273,7 @@ def test_a_refused_change_is_decided_again_when_something_else_changes() -> None
         bench.keeper._lag_max_s = lambda: 3600.0
         keeping = asyncio.create_task(bench.keeper.run())
         async with asyncio.timeout(10):
-            while not bench.keeper._refused:
+            while not bench.keeper._rejected:
                 await bench.stored()
             await bench.see()
             bench.keeper.wake(())

@@ -153,7 +153,7 @@ def _failures(
             before_retry=nothing,
             after_retry=nothing,
             renew_generation=renew,
-            end=ends.append,
+            stop_process=ends.append,
             clock=ManualClock(),
         ),
         ends,

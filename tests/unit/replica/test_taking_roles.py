@@ -217,7 +217,7 @@ def test_a_broker_that_retired_takes_no_role_until_its_round_is_over() -> None:
         broker.set("late", LED)
         await replicas.reconcile()
         assert replicas.find("late", 0) is None
-        assert not replicas.is_coming("late", 0), "clients are not kept waiting"
+        assert not replicas.is_about_to_lead("late", 0), "clients are not kept waiting"
         assert not replicas.may_be_resumed, "the next start would lead with what is on disk"
 
         broker.leave(2)
@@ -301,4 +301,4 @@ def test_a_broker_that_stops_opens_no_more_logs() -> None:
     asyncio.run(broker.replicas.reconcile())
     assert broker.opened == ["old"]
     assert not broker.is_led("old"), "what is open is handed over"
-    assert not broker.replicas.is_coming("new", 0), "nobody waits for what will not come"
+    assert not broker.replicas.is_about_to_lead("new", 0), "nobody waits for what will not come"

@@ -97,14 +97,14 @@ def test_throttled_replicas(
 
 def test_only_what_the_topic_names_on_this_broker_is_throttled() -> None:
     throttle = ReplicationThrottle(2, {"a": "0:1,1:2", "b": "*", "c": ""}.__getitem__)
-    throttle.passed("b", 0, 10_000, 0.0)
+    throttle.count_bytes("b", 0, 10_000, 0.0)
     assert throttle.passed_bytes == 0
-    assert not throttle.names("b", 0), "without a rate nothing is"
+    assert not throttle.applies_to("b", 0), "without a rate nothing is"
     throttle.set_rate(1000, 0.0)
     named = {("a", 0): False, ("a", 1): True, ("b", 0): True, ("b", 9): True, ("c", 0): False}
-    assert {key: throttle.names(*key) for key in named} == named
+    assert {key: throttle.applies_to(*key) for key in named} == named
     for topic, partition in named:
-        throttle.passed(topic, partition, 1000, 0.0)
+        throttle.count_bytes(topic, partition, 1000, 0.0)
     assert throttle.passed_bytes == 3000
     waits = {key: throttle.wait_s(*key, 0.0) > 0 for key in named}
     assert waits == named

@@ -69,7 +69,7 @@ def led() -> tuple[Partition, Remote]:
     tier = partition.start_tiering()
     remote = Remote()
     tier.remote = cast("Any", remote)
-    tier.authorise(LOCAL_START, "key")
+    tier.authorize(LOCAL_START, "key")
     partition.log.advance_start(LOCAL_START)
     return partition, remote
 
@@ -168,7 +168,7 @@ def test_deleted_records_are_gone_when_the_bucket_says_so() -> None:
         tier = partition.tier
         assert tier is not None
         told: list[int] = []
-        tier.on_wanted = lambda: told.append(tier.wanted_log_start)
+        tier.on_log_start_requested = lambda: told.append(tier.wanted_log_start)
         deletion = asyncio.ensure_future(partition.delete_records(4))
         await asyncio.sleep(0)
         assert (told, partition.log_start_offset) == ([4], 0), "who is deposed must not have deleted anything"
@@ -186,10 +186,10 @@ def test_only_who_loaded_the_manifest_may_authorise_and_only_below_its_end() -> 
     partition, _ = led()
     assert partition.tier is not None
     with pytest.raises(AssertionError):
-        partition.tier.authorise(9, "key")
+        partition.tier.authorize(9, "key")
     partition.tier.clear_leader_state()
     with pytest.raises(AssertionError):
-        partition.tier.authorise(7, "key")
+        partition.tier.authorize(7, "key")
 
 
 def followed() -> PartitionTier:
@@ -209,7 +209,7 @@ def followed() -> PartitionTier:
             log.roll(NOW_MS)
     tier = partition.start_tiering()
     tier.remote = cast("Any", SimpleNamespace(end_offset=100))
-    tier.authorise(100, "key")
+    tier.authorize(100, "key")
     log.advance_start(20)
     return tier
 
@@ -238,7 +238,7 @@ def test_who_begins_behind_the_bucket(fetch_offset: int, epoch: int, *, is_added
 def test_who_begins_anew_waits_until_it_is_worked_out_where() -> None:
     tier = followed()
     ready: list[bool] = []
-    tier.on_newcomer = lambda: bool(ready)
+    tier.on_new_replica = lambda: bool(ready)
     with pytest.raises(KafkaError) as caught:
         tier.has_moved(0, -1)
     assert caught.value.code is ErrorCode.UNKNOWN_LEADER_EPOCH
@@ -249,15 +249,15 @@ def test_who_begins_anew_waits_until_it_is_worked_out_where() -> None:
     assert tier.has_moved(0, -1)
     assert tier.has_moved(90, -1), "it has to learn the epochs"
     assert not tier.has_moved(90, 1, is_added=True), "it is there"
-    assert tier.beginning.start == tier.start
-    assert tier.news.start is None, "others need not know"
+    assert tier.restart_update.start == tier.start
+    assert tier.follower_update.start is None, "others need not know"
 
 
 def test_without_a_manifest_only_replicas_that_are_added_wait() -> None:
     tier = followed()
     tier.clear_leader_state()
     asked: list[int] = []
-    tier.on_newcomer = lambda: asked.append(1) is None
+    tier.on_new_replica = lambda: asked.append(1) is None
     assert not tier.has_moved(30, -1), "the followers of a new topic are not held up"
     assert asked == []
     tier.start = TierStart(20, (), b"")

@@ -18,25 +18,25 @@ def test_a_transaction_hangs_when_it_is_open_for_longer_than_any_may_be() -> Non
     clock = ManualClock(wall_ms=NOW_MS)
     watch = TransactionWatch(clock, 10_000)
     partition = led(1)
-    watch.look([partition])
+    watch.update([partition])
     assert watch.hanging == ()
     write(partition, [b"a"], (8, 0, 0))
     write(partition, [b"b"], (9, 0, 0))
-    watch.look([partition])
+    watch.update([partition])
     clock.advance(9 + GRACE_S)
-    watch.look([partition])
+    watch.update([partition])
     assert watch.hanging == ()
     clock.advance(2)
-    watch.look([partition])
+    watch.update([partition])
     (found,) = watch.hanging
     assert (found.partition, found.producer_id, found.first_offset, found.open_s) == (0, 8, 3, 11 + GRACE_S)
     # The time of the next oldest counts from when it became that.
     end(partition, 8, 0, commit=True)
-    watch.look([partition])
+    watch.update([partition])
     assert watch.hanging == ()
     partition.resign(-1, 1)
     clock.advance(1000)
-    watch.look([partition])
+    watch.update([partition])
     assert watch.hanging == (), "its leader tells"
 
 

@@ -129,7 +129,7 @@ def test_it_serves_nobody_before_it_knows_how_they_ended() -> None:
         await settled(archiver)
         await archiver.close()
         # The log is there up to the markers, so that nothing but the list is missing.
-        partition.cut(markers)
+        partition.truncate_to(markers)
         recovering(partition, 2)
         world.reader = type(world.reader)(world.store, 32 << 20)
         archiver, _ = world.archive(partition)

@@ -49,8 +49,6 @@ def test_attempts_come_later_and_later() -> None:
     assert not logs.opened(KEY)
     assert KEY not in logs
     assert logs.failed(KEY, "anew", now) == RETRY_FIRST_S
-    logs.keep_only(set())
-    assert KEY not in logs
 
 
 class Start:
@@ -115,7 +113,7 @@ def test_a_log_that_cannot_be_opened_is_tried_again(tmp_path: Path) -> None:
         ((topic, index, reason),) = start.replicas.unopened()
         assert (topic, index) == ("t", 0)
         assert "t-0" in reason
-        assert start.replicas.why_absent("t", 0).code is ErrorCode.KAFKA_STORAGE_ERROR
+        assert start.replicas.absence_error("t", 0).code is ErrorCode.KAFKA_STORAGE_ERROR
         start.clock.advance(RETRY_FIRST_S)
         await start.replicas.open_unopened()
         start.mend()

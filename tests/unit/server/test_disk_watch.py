@@ -85,13 +85,13 @@ def test_a_disk_that_cannot_be_measured_changes_nothing(caplog: pytest.LogCaptur
         disk = Sized()
         disk.used = 900
         watch = watch_of(disk)
-        await watch.look()
+        await watch.measure()
         disk.broken = True
-        await watch.look()
-        await watch.look()
+        await watch.measure()
+        await watch.measure()
         assert watch.pressure.level == "throttled"
         disk.broken, disk.used = False, 0
-        await watch.look()
+        await watch.measure()
         assert watch.pressure.level.value == "free"
 
     virtually(test)
@@ -103,7 +103,7 @@ def test_marks_are_as_configured() -> None:
         disk = Sized()
         disk.used = 600
         watch = watch_of(disk, "tiering_disk_throttle_percent=50", "tiering_disk_refuse_percent=60")
-        await watch.look()
+        await watch.measure()
         assert watch.pressure.level is Pressure.REFUSED
 
     virtually(test)
@@ -122,13 +122,13 @@ def test_it_is_shown() -> None:
             "producersBytesPerSecond": None,
         }
         disk.used = 900
-        await watch.look()
+        await watch.measure()
         shown = storage_report(3, health, watch)
         assert (shown["sizeBytes"], shown["freeBytes"], shown["producers"]) == (SIZE, 100, "throttled")
         assert shown["producersBytesPerSecond"] == round(watch.pressure.rate or 0) > 0
         disk.used = 960
-        await watch.look()
-        watch.pressure.refusal()
+        await watch.measure()
+        watch.pressure.reject_batch()
         shown, pressure = storage_report(3, health, watch), watch.pressure
         assert (shown["producers"], shown["producersBytesPerSecond"]) == ("refused", None)
         assert (pressure.level, pressure.rate, pressure.refused) == (Pressure.REFUSED, None, 1)
@@ -167,7 +167,7 @@ def test_without_marks_no_room_is_made() -> None:
         disk = Sized()
         disk.used = 999
         watch = watch_of(disk, "tiering_disk_throttle_percent=100", "tiering_disk_refuse_percent=100")
-        await watch.look()
+        await watch.measure()
         assert watch.pressure.wanted_bytes == 0
 
     virtually(test)

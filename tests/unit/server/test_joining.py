@@ -47,7 +47,7 @@ class View:
 def test_a_known_cluster_is_served_while_the_store_is_silent(caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
         view: Any = View(fresh=False)
-        await wait_for_cluster_state(view, knows_cluster=True)
+        await wait_for_cluster_state(view, has_saved_state=True)
         assert now() == STALE_AFTER_S
 
     virtually(scenario)
@@ -65,7 +65,7 @@ def test_a_store_that_refuses_again_and_again_is_not_waited_for() -> None:
                 view.changed.set()
 
         refusing = asyncio.create_task(refuse())
-        await wait_for_cluster_state(view, knows_cluster=True)
+        await wait_for_cluster_state(view, has_saved_state=True)
         assert now() == 0.01 * UNAVAILABLE_AFTER_FAILURES
         await refusing
 
@@ -76,7 +76,7 @@ def test_an_unknown_cluster_is_waited_for() -> None:
     async def scenario() -> None:
         view: Any = View()
         asyncio.get_running_loop().call_later(100 * STALE_AFTER_S, view.changed.set)
-        await wait_for_cluster_state(view, knows_cluster=False)
+        await wait_for_cluster_state(view, has_saved_state=False)
         assert now() == 100 * STALE_AFTER_S
 
     virtually(scenario)

@@ -9,19 +9,19 @@ import resource
 import pytest
 
 from strandline_broker.config.broker import BrokerConfig
-from strandline_broker.run import LEAST_LIMIT, RESERVED, fit_to_file_limit, most_connections, raise_limit
+from strandline_broker.run import MIN_FILE_LIMIT, RESERVED, connection_limit, fit_to_file_limit, raise_limit
 from strandline_broker.seams.disk import DiskError, is_out_of_descriptors
 
 CONFIG = BrokerConfig(broker_id=0, data_dir="/d", store="sqlite:/d/c")
 
 
-@pytest.mark.parametrize("limit", [LEAST_LIMIT, 1024, 4096, 20_000])
+@pytest.mark.parametrize("limit", [MIN_FILE_LIMIT, 1024, 4096, 20_000])
 def test_clients_and_logs_fit_into_the_limit(limit: int, caplog: pytest.LogCaptureFixture) -> None:
     config = fit_to_file_limit(CONFIG, limit)
     strangers = config.max_connections_before_login
     assert config.max_connections + strangers + config.log_open_files_max + RESERVED <= limit
     assert config.max_connections_per_ip <= config.max_connections // 2
-    assert config.max_connections <= most_connections(limit)
+    assert config.max_connections <= connection_limit(limit)
     assert min(strangers, config.log_open_files_max // 50) >= 1
     assert f"may open only {limit} files" in caplog.text
 
@@ -33,7 +33,7 @@ def test_nothing_is_lowered_where_there_is_enough(caplog: pytest.LogCaptureFixtu
 
 def test_a_broker_that_could_not_work_does_not_start() -> None:
     with pytest.raises(OSError, match="raise the limit"):
-        fit_to_file_limit(CONFIG, LEAST_LIMIT - 1)
+        fit_to_file_limit(CONFIG, MIN_FILE_LIMIT - 1)
 
 
 def test_the_soft_limit_is_raised_to_the_hard_one(

@@ -95,7 +95,7 @@ def test_while_the_disk_takes_nothing_it_only_resigns_and_deletes() -> None:
         assert await made.change() == ["settings", "resigned", "freed"]
         assert await made.change() == ["resigned", "freed"]
         made.broken, made.health.writable = False, True
-        made.follower.look_again()
+        made.follower.request_round()
         assert await made.soon() == ["settings", "roles"]
 
     followed(test)

@@ -365,7 +365,7 @@ class FetchHandler:
             aborted: list[tuple[int, int]] | None = [] if committed else None
             try:
                 if partition is None:
-                    raise self._replicas.why_absent(target.key, target.index)
+                    raise self._replicas.absence_error(target.key, target.index)
                 other = self._check(partition, target, request.rack_id, version)
                 if other >= 0:
                     must_respond = True

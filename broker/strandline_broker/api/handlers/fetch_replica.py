@@ -399,7 +399,7 @@ class ReplicaFetchHandler:
                 feed.watch(key, partition)
             try:
                 if partition is None:
-                    raise self._replicas.why_absent(target.key, target.index)
+                    raise self._replicas.absence_error(target.key, target.index)
                 diverging = self._check_divergence(partition, target, replica_id)
                 if diverging is not None:
                     reading.must_respond = True
@@ -440,7 +440,7 @@ class ReplicaFetchHandler:
             return None
         max_bytes = min(reading.left, target.max_bytes)
         if self._limit is not None:
-            max_bytes = self._limit.most_bytes(partition, replica_id, max_bytes)
+            max_bytes = self._limit.max_fetch_bytes(partition, replica_id, max_bytes)
         found = partition.read_for_follower(
             target.fetch_offset, max_bytes, min_one_batch=reading.byte_count == 0
         )
@@ -449,7 +449,7 @@ class ReplicaFetchHandler:
             reading.byte_count += found.length
             partition.replicated_out += found.length
             if self._limit is not None:
-                self._limit.passed(partition, replica_id, found.length, now)
+                self._limit.count_bytes(partition, replica_id, found.length, now)
         return found
 
     def _throttled_s(self, partition: Partition, replica_id: int, now: float) -> float:
@@ -530,7 +530,7 @@ def _tier_update(tier: PartitionTier, log: Log, target: FetchTarget, clock: Cloc
     times = log.append_times
     if tier.tiered_through == target.sent_tiered_through and times.newest_offset == target.sent_age_offset:
         return None
-    return tier.news._replace(ages=times.ages(clock.now_ms()))
+    return tier.follower_update._replace(ages=times.ages(clock.now_ms()))
 
 
 def _diverging_row(partition: Partition, target: FetchTarget, diverging: tuple[int, int]) -> Row:

@@ -253,13 +253,13 @@ class ProduceHandler:
                     if topic_error is not None:
                         raise topic_error
                     if partition is None or topic is None:
-                        raise self._replicas.why_absent(key, index)
+                        raise self._replicas.absence_error(key, index)
                     if topic.internal:
                         raise KafkaError(ErrorCode.INVALID_TOPIC_EXCEPTION, _INTERNAL)
                     if records is None:
                         raise KafkaError(ErrorCode.INVALID_RECORD, "no records for this partition")
-                    if pressure.refuses:
-                        raise pressure.refusal()
+                    if pressure.is_rejecting:
+                        raise pressure.reject_batch()
                     verification = None
                     if transactional:
                         verification = _verify(partition, records, header.api_version)
