@@ -155,7 +155,7 @@ def test_a_new_replica_behind_the_bucket_knows_the_open_transactions() -> None:
         partition, markers = with_transactions()
         archiver, tier = world.archive(partition)
         await settled(archiver)
-        with pytest.raises(Exception, match="wait"):
+        with pytest.raises(Exception, match="not ready yet"):
             tier.has_moved(0, -1, is_added=True)
         await settled(archiver)
         assert tier.has_moved(0, -1, is_added=True)
