@@ -1,8 +1,8 @@
-"""Where a cluster's bucket is, and whether another location holds the same bucket.
+"""The location of a cluster's bucket, in a form that can be stored and compared.
 
-A cluster that starts with the wrong bucket cannot read its tiered records and writes manifests that contradict the right
-one. So volumes and data directories record the location. Another location is accepted only if its content shows that the
-bucket was moved there, or that it is another name for the same bucket.
+A cluster that starts with the wrong bucket cannot read its tiered records, and writes manifests that contradict the
+original ones. Volumes and data directories therefore record the location. Another location is accepted only if its
+content shows that the bucket was moved there, or that it is another name for the same bucket.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class BucketLocation:
 
     @property
     def directory(self) -> Path | None:
-        """The directory that is the bucket; None for S3."""
+        """The root directory of the bucket, or None for S3."""
         return None if self.bucket.startswith(S3_SCHEME) else Path(self.name)
 
     def _identity(self) -> tuple[str, str | None]:

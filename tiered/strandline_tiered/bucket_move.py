@@ -34,8 +34,8 @@ async def move_problem(
 ) -> str:
     """Return why `new` does not hold the cluster's bucket; an empty string if it does.
 
-    It must have objects of the cluster, and everything that `old` still has. `old` is None if it is unknown. `access` are
-    further arguments of `open_bucket`.
+    `new` must have objects of the cluster, including every object that `old` still has. `old` is None if it is unknown.
+    `access` holds further arguments of `open_bucket`.
     """
     async with contextlib.AsyncExitStack() as stack:
 
@@ -75,8 +75,8 @@ async def _is_readable(store: ObjectStore, cluster_id: UUID) -> bool:
 async def first_missing_key(source: ObjectStore, target: ObjectStore, cluster_id: UUID) -> str | None:
     """Return a key of the cluster that `source` has and `target` lacks. Raises ObjectStoreError.
 
-    Other brokers may already write to `target`, or to both if they are one bucket. So a key does not count if `target` has
-    a newer manifest or the topic's final tombstone, or if the key has left `source` meanwhile.
+    Other brokers may already write to `target`, or to both if they are the same bucket. A key is therefore ignored if
+    `target` has a newer manifest or the topic's final tombstone, or if the key has since been deleted from `source`.
     """
     async for topic, prefix, keys in _groups(source, cluster_id):
         present = {info.key async for info in target.list(prefix)}

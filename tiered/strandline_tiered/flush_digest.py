@@ -1,4 +1,4 @@
-"""The digest of what a flush left in the bucket: the end of every partition and all group offsets (design 7.6).
+"""A digest of the flushed data, which covers the end offset of every partition and all group offsets (design 7.6).
 
 The digest is a sum of hashes. Each broker therefore digests only the partitions that it leads, and the result does not
 depend on the leaders. A restore computes the same digest from the bucket to see whether anything was uploaded later.

@@ -46,7 +46,7 @@ class PartitionListing:
 
     @property
     def highest_epoch(self) -> int:
-        """The greatest leader epoch in any name, 0 where there is none."""
+        """The greatest leader epoch in any name, or 0 if there is none."""
         return max((name.leader_epoch for name in self.sizes), default=0)
 
 
@@ -65,7 +65,7 @@ class TopicListing:
 
     @property
     def highest_epoch(self) -> int:
-        """The greatest epoch in the name of a topic manifest, 0 where there is none."""
+        """The greatest epoch in the name of a topic manifest, or 0 if there is none."""
         return max((name.leader_epoch for name in self.names), default=0)
 
 

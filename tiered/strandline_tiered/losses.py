@@ -1,4 +1,4 @@
-"""Finds records whose objects a manifest references but a lifecycle rule or a person has deleted.
+"""Finds records whose objects a manifest references but a lifecycle rule or a user has deleted.
 
 A loss triggers no automatic action, because a missing object never implies a deletion (design invariant 5). Readers get
 an error, and an administrator can either restore the objects or delete the records.

@@ -1,6 +1,6 @@
 """Snapshots of committed group offsets, which let a restore recover consumer positions from the bucket (invariant 6).
 
-`__consumer_offsets` is compacted and therefore not tiered. Instead, the coordinator of each partition periodically
+The records of `__consumer_offsets` are not uploaded. Instead, the coordinator of each partition periodically
 writes a snapshot under its leader epoch and the next sequence. A snapshot is taken at the last stable offset, so it
 excludes open transactions. Each snapshot is complete, and the greatest (epoch, sequence) is authoritative.
 """

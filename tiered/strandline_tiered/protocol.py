@@ -102,15 +102,17 @@ MAX_DELETE = 1000
 class ArchiverPhase(Enum):
     """The phase of the protocol within one leader epoch.
 
-    CLAIMING --claim stored--> LISTING --nothing is there--------------+
+    CLAIMING --claim stored--> LISTING --no manifest exists------------+
                                |     ^                                 |
-                     the highest     gone: list again                  |
+                 newest manifest     manifest was deleted              |
                                v     |                                 v
-                               LOADING --loaded, and it can be true--> READY
+                               LOADING --manifest matches the log----> READY
 
-    any but STUCK --a claim or manifest of a higher epoch--> SUPERSEDED
-    LOADING --damaged, or it contradicts the local log--> STUCK
-    STUCK --a person deletes all that is not in the local log--> LISTING
+    any phase except STUCK --a claim or manifest of a higher epoch--> SUPERSEDED
+    LOADING --the manifest is corrupt or contradicts the local log--> STUCK
+    STUCK --an administrator deletes all records that are not in the local log--> LISTING
+
+    A leader with a complete compacted log uploads a new copy instead of becoming STUCK.
     """
 
     CLAIMING = "claiming"
@@ -389,7 +391,11 @@ def _listed(state: ArchiverState, names: tuple[Name, ...], context: Context) -> 
 
 
 def _loaded(state: ArchiverState, manifest: Manifest, context: Context) -> Step:
-    """Adopt a manifest unless it contradicts the local log. After an unclean election, reset the log instead."""
+    """Adopt a manifest, after comparing it with the local log.
+
+    If the log is shorter than the manifest or diverges, a recovering leader resets its log. Any other leader uploads a
+    new copy if it has a complete compacted log, and is stuck otherwise.
+    """
     local, rules = context.local, context.rules
     log_start = max(local.log_start, state.given_up)
     if (manifest.topic_id, manifest.partition) != (state.topic_id, state.partition):
@@ -468,7 +474,10 @@ def _give_up(state: ArchiverState, log_start: int, context: Context) -> Step:
 
 
 def _damaged(state: ArchiverState, problem: str, context: Context, *, is_newer: bool) -> Step:
-    """Stop at an unreadable manifest, unless an administrator has deleted all records that are not in the local log."""
+    """Stop at an unreadable manifest, unless the local log has every record that is still needed.
+
+    That is the case for a complete compacted log, or after an administrator has deleted all other records.
+    """
     if state.given_up and state.given_up >= context.local.start_offset:
         nothing = empty_manifest(state.topic_id, state.partition, state.given_up)
         return _loaded(state, nothing, context)
@@ -569,7 +578,7 @@ def _with_range(state: ArchiverState, event: RangeUploaded, rules: Rules) -> Arc
 
 
 def _begin_rewrite(state: ArchiverState, wanted_start: int, local: LocalLog) -> ArchiverState:
-    """Begin a rewrite at the highest permitted offset up to `wanted_start`, unless a rewrite is in progress."""
+    """Begin a rewrite at the highest permitted offset up to `wanted_start`, unless a rewrite or spill is in progress."""
     assert state.draft is not None
     if state.rewrite is not None or state.is_spilling:
         return state
@@ -586,6 +595,7 @@ def _absorb_replacements(state: ArchiverState, context: Context) -> Step:
         assert draft is not None
         if replacement is None or replacement.is_uploading:
             continue
+        # An append must continue the draft, and every replacement must still find its next range on disk.
         is_overtaken = not is_rewrite and replacement.start_offset != draft.upload_from
         is_offloaded = max(replacement.end_offset, draft.log_start) < context.local.start_offset
         if is_overtaken or is_offloaded:
@@ -619,7 +629,7 @@ def _replace_suffix(state: ArchiverState, replacement: Replacement, context: Con
 
 
 def _is_replaced(state: ArchiverState, page: PageRef) -> bool:
-    """Whether a rewrite has removed a page that retention had requested."""
+    """Whether the page is no longer the draft's first part, because a rewrite removed it while retention read it."""
     return state.draft is not None and page not in state.draft.parts[:1]
 
 
@@ -646,6 +656,7 @@ def _plan_replacements(state: ArchiverState, context: Context) -> Step:
         if context.rules.has_needed_tombstones(start, local.compaction.removed_below, is_whole):
             state = replace(state, append=Replacement(start, is_whole))
         else:
+            # The cleaner has removed tombstones that the bucket lacks, so an append would revive deleted keys.
             state = _begin_rewrite(state, draft.log_start, local)
     effects: list[Effect] = []
     for is_rewrite, replacement in ((True, state.rewrite), (False, state.append)):

@@ -3,8 +3,8 @@
 The archiver executes effects in order, unless an effect states otherwise, and reports one event for each. On success the
 event is `Stored`, `Listed`, `ManifestRead`, `PageRead`, `SegmentUploaded`, `RangeUploaded`, `PageStored` or `Deleted`.
 Otherwise it is `NotFound`, `Damaged` or `Failed`. After `Failed`, a write may have taken effect or may still do so. The
-protocol then repeats the effect, and the archiver backs off with jitter before it retries. `Release`, `ResetLocalLog` and
-`Report` produce no event.
+archiver delays `Failed` with a jittered backoff, and the protocol then repeats the effect if it is still needed.
+`Release`, `ResetLocalLog` and `Report` produce no event.
 """
 
 from __future__ import annotations
@@ -176,7 +176,7 @@ Effect: TypeAlias = (
 
 @dataclass(frozen=True, slots=True)
 class LogChanged:
-    """The local log may have changed: it grew, its high watermark rose, a segment was sealed."""
+    """The local log may have changed, for example because its high watermark rose or a segment was sealed."""
 
 
 @dataclass(frozen=True, slots=True)

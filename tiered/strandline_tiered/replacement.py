@@ -30,7 +30,7 @@ _MAX_CANDIDATES = 16
 class Replacement:
     """The objects that are to replace the manifest's parts from `start_offset` on.
 
-    `is_whole` means that it starts at the beginning of the local log. `compaction` belongs to the last of `entries`.
+    `is_whole` means that the replacement starts at the beginning of the local log. `compaction` belongs to the last of `entries`.
     """
 
     start_offset: int
@@ -52,7 +52,7 @@ class Replacement:
         return replace(self, entries=(*self.entries, entry), compaction=compaction, is_uploading=False)
 
     def is_complete(self, manifest: Manifest, rules: Rules) -> bool:
-        """Whether it reaches the manifest's end and contains the records that superseded the missing ones."""
+        """Whether the replacement reaches the manifest's end, and has every record that caused the removal of another."""
         return (
             bool(self.entries)
             and self.end_offset >= manifest.end_offset

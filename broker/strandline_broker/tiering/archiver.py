@@ -243,6 +243,7 @@ class Archiver:
         # Measuring reads the log, so it is repeated only after a cleaning or an upload.
         inputs = (log.size_bytes - log.active.size, draft.size, is_refresh_due(log, draft, now_ms))
         if lost and self._has_rewritten_losses:
+            # Only a new listing can show whether the last rewrite has repaired the losses.
             self._check_losses()
         elif lost:
             self._has_rewritten_losses = True
@@ -256,14 +257,14 @@ class Archiver:
 
     @property
     def waits_for_active_segment(self) -> bool:
-        """Whether sealed segments cannot enter the manifest, because they lack records that the active one supersedes."""
+        """Whether the active segment must be uploaded too, because its records caused removals in the sealed segments."""
         log, draft = self.partition.log, self.state.draft
         return (
             draft is not None and draft.upload_from < log.active.base_offset < log.compaction.superseded_below
         )
 
     def _removal_limit(self) -> int:
-        """Return the offset from which the cleaner keeps tombstones, because their removal would force a rewrite."""
+        """Return the offset from which the cleaner must keep tombstones, because their removal would force a rewrite."""
         state = self.state
         is_failing = (
             bool(self._backoffs) and self._clock.monotonic() > self._failing_since + KEEP_TOMBSTONES_S
@@ -318,7 +319,11 @@ class Archiver:
                 self._serve()
 
     async def _repair_log(self, end: int) -> None:
-        """Repair what the election has cut off from a log whose last object ends at `end`, and then start serving."""
+        """Repair a log that lost its tail in the election, and then start serving.
+
+        The lost tail may have held transaction markers, or records that the cleaner relied on. `end` is the end offset
+        of the last object in the bucket.
+        """
         log = self.partition.log
         prepare_adoption(log)
         await log.changes.wait()
@@ -647,7 +652,10 @@ class Archiver:
             logger.warning("%r: nothing is missing in the bucket any more", self.partition)
 
     async def _reset(self, effect: ResetLocalLog) -> None:
-        """Reset the local log, which an unclean election left behind the bucket, and then deliver the queued events."""
+        """Replace a local log that is shorter than the bucket's or diverges from it, and then deliver the queued events.
+
+        A compacted log is downloaded in full. Any other log restarts empty at the manifest's end.
+        """
         backoff = Backoff(self._rng, first_s=FIRST_RETRY_S, cap_s=LONGEST_RETRY_S)
         replace_log: Callable[[], Awaitable[None]] = partial(self._restart_log, effect)
         if self.partition.log.config.compact and effect.log_start < effect.start_offset:

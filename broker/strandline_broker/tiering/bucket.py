@@ -322,7 +322,7 @@ class Tiering:
             rng=self._rng,
             may_write=is_new,
             max_uploads=UPLOADS_PER_PARTITION,
-            # The controller replaces an epoch of an earlier incarnation without being asked.
+            # The controller replaces an earlier incarnation's epoch without a request.
             wants_epoch=is_own and not is_new,
             protects_compacted=lambda: self._protects_compacted,
         )
@@ -409,7 +409,7 @@ class Tiering:
             return True
         log = archiver.partition.log
         offset = _first_unprotected(archiver)
-        # After a leader change, the bucket's part may end within the active segment.
+        # After a leader change, the uploaded data may end within the active segment.
         if not log.active.base_offset < offset < log.end_offset:
             offset = log.active.base_offset
         return self._age_ms(log, offset) > self._deadline_ms(log)
@@ -447,7 +447,7 @@ class Tiering:
             archiver.handle(PageNeeded())
 
     def _retention_time_ms(self, retention_ms: int) -> int:
-        """Return the time by which records expire. It pauses after a restore, so that consumers can catch up."""
+        """Return the current time for retention. After a restore it is 0 for a while, so that no record expires unread."""
         now_ms = self._clock.now_ms()
         return 0 if now_ms < self._restored_at_ms() + min(retention_ms, RETENTION_PAUSE_MS) else now_ms
 

@@ -212,6 +212,7 @@ class ClusterRecorder:
         )
 
     async def _contents(self, cluster: Cluster) -> Contents:
+        """Collect the state that clients created. Raises Unavailable if the view's AccessRules may be stale."""
         view = self._view
         former = (self.stored.contents if self.stored else None) or Contents()
         secret = await self._read_secret()

@@ -26,7 +26,7 @@ _SYNC_POLL_S = 0.01
 
 
 class LeadershipEndedError(Exception):
-    """The partition has another role, so the download must not touch its log again."""
+    """The leadership has ended, so the download must not change the log again."""
 
 
 class LogDownload:

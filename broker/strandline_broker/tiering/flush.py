@@ -1,4 +1,4 @@
-"""Takes a flush from its request to its record in the bucket, and confirms the mark of a deleted Cluster (design 7.6).
+"""Moves a flush through its phases, and confirms the deletion mark of a deleted Cluster (design 7.6).
 
 Any broker starts a flush. Every leader flushes its partitions and reports in its Lease. The writer of the cluster record
 ends each phase when the reports cover all partitions. All state is in the cluster store and changes by compare-and-swap,
@@ -92,7 +92,7 @@ class FlushService:
         self._clock = clock
         self._rng = rng
         self._progress: FlushProgress | None = None
-        # The flush and phase after whose start the view's partitions were listed.
+        # The flush id and phase for which the PartitionSets were last listed.
         self._listed_for = ("", "")
         self._listed_at = 0.0
         self._duties: tuple[int, dict[int, list[Duty]]] = (-1, {})
@@ -168,6 +168,7 @@ class FlushService:
         await self._replace(former, flush)
 
     async def _flush_partitions(self, flush: FlushState) -> None:
+        """Advance and report this broker's partitions. The writer of the cluster record also tries to end the phase."""
         if self._progress is None or self._listed_for[0] != flush.id:
             self._progress = FlushProgress(self._replicas, self._tiering, self._keeper, self._clock)
         if self._listed_for != (flush.id, flush.phase):
@@ -194,6 +195,7 @@ class FlushService:
         await self._lease_keeper.update(flush=to_annotation(report))
 
     async def _end_phase(self, flush: FlushState) -> None:
+        """Start the next phase if every leader has reported that its partitions are flushed."""
         reports = finished_reports(flush, self._view.leases, self._assigned())
         if reports is None:
             return
@@ -233,7 +235,7 @@ class FlushService:
             await self._replace(flush, flush._replace(phase=FlushPhase.COMPLETE))
 
     async def _confirm_mark(self, cluster: Cluster) -> None:
-        """Tell the operator, which waits before it removes the brokers, that the bucket has the deletion mark."""
+        """Write the deletion mark and confirm it on ClusterState. The operator awaits this before it removes the brokers."""
         recorder = self._keeper.record
         if await recorder.record() and recorder.stored and recorder.stored.deleted_at_ms is not None:
             await annotate_state(self._store, cluster.name, ANNOTATION_DELETION_MARKED, cluster.uid)

@@ -52,7 +52,7 @@ class _Flushed(NamedTuple):
 
 @dataclass(slots=True)
 class _Target:
-    """What one archiver or group slot, the `owner`, must bring into the bucket.
+    """The data that the `owner`, an archiver or a group slot, must upload for this flush.
 
     `end` is the log end when the owner first saw the flush. `markers_end` is the high watermark when the transactions
     below `end` had finished. `changes` is the number of offset changes that the snapshot must include.
@@ -124,13 +124,14 @@ class FlushProgress:
     def _target(self, key: TopicIdPartition, owner: object, partition: Partition) -> _Target:
         target = self._targets.get(key)
         if target is None or target.owner is not owner:
-            # The high watermark would not do, because a new leader's lags behind what its predecessor committed.
+            # Use the log end, because a new leader's high watermark may lag behind the committed records.
             target = self._targets[key] = _Target(owner, partition.log.end_offset)
         return target
 
     # -- records -------------------------------------------------------------------------------------------------------
 
     def _flush_records(self, key: TopicIdPartition, partition: Partition) -> _Waiting | _Flushed:
+        """Roll the active segment, and check whether a confirmed manifest has reached the target."""
         archiver = self._tiering.archiver(key)
         if archiver is None or not archiver.is_of(partition):
             return _Waiting(_NOT_STARTED)
@@ -160,6 +161,7 @@ class FlushProgress:
     # -- group offsets -------------------------------------------------------------------------------------------------
 
     def _flush_offsets(self, key: TopicIdPartition, partition: Partition) -> _Waiting | _Flushed:
+        """Wait until the transactions below the target are applied, and then for a snapshot that includes them."""
         snapshots = self._keeper.snapshots
         slot = snapshots.slot_of(partition)
         if slot is None:

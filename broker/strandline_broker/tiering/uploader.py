@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 
 
 def compaction_of(log: Log) -> Compaction:
-    """Return what the cleaner has removed from a log so far."""
+    """Return the offsets below which the cleaner may have removed records from a log."""
     history = log.compaction
     superseded_below = history.superseded_below
     if history.source == NO_SOURCE:
@@ -88,9 +88,9 @@ class SegmentUploader:
         self.under_way = 0
 
     async def upload(self, partition: Partition, keys: PartitionKeys, effect: Upload) -> Entry:
-        """Upload a sealed segment under a new name; return its entry.
+        """Upload a sealed segment under a new name, and return its entry.
 
-        Raises RemoteUnavailable, KafkaError(KAFKA_STORAGE_ERROR) where the segment cannot be read.
+        Raises RemoteUnavailable, or KafkaError(KAFKA_STORAGE_ERROR) if the segment has changed or cannot be read.
         """
         log, wanted = partition.log, effect.segment
         async with self._slot(log):
