@@ -116,7 +116,7 @@ class ChunkCache(Generic[V]):
     def release(self, size: int) -> None:
         """Release a reservation."""
         self.used_bytes -= size
-        assert self.used_bytes >= 0, "more was given back than was reserved"
+        assert self.used_bytes >= 0, "more bytes were released than reserved"
 
     def fill(self, name: ChunkName, value: V, size: int, *, unused: bool, sequential: bool = False) -> None:
         """Turn a reservation of `size` bytes into an entry. See `Evicted` for the flags."""
@@ -265,7 +265,7 @@ class DiskCache:
     def _failed(self, error: OSError) -> None:
         if self.failures == 0:
             logger.warning(
-                "the cache of the bucket in %s: %s (further failures are only counted)",
+                "cannot use the disk cache in %s: %s (further failures are only counted)",
                 self._directory,
                 error,
             )

@@ -193,7 +193,7 @@ class DirectoryStore:
         A root that does not exist yet is a new, empty bucket. A dangling link or a file in its place is an error.
         """
         if os.path.lexists(self._root) and not self._root.is_dir():
-            raise NotADirectoryError("no directory is there")
+            raise NotADirectoryError("the path is not a directory")
 
     def _walk(self, folder: Path) -> Iterator[ObjectInfo]:
         for directory, folders, names in os.walk(folder, onerror=_raise_unless_missing):

@@ -115,7 +115,7 @@ class BucketEffects:
         except FormatError as error:
             return Damaged(effect, str(error), is_newer=isinstance(error, UnsupportedVersion))
         if manifest.name != effect.name:
-            return Damaged(effect, f"calls itself {manifest.name}")
+            return Damaged(effect, f"its content identifies it as {manifest.name}")
         return ManifestRead(effect.name, manifest)
 
     async def _read_page(self, effect: ReadPage, key: str) -> Event:

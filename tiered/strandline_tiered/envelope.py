@@ -109,7 +109,7 @@ class Fields:
 
     def __init__(self, fields: object, where: str) -> None:
         if not isinstance(fields, dict):
-            raise FormatError(f"{where}: no object")
+            raise FormatError(f"{where}: not an object")
         self._fields = dict(fields)
         self._where = where
 

@@ -87,7 +87,7 @@ async def read_manifest(store: ObjectStore, keys: PartitionKeys, name: ManifestN
     if manifest.name != name:
         raise FormatError(f"its content identifies it as {manifest.name}")
     if (manifest.topic_id, manifest.partition) != (keys.topic_id, keys.partition):
-        raise FormatError(f"it is of {manifest.topic_id}, partition {manifest.partition}")
+        raise FormatError(f"it belongs to topic id {manifest.topic_id}, partition {manifest.partition}")
     return manifest
 
 
@@ -243,15 +243,15 @@ def leftovers(listing: PartitionListing, manifest: Manifest, named: Iterable[Nam
             found.append(Leftover(name, size, _why_it_stays(name, epoch)))
         elif isinstance(name, ManifestName) and name < manifest.name:
             found.append(
-                Leftover(name, size, f"the leader of epoch {epoch}, which deletes its own manifests itself")
+                Leftover(name, size, f"the leader of epoch {epoch}, which deletes its own older manifests")
             )
     return found
 
 
 def _why_it_stays(name: SegmentName | PageName, epoch: int) -> str:
     if name.leader_epoch >= epoch:
-        return f"a leader of a later epoch than {name.leader_epoch}: one of this epoch may publish it yet"
-    return "retention to load the pages of old entries, which hide what they name from a scrub"
+        return f"a leader of a later epoch than {name.leader_epoch}, because that epoch may still publish it"
+    return "retention to load the manifest pages, because a scrub does not read them"
 
 
 async def report_leftovers(
@@ -272,7 +272,7 @@ async def report_leftovers(
             manifest = await read_manifest(store, listing.keys, listing.manifest)
             named = await _names_in(store, listing.keys, manifest)
         except (FormatError, NoSuchObject) as error:
-            problem = f"a sound manifest, and pages, to judge by: {error}"
+            problem = f"a readable manifest and its pages: {error}"
             report({"key": listing.keys.key(listing.manifest), "size": 0, "waitsFor": problem})
             return
         for name, size, waits_for in leftovers(listing, manifest, named):

@@ -65,7 +65,7 @@ class Entry:
 
     def __post_init__(self) -> None:
         if not 0 <= self.name.base_offset <= self.start_offset < self.end_offset:
-            raise ValueError(f"an entry [{self.start_offset}, {self.end_offset}) in {self.name}")
+            raise ValueError(f"invalid entry [{self.start_offset}, {self.end_offset}) for {self.name}")
         if not 0 <= self.start_position < self.log_bytes <= self.object_bytes:
             raise ValueError(f"{self.name}: position {self.start_position} of {self.log_bytes} bytes")
 
@@ -104,9 +104,9 @@ class PageRef:
 
     def __post_init__(self) -> None:
         if not 0 <= self.start_offset < self.end_offset or self.name.start_offset != self.start_offset:
-            raise ValueError(f"a page [{self.start_offset}, {self.end_offset}) named {self.name}")
+            raise ValueError(f"invalid range [{self.start_offset}, {self.end_offset}) for {self.name}")
         if min(self.count, self.size, self.object_bytes, self.page_bytes) <= 0:
-            raise ValueError(f"{self.name}: an empty page")
+            raise ValueError(f"{self.name}: the page is empty")
 
     def holds(self, entries: Sequence[Entry]) -> bool:
         """Whether the entries match this page's range and totals."""
@@ -227,7 +227,7 @@ def empty_manifest(topic_id: UUID, partition: int, log_start: int) -> Manifest:
 def page_ref(entries: Sequence[Entry], name: PageName, page_bytes: int, checksum: int) -> PageRef:
     """Return the reference to a page of these entries. Raises ValueError if there are none."""
     if not entries:
-        raise ValueError("a page without entries")
+        raise ValueError("the page has no entries")
     start, end, count, size, object_bytes, max_timestamp = _sums(entries)
     return PageRef(start, end, name, count, size, object_bytes, max_timestamp, page_bytes, checksum)
 
@@ -246,7 +246,7 @@ def _sums(entries: Sequence[Entry]) -> tuple[int, int, int, int, int, int]:
 def check(manifest: Manifest) -> None:
     """Raise ValueError if the manifest is inconsistent."""
     if min(manifest.log_start, manifest.end_offset, manifest.partition) < 0:
-        raise ValueError("a negative offset or partition")
+        raise ValueError("an offset or the partition is negative")
     check_history(manifest.epochs)
     if manifest.epochs and manifest.epochs[-1].start_offset >= manifest.end_offset:
         raise ValueError(f"epochs reach beyond the end, {manifest.end_offset}")
@@ -357,7 +357,7 @@ def apply(manifest: Manifest, event: Event) -> Manifest:
             first = _position_of(manifest, page.start_offset)
             after = first + page.count
             if not page.holds(_entries(manifest.parts[first:after])):
-                raise ValueError(f"{page.name} does not hold the {page.count} entries that are to spill")
+                raise ValueError(f"{page.name} does not hold the {page.count} entries that it replaces")
             return replace(manifest, parts=(*manifest.parts[:first], page, *manifest.parts[after:]))
         case Unspilled(entries):
             if not manifest.parts or not _is_page_of(manifest.parts[0], entries):
@@ -365,7 +365,7 @@ def apply(manifest: Manifest, event: Event) -> Manifest:
             return replace(manifest, parts=(*entries, *manifest.parts[1:]))
         case Stamped(name, high_watermark, now_ms):
             if name <= manifest.name:
-                raise ValueError(f"{name} does not rise above {manifest.name}")
+                raise ValueError(f"{name} is not greater than {manifest.name}")
             high_watermark = max(high_watermark, manifest.end_offset)
             return replace(manifest, name=name, high_watermark=high_watermark, written_at_ms=now_ms)
 
@@ -386,7 +386,7 @@ def _replaced(manifest: Manifest, event: Replaced) -> Manifest:
     start, end = event.entries[0].start_offset, event.entries[-1].end_offset
     kept = manifest.parts[: len(manifest.parts) - len(parts_above(manifest, start))]
     if end < manifest.end_offset or (not kept and start > manifest.log_start):
-        raise ValueError(f"[{start}, {end}) leaves out records of {manifest.name}")
+        raise ValueError(f"[{start}, {end}) omits records of {manifest.name}")
     check_sequence((*kept[-1:], *event.entries), manifest.log_start)
     copied_at_ms = event.whole_at_ms if manifest.compacted else None
     return replace(

@@ -116,7 +116,7 @@ def decode_manifest(data: bytes) -> Manifest:
     except FormatError:
         raise
     except ValueError as error:
-        raise FormatError(f"a manifest that is inconsistent: {error}") from error
+        raise FormatError(f"inconsistent manifest: {error}") from error
     return manifest
 
 
@@ -141,7 +141,7 @@ def decode_page(data: bytes) -> tuple[Entry, ...]:
     except FormatError:
         raise
     except ValueError as error:
-        raise FormatError(f"a page that is inconsistent: {error}") from error
+        raise FormatError(f"inconsistent page: {error}") from error
     return entries
 
 
@@ -158,10 +158,10 @@ def load_page(page: PageRef, data: bytes) -> tuple[Entry, ...]:
     Entries without an origin inherit the origin of the page.
     """
     if len(data) != page.page_bytes or crc32c(data) != page.checksum:
-        raise FormatError(f"{page.name}: {len(data)} bytes with a checksum other than its manifest says")
+        raise FormatError(f"{page.name}: its size ({len(data)} bytes) or checksum differs from the manifest")
     entries = decode_page(data)
     if not page.holds(entries):
-        raise FormatError(f"{page.name} holds other entries than its manifest says")
+        raise FormatError(f"{page.name} has entries that do not match the manifest")
     if page.origin:
         return tuple(entry if entry.origin else replace(entry, origin=page.origin) for entry in entries)
     return entries
@@ -169,7 +169,7 @@ def load_page(page: PageRef, data: bytes) -> tuple[Entry, ...]:
 
 def _check_page(entries: tuple[Entry, ...]) -> None:
     if not entries:
-        raise ValueError("a page without entries")
+        raise ValueError("the page has no entries")
     # A page does not record the log start, so any gap is accepted.
     check_sequence(entries, log_start=entries[-1].start_offset)
 
@@ -248,9 +248,9 @@ class _Reader:
             try:
                 origin = str(self._take(length), "utf-8")
             except UnicodeDecodeError as error:
-                raise FormatError(f"an origin that is no text: {error}") from error
+                raise FormatError(f"an origin is not valid UTF-8: {error}") from error
             if parse_partition_prefix(origin) is None or origin in self._origins:
-                raise FormatError(f"{origin!r} is no origin, or there twice")
+                raise FormatError(f"{origin!r} is an invalid or duplicate origin")
             self._origins.append(origin)
 
     def origin(self, number: int) -> str:
@@ -262,12 +262,12 @@ class _Reader:
 
     def end(self) -> None:
         if self._position != len(self._data) or self._used != len(self._origins) - 1:
-            raise FormatError(f"{len(self._data) - self._position} bytes or an origin too many")
+            raise FormatError(f"{len(self._data) - self._position} trailing bytes, or an unused origin")
 
     def _take(self, size: int) -> memoryview:
         start, self._position = self._position, self._position + size
         if self._position > len(self._data):
-            raise FormatError(f"ends at {len(self._data)}, within what begins at {start}")
+            raise FormatError(f"truncated at byte {len(self._data)}, in the field at byte {start}")
         return self._data[start : self._position]
 
 
@@ -276,7 +276,7 @@ def _decode_part(reader: _Reader) -> Part:
     if kind == _KIND_ENTRY:
         return _decode_entry(reader)
     if kind != _KIND_PAGE:
-        raise FormatError(f"a part of kind {kind}")
+        raise FormatError(f"unknown part kind {kind}")
     start, end, epoch, object_id, count, size, object_bytes, max_timestamp, page_bytes, checksum, origin = (
         reader.unpack(_PAGE_REF)
     )
@@ -315,5 +315,5 @@ def _decode_entry(reader: _Reader) -> Entry:
 
 def _not_negative(number: int) -> int:
     if number < 0:
-        raise FormatError(f"a negative epoch or sequence, {number}")
+        raise FormatError(f"an epoch or sequence is negative: {number}")
     return number

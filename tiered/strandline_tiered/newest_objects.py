@@ -84,7 +84,7 @@ async def load_newest(
         except NoSuchObject:
             # The object was collected after the listing, so a newer one exists.
             continue
-    raise Unavailable(f"{key}, or one in its place, was gone each time it was asked for")
+    raise Unavailable(f"{key} is listed, but was deleted or replaced before each attempt to read it")
 
 
 async def delete_all(store: ObjectStore, keys: Sequence[str]) -> None:
@@ -160,7 +160,9 @@ async def write_topic_manifest(store: ObjectStore, topic: TopicKeys, manifest: T
 
     After Unavailable the outcome is unknown, so the next attempt must use a higher sequence.
     """
-    assert (manifest.topic, manifest.topic_id) == (topic.topic, topic.topic_id), "these are its keys"
+    assert (manifest.topic, manifest.topic_id) == (topic.topic, topic.topic_id), (
+        "the keys belong to this topic"
+    )
     await store.put(topic.key(manifest.name), (encode_topic_manifest(manifest),))
 
 

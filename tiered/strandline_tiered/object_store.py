@@ -92,7 +92,7 @@ def check_key(key: str) -> None:
     if not key or len(key.encode()) > MAX_KEY_BYTES or "\\" in key or "\0" in key:
         raise InvalidKey(f"{key!r} is not a valid object key")
     if any(part in ("", ".", "..") for part in key.split("/")):
-        raise InvalidKey(f"{key!r} has an empty part, or one of dots")
+        raise InvalidKey(f"{key!r} has a component that is empty, '.' or '..'")
 
 
 class Source(Protocol):
@@ -201,9 +201,9 @@ def read_exactly(source: Source, start: int, length: int) -> bytes | memoryview:
     try:
         piece = source.read(start, length)
     except OSError as error:
-        raise SourceFailed(f"{length} bytes from {start} on cannot be read: {error}") from error
+        raise SourceFailed(f"cannot read {length} bytes at position {start}: {error}") from error
     if len(piece) != length:
-        raise SourceFailed(f"a source gave {len(piece)} bytes from {start} on instead of {length}")
+        raise SourceFailed(f"the source returned {len(piece)} bytes at position {start} instead of {length}")
     return piece
 
 

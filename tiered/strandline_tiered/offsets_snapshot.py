@@ -152,7 +152,7 @@ def _offsets(group: str, topics: object) -> dict[TopicPartition, CommittedOffset
         for text, committed in _object(partitions, f"{group}.{topic}").items():
             where = f"{group}.{topic}.{text}"
             if not _PARTITION.fullmatch(text) or int(text) > MAX_PARTITION:
-                raise FormatError(f"SLGO.{where}: no partition")
+                raise FormatError(f"SLGO.{where}: invalid partition number")
             if not isinstance(committed, list) or len(committed) != len(CommittedOffset._fields):
                 raise FormatError(f"SLGO.{where}: {committed!r} is not a committed offset")
             offset, leader_epoch, metadata, committed_at_ms, expires_at_ms, topic_id = committed

@@ -124,7 +124,7 @@ def _check_required(found: Capabilities) -> Capabilities:
         words
         for works, words in (
             (found.range_reads, "range reads"),
-            (found.list_after_put, "lists that show what was just put"),
+            (found.list_after_put, "read-after-write consistency for listings"),
             (found.delete, "deletion"),
             (found.large_objects is not False, "uploads in parts"),
         )

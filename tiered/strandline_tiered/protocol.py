@@ -306,7 +306,7 @@ def _handle(state: ArchiverState, event: Event, context: Context) -> Step:
             return _scrubbed(state, names, context)
         case ManifestRead(name, manifest) if state.phase is ArchiverPhase.LOADING and name == state.loading:
             if manifest.name != name:
-                return _stuck(state, f"{name} says that it is {manifest.name}")
+                return _stuck(state, f"{name} contains the manifest {manifest.name}")
             return _loaded(state, manifest, context)
         case NotFound(ReadManifest()) if state.phase is ArchiverPhase.LOADING:
             # A newer manifest replaced this one after the listing, so list again.
@@ -335,7 +335,9 @@ def _handle(state: ArchiverState, event: Event, context: Context) -> Step:
             return _page_read(state, page, entries, context), ()
         case NotFound(ReadPage(page)):
             # Retention cannot proceed in this epoch, but all other work continues.
-            return replace(state, problem=f"{page.name} is gone"), (Report(f"{page.name} is gone"),)
+            return replace(state, problem=f"{page.name} is missing from the bucket"), (
+                Report(f"{page.name} is missing from the bucket"),
+            )
         case Damaged(ReadPage(page), problem):
             return replace(state, problem=problem), (Report(f"{page.name}: {problem}"),)
         case ScrubDue() if state.phase is ArchiverPhase.READY and state.may_write and not state.is_scrubbing:
@@ -399,7 +401,9 @@ def _loaded(state: ArchiverState, manifest: Manifest, context: Context) -> Step:
     local, rules = context.local, context.rules
     log_start = max(local.log_start, state.given_up)
     if (manifest.topic_id, manifest.partition) != (state.topic_id, state.partition):
-        return _stuck(state, f"{manifest.name} is of {manifest.topic_id}, partition {manifest.partition}")
+        return _stuck(
+            state, f"{manifest.name} belongs to topic id {manifest.topic_id}, partition {manifest.partition}"
+        )
     if local.start_offset > max(manifest.upload_from, log_start):
         ends = (
             f"{manifest.name} ends at {manifest.end_offset}"
@@ -416,7 +420,9 @@ def _loaded(state: ArchiverState, manifest: Manifest, context: Context) -> Step:
     # If the local log ends below the manifest's log start, new records would get offsets that are already deleted.
     needs_reset = needs_reset or rules.must_reset_log(local.end_offset, manifest.upload_from)
     if needs_reset and not state.recovering:
-        problem = f"{manifest.name} ends at {manifest.end_offset}; the local log agrees to {agreed}"
+        problem = (
+            f"{manifest.name} ends at {manifest.end_offset}; the local log matches it only up to {agreed}"
+        )
         if agreed >= manifest.end_offset:
             problem = f"{manifest.name} has log start {manifest.log_start}; the local log ends at {local.end_offset}"
         return (
@@ -723,7 +729,7 @@ def _page_read(
 ) -> ArchiverState:
     """Replace the draft's first page with its entries."""
     assert state.draft is not None
-    assert page == state.draft.parts[0], "only the first page is read, and nothing passes it"
+    assert page == state.draft.parts[0], "only the first page is read, and it stays first until then"
     state = replace(state, is_unspilling=False, draft=apply(state.draft, Unspilled(entries)), is_dirty=True)
     if not page.origin:
         state = _with_garbage(state, [page.name], context.rules)

@@ -63,9 +63,9 @@ class ReaderConfig:
 
     def __post_init__(self) -> None:
         if self.chunk_bytes <= 0 or self.chunk_bytes % BLOCK_BYTES:
-            raise ValueError(f"chunks of {self.chunk_bytes} bytes are no multiple of {BLOCK_BYTES}")
+            raise ValueError(f"chunks of {self.chunk_bytes} bytes are not a multiple of {BLOCK_BYTES}")
         if self.max_requests < 1 or self.max_waiting < self.max_requests:
-            raise ValueError("at least one request at once, and as many waiting")
+            raise ValueError("max_requests must be at least 1, and must not exceed max_waiting")
 
 
 class ReaderCounters:
@@ -101,7 +101,7 @@ class RemoteReader:
         limit = config.memory_bytes - (0 if disk is None else MAX_PENDING * config.chunk_bytes)
         if limit < 2 * config.max_requests * config.chunk_bytes:
             raise ValueError(
-                "memory for twice the chunks fetched at once, at least: tails need the other half"
+                "memory_bytes must hold twice the chunks of max_requests, because tails use half of it"
             )
         self._max_tail_bytes = limit // 2 // TAIL_SLOTS
         self._cache: ChunkCache[bytes | Tail] = ChunkCache(limit)

@@ -30,7 +30,8 @@ _MAX_CANDIDATES = 16
 class Replacement:
     """The objects that are to replace the manifest's parts from `start_offset` on.
 
-    `is_whole` means that the replacement starts at the beginning of the local log. `compaction` belongs to the last of `entries`.
+    `is_whole` means that the replacement starts at the beginning of the local log. `compaction` belongs to the last of
+    `entries`.
     """
 
     start_offset: int

@@ -88,7 +88,7 @@ class RetryingStore:
                 if if_absent and unknown and await self._exists(key):
                     if await self._has_content(key, source):
                         return
-                    raise ObjectExists(f"{key} is there") from None
+                    raise ObjectExists(f"{key} already exists") from None
                 unknown = True
                 raise
             except BaseException:

@@ -152,9 +152,9 @@ class S3Config:
         if self.prefix:
             check_key(self.prefix)
         if not MIN_PART_BYTES <= self.part_bytes <= 5 << 30:
-            raise ValueError(f"parts of {self.part_bytes} bytes: S3 takes 5 MiB to 5 GiB")
+            raise ValueError(f"parts of {self.part_bytes} bytes: S3 accepts 5 MiB to 5 GiB")
         if self.concurrent_parts < 1 or self.max_connections < 1:
-            raise ValueError("at least one part and one connection at a time")
+            raise ValueError("concurrent_parts and max_connections must be at least 1")
         if self.endpoint_url is not None:
             address = urlsplit(self.endpoint_url)
             if address.scheme not in ("http", "https") or not address.hostname:
@@ -298,7 +298,7 @@ class ClientHolder:
             async with self._creation_lock:
                 if self._open is None or self._is_outdated():
                     await self._replace()
-        assert self._open is not None, "just made, or the former one"
+        assert self._open is not None, "`_replace` sets a client or raises"
         return self._open
 
     def _is_outdated(self) -> bool:
@@ -321,7 +321,7 @@ class ClientHolder:
             former.made_at = self._now()
             return
         if former is not None:
-            logger.info("the bucket's credentials were read again")
+            logger.info("reloaded the bucket's credentials")
             former.replaced = True
             self._close_unused(former)
 
@@ -416,9 +416,7 @@ def _check_certificates(path: str) -> None:
         ssl.create_default_context(cafile=path)
     except (OSError, ValueError) as error:  # an SSLError is an OSError
         reason = error.strerror if isinstance(error, OSError) and error.strerror else type(error).__name__
-        raise Rejected(
-            "InvalidCaFile", f"{path} holds no certificates in PEM form that can be read: {reason}"
-        ) from error
+        raise Rejected("InvalidCaFile", f"{path} contains no readable PEM certificates: {reason}") from error
 
 
 @cache

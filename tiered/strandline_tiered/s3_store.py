@@ -430,7 +430,7 @@ async def abort_upload(client: S3Client, key: str, params: dict[str, Any]) -> No
         await asyncio.shield(aborting)
     except ObjectStoreError as error:
         logger.warning(
-            "parts of an unfinished upload stay in the bucket until a lifecycle rule collects them: %s", error
+            "parts of an unfinished upload stay in the bucket until a lifecycle rule deletes them: %s", error
         )
     except asyncio.CancelledError:
         await asyncio.wait([aborting])

@@ -160,9 +160,11 @@ def parse_footer(data: Buffer, object_bytes: int) -> Footer:
     data = memoryview(data)[-FOOTER_BYTES:]
     checksum, length, version, magic = _END.unpack(data[-_END.size :])
     if magic != MAGIC:
-        raise FormatError("no segment object: it does not end with the magic")
+        raise FormatError("not a segment object: the magic bytes are missing at its end")
     if version != VERSION or length != FOOTER_BYTES:
-        raise UnsupportedVersion(f"version {version} with a footer of {length} bytes is not known here")
+        raise UnsupportedVersion(
+            f"version {version} with a footer of {length} bytes is not supported by this release"
+        )
     body = data[: -_END.size]
     if crc32c(body) != checksum:
         raise FormatError("the footer fails its checksum")
@@ -177,10 +179,10 @@ def parse_footer(data: Buffer, object_bytes: int) -> Footer:
         raise FormatError(f"sections end at {position}, the object has {object_bytes} bytes")
     blocks = ranges[0][1] - ranges[0][0]
     if block_bytes == 0 or blocks != -(-log_bytes // block_bytes) * _CHECKSUM.size:
-        raise FormatError("the checksums are not one per block")
+        raise FormatError("the number of checksums differs from the number of blocks")
     for (start, end, _), size in zip(ranges[1:], (8, 12, ABORTED_ENTRY_BYTES, _EPOCH.size, 1), strict=True):
         if (end - start) % size:
-            raise FormatError(f"a section of {end - start} bytes, which are no entries of {size}")
+            raise FormatError(f"a section has {end - start} bytes, which is not a multiple of {size}")
     return Footer(SegmentInfo(UUID(bytes=topic_id), *numbers), log_bytes, block_bytes, tuple(ranges))
 
 

@@ -92,7 +92,7 @@ def decode_topic_manifest(data: bytes) -> TopicManifest:
     )
     fields.end()
     if not all(isinstance(value, str) for value in manifest.config.values()):
-        raise FormatError("SLTM.config: a value that is not a string")
+        raise FormatError("SLTM.config: a value is not a string")
     in_range = (
         manifest.name.leader_epoch <= MAX_EPOCH
         and manifest.name.sequence <= MAX_SEQUENCE

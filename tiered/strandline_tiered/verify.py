@@ -134,11 +134,9 @@ class Verifier:
         except NoSuchObject:
             return  # a newer one has replaced it since it was listed
         if manifest.deleted_at_ms is not None:
-            self._record(Finding(key, "the topic is deleted; its objects are to be swept", is_damage=False))
+            self._record(Finding(key, "the topic is deleted; its objects will be swept", is_damage=False))
         elif listing.partitions and max(listing.partitions) >= manifest.partitions:
-            meaning = (
-                f"says {manifest.partitions} partitions, and partition {max(listing.partitions)} has objects"
-            )
+            meaning = f"the partition count is {manifest.partitions}, but partition {max(listing.partitions)} has objects"
             self._record(Finding(key, meaning, is_damage=False))
 
     # -- partitions ----------------------------------------------------------------------------------------------------
@@ -172,7 +170,7 @@ class Verifier:
         except FormatError as error:
             result.damage(key, f"damaged manifest, the partition's objects cannot be located: {error}")
         except NoSuchObject:
-            result.damage(key, "the manifest was listed and is gone")
+            result.damage(key, "the manifest was deleted after it was listed")
         else:
             await self._follow(keys, manifest, result)
         return result
@@ -199,7 +197,7 @@ class Verifier:
 
     async def _page(self, keys: PartitionKeys, page: PageRef, result: _CheckResult) -> tuple[Entry, ...]:
         result.pages += 1
-        lost = f"which segments hold offsets {page.start_offset} to {page.end_offset - 1} is lost"
+        lost = f"the segments of offsets {page.start_offset} to {page.end_offset - 1} cannot be located"
         try:
             return await read_page(self._store, keys, page)
         except FormatError as error:
@@ -217,7 +215,7 @@ class Verifier:
             else:
                 self.totals.bytes_read += await check_deeply(self._store, keys, entry, self._log_check)
         except FormatError as error:
-            result.damage(entry.key(keys), f"damaged segment, {lost}, or not all of them: {error}")
+            result.damage(entry.key(keys), f"damaged segment, {lost} completely: {error}")
         except NoSuchObject:
             result.damage(entry.key(keys), f"missing segment, {lost}")
 
@@ -240,7 +238,7 @@ class Verifier:
         for name in listing.sizes:
             if isinstance(name, SegmentName | PageName) and name not in referenced:
                 self.totals.unreferenced += 1
-                meaning = f"unreferenced, of leader epoch {name.leader_epoch}: not published yet, or to be collected"
+                meaning = f"unreferenced, of leader epoch {name.leader_epoch}: not published yet, or waiting for deletion"
                 self._record(Finding(listing.keys.key(name), meaning, is_damage=False))
 
 
@@ -283,7 +281,7 @@ def contradictions(entry: Entry, keys: PartitionKeys, footer: Footer) -> Iterato
         ("aborted transactions", end > start, entry.has_aborted_transactions),
     ):
         if theirs != ours:
-            yield f"its {what}: {theirs}; the manifest says {ours}"
+            yield f"its {what}: {theirs} in the footer, {ours} in the manifest"
 
 
 async def check_segment(store: ObjectStore, keys: PartitionKeys, entry: Entry, *, key: str = "") -> None:
@@ -326,9 +324,9 @@ async def check_deeply(
 
 def _expect_size(entry: Entry, size: int) -> None:
     if size < entry.object_bytes:
-        raise FormatError(f"it is shorter than the {entry.object_bytes} bytes that the manifest says")
+        raise FormatError(f"it is shorter than the {entry.object_bytes} bytes in the manifest")
     if size > entry.object_bytes:
-        raise FormatError(f"it is longer than the {entry.object_bytes} bytes that the manifest says")
+        raise FormatError(f"it is longer than the {entry.object_bytes} bytes in the manifest")
 
 
 def _expect(entry: Entry, keys: PartitionKeys, footer: Footer) -> None:

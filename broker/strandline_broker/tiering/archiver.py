@@ -190,7 +190,7 @@ class Archiver:
 
     def begin(self) -> None:
         """Start the protocol by claiming the epoch, even if it is a resumed one."""
-        assert self.keys.partition == self.partition.index, "these are its keys"
+        assert self.keys.partition == self.partition.index, "the keys belong to this partition"
         self.state, effects = begin(
             self.keys.topic_id,
             self.keys.partition,
@@ -331,7 +331,7 @@ class Archiver:
             return
         adopt_incomplete_log(log, self.leader_epoch)
         if log.first_unstable_offset < end:
-            assert self._remote is not None, "it reads by what is published"
+            assert self._remote is not None, "the manifest is loaded"
             await self._end_transactions(self._remote, end)
         if not self._is_over:
             self._serve()
@@ -369,7 +369,7 @@ class Archiver:
         """Finish recovery, because the log now agrees with the bucket."""
         partition = self.partition
         logger.info(
-            "%r: its log, which ends at %d, is in line with the bucket", partition, partition.log.end_offset
+            "%r: recovered; the log ends at %d and matches the bucket", partition, partition.log.end_offset
         )
         partition.recovered()
 
@@ -470,7 +470,7 @@ class Archiver:
     def _release(self, release: Release) -> None:
         """Allow this broker and its followers to delete local data that the confirmed manifest covers."""
         confirmed = self.state.confirmed
-        assert confirmed is not None, "released is what was confirmed"
+        assert confirmed is not None, "only a confirmed manifest releases data"
         last = confirmed.parts[-1] if confirmed.parts else None
         segment_key = last.key(self.keys) if isinstance(last, Entry) else ""
         try:
@@ -634,7 +634,7 @@ class Archiver:
 
     def _set_losses(self, losses: tuple[Loss, ...]) -> None:
         """Publish the current losses to readers, and log any change."""
-        assert self._remote is not None, "a manifest names it"
+        assert self._remote is not None, "losses come from a loaded manifest"
         former, self.losses = self.losses, losses
         self._remote.losses = losses
         log_start = self._remote.manifest.log_start
@@ -644,12 +644,12 @@ class Archiver:
             return
         for loss in losses[:MAX_LOGGED_LOSSES]:
             logger.error(
-                "%r: records %d to %d are lost, %d objects from %s on are gone from the bucket: bring them back, or delete "
-                "the records up to %d", self.partition, loss.start_offset, loss.end_offset - 1, loss.objects, loss.key,
-                loss.end_offset,
+                "%r: records %d to %d are lost, because objects are missing from the bucket (%d, starting with %s); "
+                "restore the objects, or delete the records below %d",
+                self.partition, loss.start_offset, loss.end_offset - 1, loss.objects, loss.key, loss.end_offset,
             )  # fmt: skip
         if not losses:
-            logger.warning("%r: nothing is missing in the bucket any more", self.partition)
+            logger.warning("%r: no objects are missing from the bucket any more", self.partition)
 
     async def _reset(self, effect: ResetLocalLog) -> None:
         """Replace a local log that is shorter than the bucket's or diverges from it, and then deliver the queued events.
@@ -668,7 +668,7 @@ class Archiver:
             except LeadershipEndedError:
                 return
             except (RemoteError, KafkaError) as error:
-                self.problem = f"the local log is not replaced yet: {error}"
+                self.problem = f"cannot replace the local log yet: {error}"
                 logger.warning("%r: %s", self.partition, self.problem)
             await asyncio.sleep(backoff.next_s())
         self.problem = ""

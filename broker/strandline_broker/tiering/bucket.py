@@ -305,7 +305,7 @@ class Tiering:
 
     def _begin(self, key: TopicIdPartition, partition: Partition) -> None:
         leadership = partition.leadership
-        assert leadership is not None, "led here"
+        assert leadership is not None, "this broker leads the partition"
         epoch = partition.leader_epoch
         is_own = leadership.state.leader_incarnation == self.incarnation
         is_new = is_own and self._begun.get(key, -1) < epoch
@@ -502,7 +502,7 @@ class Tiering:
                     "Lost",
                     loss.start_offset,
                     loss.end_offset,
-                    f"{loss.key}{f' and {loss.objects - 1} more' if loss.objects > 1 else ''} is gone",
+                    f"{loss.key} {f'and {loss.objects - 1} more are' if loss.objects > 1 else 'is'} gone",
                 )
                 for loss in archiver.losses[:MAX_PROBLEMS]
             ),

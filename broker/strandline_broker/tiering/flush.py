@@ -235,7 +235,7 @@ class FlushService:
             await self._replace(flush, flush._replace(phase=FlushPhase.COMPLETE))
 
     async def _confirm_mark(self, cluster: Cluster) -> None:
-        """Write the deletion mark and confirm it on ClusterState. The operator awaits this before it removes the brokers."""
+        """Write the deletion mark and confirm it on ClusterState. The operator then removes the brokers."""
         recorder = self._keeper.record
         if await recorder.record() and recorder.stored and recorder.stored.deleted_at_ms is not None:
             await annotate_state(self._store, cluster.name, ANNOTATION_DELETION_MARKED, cluster.uid)

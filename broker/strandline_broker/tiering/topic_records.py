@@ -298,7 +298,7 @@ class TopicSweeper:
             delay_s = min(self._delay_s, self._interval_s)
             self._delay_s = 2 * delay_s
             if count:
-                logger.info("%d objects of deleted topics are swept out of the bucket", count)
+                logger.info("swept purged topics from the bucket (objects deleted: %d)", count)
         self._due_at = self._clock.monotonic() + delay_s
 
 

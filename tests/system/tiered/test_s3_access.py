@@ -271,7 +271,7 @@ def test_a_file_without_certificates_is_named(tmp_path: Path, monkeypatch: pytes
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", "first")
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "s")
     file = tmp_path / "ca.crt"
-    file.write_text("no certificate")
+    file.write_text("no readable PEM certificate")
 
     async def scenario() -> None:
         store = S3Store(S3Config("b", endpoint_url="https://127.0.0.1:1", ca_file=str(file)))

@@ -128,7 +128,7 @@ def test_removal_stops_at_a_page() -> None:
 def test_names_rise() -> None:
     manifest = manifest_of(*THREE)
     for name in (manifest.name, ManifestName(3, 9)):
-        with pytest.raises(ValueError, match="does not rise"):
+        with pytest.raises(ValueError, match="is not greater"):
             apply(manifest, Stamped(name, 30, NOW_MS))
     later = apply(manifest, Stamped(ManifestName(5, 1), 12, NOW_MS))
     assert later.high_watermark == 30, "whatever is uploaded is committed"
@@ -157,7 +157,7 @@ def test_scans_go_on_behind_an_entry() -> None:
     ("start", "end", "base", "position"), [(5, 5, 5, 0), (5, 9, 6, 0), (5, 9, 5, 1000), (-1, 9, -1, 0)]
 )
 def test_an_entry_that_cannot_be_is_refused(start: int, end: int, base: int, position: int) -> None:
-    with pytest.raises(ValueError, match=r"an entry|position"):
+    with pytest.raises(ValueError, match=r"invalid entry|position"):
         entry(start, end, base=base, position=position)
 
 

@@ -114,7 +114,7 @@ def test_a_page_is_the_one_that_its_manifest_means() -> None:
     other = encode_page(ENTRIES[2:])
     with pytest.raises(FormatError, match="checksum"):
         load_page(PAGE, other)
-    with pytest.raises(FormatError, match="other entries"):
+    with pytest.raises(FormatError, match="entries that do not match"):
         load_page(replace(PAGE, page_bytes=len(other), checksum=crc32c(other)), other)
 
 

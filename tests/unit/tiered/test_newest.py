@@ -131,7 +131,7 @@ def test_a_snapshot_that_was_collected_after_it_was_listed_is_looked_for_again()
         assert await load_newest_offsets(store, KEYS) == replace(SNAPSHOT, name=OffsetsName(4, 5))
         store = _Collected(times=1000)
         await write_offsets(store, KEYS, SNAPSHOT)
-        with pytest.raises(Unavailable, match="was gone each time"):
+        with pytest.raises(Unavailable, match="deleted or replaced"):
             await load_newest_offsets(store, KEYS)
 
     run(test())

@@ -66,7 +66,7 @@ class SmallOnly(MemoryStore):
         (MemoryStore(), True, "conditional writes honoured; uploads in parts work"),
         (IgnoresConditions(), True, "conditional writes ignored"),
         (IgnoresRanges(), False, "no range reads"),
-        (ListsLate(), False, "no lists that show"),
+        (ListsLate(), False, "no read-after-write"),
         (KeepsAll(), False, "no deletion"),
         (SmallOnly(), False, "no uploads in parts"),
     ],

@@ -192,7 +192,7 @@ def test_who_may_not_write_gives_nothing_up() -> None:
 def test_a_manifest_that_knows_more_than_a_cleanly_elected_leader_is_reported() -> None:
     leader = Leader(local=log_of(15, epochs=((4, 0),)))
     leader.bucket[ManifestName(4, 1)] = manifest_of(entry(0, 20))
-    assert "the local log agrees to 15" in stuck_with(leader)
+    assert "the local log matches it only up to 15" in stuck_with(leader)
 
 
 def test_a_damaged_manifest_is_not_passed_over() -> None:
@@ -451,7 +451,7 @@ def test_a_lost_page_is_reported_and_uploads_go_on() -> None:
     del leader.bucket[page.name]
     leader.hear(RaiseLogStart(page.start_offset + 25))
     leader.run()
-    assert Report(f"{page.name} is gone") in leader.done
+    assert Report(f"{page.name} is missing from the bucket") in leader.done
     leader.grow(10 * count + 10)
     leader.run()
     assert leader.state.tiered_through == 10 * count + 10

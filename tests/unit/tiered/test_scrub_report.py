@@ -54,12 +54,12 @@ def test_what_may_be_published_yet_waits() -> None:
     found = look(own, later, ClaimName(6), ManifestName(4, 3))
     assert "a later epoch than 4" in found[own].waits_for
     assert "a later epoch than 6" in found[later].waits_for
-    assert "which deletes its own manifests itself" in found[ManifestName(4, 3)].waits_for
+    assert "which deletes its own older manifests" in found[ManifestName(4, 3)].waits_for
     assert ClaimName(6) not in found
 
 
 def test_below_a_page_segments_are_hidden_from_a_scrub() -> None:
     hidden, behind = SegmentName(10, 3, UUID(int=7)), SegmentName(45, 3, UUID(int=8))
     found = look(hidden, behind, paged=2)
-    assert "pages of old entries" in found[hidden].waits_for
+    assert "manifest pages" in found[hidden].waits_for
     assert found[behind].waits_for == ""

@@ -81,7 +81,7 @@ def flipped(data: bytes, at: int) -> bytes:
         (lambda data: data[:-1], "it is shorter than"),
         (lambda data: data + b"x", "it is longer than"),
         (lambda data: b"", "it is shorter than"),
-        (lambda data: flipped(data, len(data) - 1), "does not end with the magic"),
+        (lambda data: flipped(data, len(data) - 1), "magic bytes are missing"),
         (lambda data: flipped(data, len(data) - 100), "the footer fails its checksum"),
     ],
 )
@@ -104,7 +104,7 @@ def test_a_segment_in_the_place_of_another_is_damage() -> None:
     store, _ = bucket()
     store.objects[key_of(store, 20)] = segment(ORDERS.partition(9), 20, 45, 4)[1]
     ((_, said),) = damaged(store)
-    assert "its partition: 9; the manifest says 0" in said
+    assert "its partition: 9 in the footer, 0 in the manifest" in said
 
 
 def test_only_a_deep_check_sees_a_flipped_bit_in_the_log() -> None:
@@ -162,10 +162,10 @@ def test_damaged_and_missing_pages_say_what_is_lost() -> None:
     store, manifest = bucket()
     key = KEYS.key(manifest.parts[0].name)
     data = store.objects.pop(key)
-    assert damaged(store) == [(key, "missing page, which segments hold offsets 0 to 44 is lost")]
+    assert damaged(store) == [(key, "missing page, the segments of offsets 0 to 44 cannot be located")]
     store.objects[key] = flipped(data, 40)
     ((_, said),) = damaged(store)
-    assert "damaged page, which segments hold offsets 0 to 44 is lost" in said
+    assert "damaged page, the segments of offsets 0 to 44 cannot be located" in said
 
 
 @pytest.mark.parametrize("at", [2, 20, 60])
