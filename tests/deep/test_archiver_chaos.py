@@ -22,7 +22,7 @@ def run_all(seeds: range, rules: Rules) -> None:
     [
         replace(RULES, shows_successor=lambda names, leader_epoch: False),
         replace(RULES, is_collectable=lambda name_epoch, leader_epoch: True),
-        replace(RULES, forgotten_from=lambda sequence: 0),
+        replace(RULES, unreferenced_from=lambda sequence: 0),
         replace(RULES, next_sequence=lambda sequence, stored: stored + 1),
     ],
     ids=["looks", "scrubs", "deletes", "sequences"],

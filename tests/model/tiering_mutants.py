@@ -116,7 +116,7 @@ MUTANTS = (
     Mutant(
         "deletes-what-is-still-listed",
         "objects are deleted only behind a manifest that does not name them any more",
-        without(forgotten_from=lambda sequence: 0),
+        without(unreferenced_from=lambda sequence: 0),
         replace(SMALL, raises=1),
     ),
     Mutant(

@@ -54,7 +54,7 @@ class RequestCounts:
 
     def since(self, earlier: RequestCounts) -> RequestCounts:
         """Return the increase since the snapshot `earlier`."""
-        counted = [one.name for one in fields(self) if one.name != "last_failure"]
+        counted = [member.name for member in fields(self) if member.name != "last_failure"]
         return RequestCounts(**{name: getattr(self, name) - getattr(earlier, name) for name in counted})
 
 
@@ -156,14 +156,14 @@ class Prices:
     """Price of egress: 0 within a region, about 0.09 to the internet."""
 
     def __post_init__(self) -> None:
-        for one in fields(self):
-            if not 0 <= getattr(self, one.name) < float("inf"):
-                raise ValueError(f"{one.name} is not a valid price: {getattr(self, one.name)}")
+        for member in fields(self):
+            if not 0 <= getattr(self, member.name) < float("inf"):
+                raise ValueError(f"{member.name} is not a valid price: {getattr(self, member.name)}")
 
     @classmethod
     def parse(cls, text: str) -> Prices:
         """Parse `name=number,...`. Omitted prices keep their defaults. Raises ValueError."""
-        known = {one.name for one in fields(cls)}
+        known = {member.name for member in fields(cls)}
         chosen: dict[str, float] = {}
         for item in filter(None, (part.strip() for part in text.split(","))):
             name, equals, number = item.partition("=")

@@ -37,7 +37,7 @@ _MAX_NAME_BYTES = 255
 """Maximum length of a file name in bytes. A key component may be longer."""
 _CONTINUATION = "\\"
 """Suffix of a directory that holds the first piece of a split component. Keys cannot contain this character."""
-_DURABLE_FOLDERS = 10_000
+_MAX_SYNCED_DIRECTORIES = 10_000
 """Maximum number of directories remembered as synced."""
 
 P = ParamSpec("P")
@@ -156,7 +156,7 @@ class DirectoryStore:
                 os.close(descriptor)
             if folder == self._root or self._durable.get(folder) == found[folder]:
                 break
-        if len(self._durable) + len(found) > _DURABLE_FOLDERS:
+        if len(self._durable) + len(found) > _MAX_SYNCED_DIRECTORIES:
             self._durable.clear()
         self._durable.update(found)
 

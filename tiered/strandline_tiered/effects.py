@@ -63,17 +63,17 @@ class BucketEffects:
         self.last_failure: ObjectStoreError | None = None
         """The error of the last effect, or None if it succeeded."""
 
-    async def carry_out(self, effect: BucketEffect) -> Event:
+    async def execute(self, effect: BucketEffect) -> Event:
         """Execute an effect and return the resulting event."""
         try:
-            event = await self._carry_out(effect)
+            event = await self._execute(effect)
         except ObjectStoreError as error:
             self.last_failure = error
             return Failed(effect)
         self.last_failure = None
         return event
 
-    async def _carry_out(self, effect: BucketEffect) -> Event:
+    async def _execute(self, effect: BucketEffect) -> Event:
         store, keys = self._store, self._keys
         match effect:
             case PutClaim(name):

@@ -151,7 +151,7 @@ class Fields:
     def texts(self, name: str) -> tuple[str, ...]:
         """Consume a list of strings."""
         value = self._take(name)
-        if not isinstance(value, list) or not all(isinstance(one, str) for one in value):
+        if not isinstance(value, list) or not all(isinstance(item, str) for item in value):
             raise FormatError(f"{self._where}.{name}: not a list of strings")
         return tuple(value)
 

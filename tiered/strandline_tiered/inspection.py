@@ -164,7 +164,7 @@ async def read_overview(
     async with contextlib.aclosing(scan(store, cluster_id=cluster_id, topic=topic)) as listings:
         await for_each(listings, visit, at_once=at_once)
     for overview in topics.values():
-        overview.partitions.sort(key=lambda one: one.partition)
+        overview.partitions.sort(key=lambda partition: partition.partition)
     return [topics[keys] for keys in sorted(topics)]
 
 
@@ -179,7 +179,7 @@ async def _describe_topic(store: ObjectStore, listing: TopicListing, overview: T
 
 async def _describe_partition(store: ObjectStore, listing: PartitionListing) -> PartitionOverview:
     name = listing.manifest
-    known = PartitionOverview(
+    overview = PartitionOverview(
         partition=listing.keys.partition,
         objects=len(listing.sizes),
         listed_bytes=sum(listing.sizes.values()),
@@ -188,13 +188,13 @@ async def _describe_partition(store: ObjectStore, listing: PartitionListing) -> 
         offsets="" if listing.offsets is None else str(listing.offsets),
     )
     if name is None:
-        return known
+        return overview
     try:
         manifest = await read_manifest(store, listing.keys, name)
     except (FormatError, NoSuchObject) as error:
-        return replace(known, problem=str(error))
+        return replace(overview, problem=str(error))
     return replace(
-        known,
+        overview,
         start_offset=manifest.log_start,
         end_offset=manifest.end_offset,
         high_watermark=manifest.high_watermark,
@@ -240,7 +240,7 @@ def leftovers(listing: PartitionListing, manifest: Manifest, named: Iterable[Nam
         if name in due and name not in needed:
             found.append(Leftover(name, size))
         elif isinstance(name, SegmentName | PageName) and name not in needed:
-            found.append(Leftover(name, size, _why_it_stays(name, epoch)))
+            found.append(Leftover(name, size, _deletion_blocker(name, epoch)))
         elif isinstance(name, ManifestName) and name < manifest.name:
             found.append(
                 Leftover(name, size, f"the leader of epoch {epoch}, which deletes its own older manifests")
@@ -248,7 +248,7 @@ def leftovers(listing: PartitionListing, manifest: Manifest, named: Iterable[Nam
     return found
 
 
-def _why_it_stays(name: SegmentName | PageName, epoch: int) -> str:
+def _deletion_blocker(name: SegmentName | PageName, epoch: int) -> str:
     if name.leader_epoch >= epoch:
         return f"a leader of a later epoch than {name.leader_epoch}, because that epoch may still publish it"
     return "retention to load the manifest pages, because a scrub does not read them"

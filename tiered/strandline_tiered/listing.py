@@ -72,7 +72,7 @@ class TopicListing:
 Listing: TypeAlias = PartitionListing | TopicListing
 
 
-class _Open(NamedTuple):
+class _OpenPartition(NamedTuple):
     """The partition that is currently being collected."""
 
     keys: PartitionKeys
@@ -84,7 +84,7 @@ class Grouping:
     """Groups the objects of a sorted listing. `foreign` counts unrecognized keys."""
 
     foreign: int = 0
-    _partition: _Open | None = None
+    _partition: _OpenPartition | None = None
     _topic: TopicKeys | None = None
     _partitions: list[int] = field(default_factory=list)
     _names: list[TopicManifestName] = field(default_factory=list)
@@ -105,7 +105,7 @@ class Grouping:
         assert parsed.partition is not None, "only topic manifests belong to no partition"
         if self._partition is None or self._partition.keys.partition != parsed.partition:
             yield from self._end_partition()
-            self._partition = _Open(parsed.topic.partition(parsed.partition), {})
+            self._partition = _OpenPartition(parsed.topic.partition(parsed.partition), {})
         self._partition.sizes[parsed.name] = size
 
     def end(self) -> Iterator[Listing]:

@@ -44,7 +44,7 @@ from strandline_tiered.topic_manifest import (
     swept,
 )
 
-KEPT = 2
+RETAINED_VERSIONS = 2
 """Number of objects that collection keeps: the newest, and its predecessor for diagnosis if the newest is corrupt."""
 MAX_DELETE = 1000
 """S3's limit on the keys in one delete request."""
@@ -57,9 +57,9 @@ _AFTER_SLASH = chr(ord("/") + 1)
 
 
 def superseded(names: Iterable[NameT], stored: NameT) -> list[NameT]:
-    """Return the names that may be deleted once `stored` is written: all older ones except the KEPT - 1 newest."""
+    """Return the names that may be deleted once `stored` is written: older ones beyond `RETAINED_VERSIONS`."""
     smaller = sorted({name for name in names if name < stored})
-    return smaller[: max(len(smaller) - (KEPT - 1), 0)]
+    return smaller[: max(len(smaller) - (RETAINED_VERSIONS - 1), 0)]
 
 
 async def load_newest(

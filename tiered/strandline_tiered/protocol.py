@@ -182,7 +182,7 @@ class ArchiverState:
     - `append`, `rewrite`: the replacements in progress. `retired_pages`: replaced pages whose entries are being read.
     - `garbage`, `condemned`, `deleting`: objects that await a confirmation, may be deleted, or are being deleted.
     - `problem`: why the archiver is stuck.
-    - `given_up`: the offset below which an administrator deleted the records while the archiver was stuck.
+    - `abandoned_below`: the offset below which an administrator deleted the records while the archiver was stuck.
     """
 
     topic_id: UUID
@@ -210,7 +210,7 @@ class ArchiverState:
     condemned: tuple[Name, ...] = ()
     deleting: tuple[Name, ...] = ()
     problem: str = ""
-    given_up: int = 0
+    abandoned_below: int = 0
 
     @property
     def tiered_through(self) -> int | None:
@@ -266,7 +266,7 @@ def step(state: ArchiverState, event: Event, context: Context) -> Step:
     if state.phase is ArchiverPhase.READY and state.may_write:
         # After every event, start whatever work has become possible. The order matters.
         for move in (
-            _note_policy,
+            _record_policy,
             _absorb_uploads,
             _absorb_replacements,
             _plan_uploads,
@@ -289,7 +289,7 @@ def _log_after_reset(reset: ResetLocalLog, old: LocalLog) -> LocalLog:
 def _handle(state: ArchiverState, event: Event, context: Context) -> Step:
     if state.phase in (ArchiverPhase.SUPERSEDED, ArchiverPhase.STUCK):
         if state.phase is ArchiverPhase.STUCK and isinstance(event, RaiseLogStart):
-            return _give_up(state, event.log_start, context)
+            return _abandon_records(state, event.log_start, context)
         return state, ()
     match event:
         case Stored(PutClaim()) if state.phase is ArchiverPhase.CLAIMING:
@@ -388,8 +388,8 @@ def _listed(state: ArchiverState, names: tuple[Name, ...], context: Context) -> 
     if rules.shows_successor(names, state.leader_epoch):
         # The successor may have collected all older manifests, so the bucket must not be treated as empty.
         return _superseded(state)
-    nothing = empty_manifest(state.topic_id, state.partition, context.local.log_start)
-    return _loaded(state, nothing, context)
+    empty = empty_manifest(state.topic_id, state.partition, context.local.log_start)
+    return _loaded(state, empty, context)
 
 
 def _loaded(state: ArchiverState, manifest: Manifest, context: Context) -> Step:
@@ -399,7 +399,7 @@ def _loaded(state: ArchiverState, manifest: Manifest, context: Context) -> Step:
     new copy if it has a complete compacted log, and is stuck otherwise.
     """
     local, rules = context.local, context.rules
-    log_start = max(local.log_start, state.given_up)
+    log_start = max(local.log_start, state.abandoned_below)
     if (manifest.topic_id, manifest.partition) != (state.topic_id, state.partition):
         return _stuck(
             state, f"{manifest.name} belongs to topic id {manifest.topic_id}, partition {manifest.partition}"
@@ -451,8 +451,8 @@ def _loaded(state: ArchiverState, manifest: Manifest, context: Context) -> Step:
 
 def _start_new_copy(state: ArchiverState, problem: str, context: Context) -> Step:
     """Ignore the unusable manifest of a compacted log, which is complete on disk. A later scrub deletes its objects."""
-    nothing = empty_manifest(state.topic_id, state.partition, context.local.log_start)
-    state, effects = _loaded(state, nothing, context)
+    empty = empty_manifest(state.topic_id, state.partition, context.local.log_start)
+    state, effects = _loaded(state, empty, context)
     return state, (Report(f"{problem}; the compacted log is uploaded again"), *effects)
 
 
@@ -466,16 +466,16 @@ def _is_blank(state: ArchiverState, manifest: Manifest, local: LocalLog) -> bool
     )
 
 
-def _give_up(state: ArchiverState, log_start: int, context: Context) -> Step:
+def _abandon_records(state: ArchiverState, log_start: int, context: Context) -> Step:
     """Resume a stuck archiver if an administrator deletes all records that are not in the local log.
 
     Missing objects then no longer matter. The deletion is explicit, not inferred from their absence, and like any other
     it takes effect when a manifest with the new log start is confirmed (design 7.3).
     """
     log_start = min(log_start, context.local.high_watermark)
-    if not state.may_write or log_start <= state.given_up or log_start < context.local.start_offset:
+    if not state.may_write or log_start <= state.abandoned_below or log_start < context.local.start_offset:
         return state, ()
-    state = replace(state, phase=ArchiverPhase.LISTING, given_up=log_start, loading=None, problem="")
+    state = replace(state, phase=ArchiverPhase.LISTING, abandoned_below=log_start, loading=None, problem="")
     return state, (ListManifests(),)
 
 
@@ -484,15 +484,15 @@ def _damaged(state: ArchiverState, problem: str, context: Context, *, is_newer: 
 
     That is the case for a complete compacted log, or after an administrator has deleted all other records.
     """
-    if state.given_up and state.given_up >= context.local.start_offset:
-        nothing = empty_manifest(state.topic_id, state.partition, state.given_up)
-        return _loaded(state, nothing, context)
+    if state.abandoned_below and state.abandoned_below >= context.local.start_offset:
+        empty = empty_manifest(state.topic_id, state.partition, state.abandoned_below)
+        return _loaded(state, empty, context)
     if context.local.is_whole_compacted_log and not is_newer and not state.recovering:
         return _start_new_copy(state, problem, context)
     return _stuck(state, problem)
 
 
-def _note_policy(state: ArchiverState, context: Context) -> Step:
+def _record_policy(state: ArchiverState, context: Context) -> Step:
     """Record in the draft whether the topic is compacted."""
     draft, is_compacted = state.draft, context.local.is_compacted
     assert draft is not None
@@ -529,20 +529,24 @@ def _plan_uploads(state: ArchiverState, context: Context) -> Step:
     uploads = list(state.uploads)
     planned: list[Effect] = []
     while True:
-        pending = next((one for one in uploads if one.start_offset <= cursor < one.end_offset), None)
+        pending = next(
+            (upload for upload in uploads if upload.start_offset <= cursor < upload.end_offset), None
+        )
         if pending is not None:
             cursor = pending.end_offset
             continue
         if len(uploads) >= context.max_uploads:
             break
-        segment = next((one for one in local.sealed if one.base_offset <= cursor < one.end_offset), None)
+        segment = next(
+            (sealed for sealed in local.sealed if sealed.base_offset <= cursor < sealed.end_offset), None
+        )
         if segment is None or segment.end_offset > end:
             break
         uploads.append(PendingUpload(cursor, segment.end_offset))
         planned.append(Upload(cursor, segment))
     if not planned:
         return state, ()
-    uploads.sort(key=lambda one: one.start_offset)
+    uploads.sort(key=lambda upload: upload.start_offset)
     return replace(state, uploads=tuple(uploads)), tuple(planned)
 
 
@@ -631,7 +635,7 @@ def _replace_suffix(state: ArchiverState, replacement: Replacement, context: Con
         retired_pages=(*state.retired_pages, *pages),
     )
     names = [part.name for part in old if isinstance(part, Entry) and not part.origin]
-    return _forget_entries(_with_garbage(state, names, context.rules), context), read
+    return _remove_expired_entries(_with_garbage(state, names, context.rules), context), read
 
 
 def _is_replaced(state: ArchiverState, page: PageRef) -> bool:
@@ -681,14 +685,14 @@ def _raise_log_start(state: ArchiverState, log_start: int, context: Context) -> 
     if log_start <= state.draft.log_start:
         return state
     state = replace(state, draft=apply(state.draft, LogStartRaised(log_start)), is_dirty=True)
-    return _forget_entries(state, context)
+    return _remove_expired_entries(state, context)
 
 
-def _forget_entries(state: ArchiverState, context: Context) -> ArchiverState:
+def _remove_expired_entries(state: ArchiverState, context: Context) -> ArchiverState:
     assert state.draft is not None
-    gone = [entry.name for entry in removable(state.draft) if not entry.origin]
+    expired = [entry.name for entry in removable(state.draft) if not entry.origin]
     state = replace(state, draft=apply(state.draft, EntriesRemoved()))
-    return _with_garbage(state, gone, context.rules)
+    return _with_garbage(state, expired, context.rules)
 
 
 def _need_page(state: ArchiverState) -> Step:
@@ -733,7 +737,7 @@ def _page_read(
     state = replace(state, is_unspilling=False, draft=apply(state.draft, Unspilled(entries)), is_dirty=True)
     if not page.origin:
         state = _with_garbage(state, [page.name], context.rules)
-    return _forget_entries(state, context)
+    return _remove_expired_entries(state, context)
 
 
 def _write(state: ArchiverState, context: Context) -> Step:
@@ -774,8 +778,8 @@ def _successor_checked(state: ArchiverState, names: tuple[Name, ...], context: C
     if context.rules.shows_successor(names, state.leader_epoch):
         return _superseded(state)
     confirmed = state.confirming
-    deletable = [one.name for one in state.garbage if one.since <= confirmed.name.sequence]
-    rest = tuple(one for one in state.garbage if one.since > confirmed.name.sequence)
+    deletable = [item.name for item in state.garbage if item.since <= confirmed.name.sequence]
+    rest = tuple(item for item in state.garbage if item.since > confirmed.name.sequence)
     state = replace(state, confirmed=confirmed, confirming=None, garbage=rest)
     state = replace(state, condemned=(*state.condemned, *deletable)[:MAX_CONDEMNED])
     return state, (Release(confirmed.end_offset, confirmed.log_start),)
@@ -847,7 +851,7 @@ def _with_garbage(state: ArchiverState, names: Sequence[Name], rules: Rules) -> 
     """Record objects that the draft no longer references, or never will."""
     if not names:
         return state
-    since = rules.forgotten_from(state.sequence)
+    since = rules.unreferenced_from(state.sequence)
     garbage = (*state.garbage, *(Garbage(name, since) for name in names))
     return replace(state, garbage=garbage[:MAX_CONDEMNED])
 

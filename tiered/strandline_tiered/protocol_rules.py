@@ -34,7 +34,7 @@ def shows_successor(names: Iterable[Name], leader_epoch: int) -> bool:
     )
 
 
-def forgotten_from(sequence: int) -> int:
+def unreferenced_from(sequence: int) -> int:
     """Return the first sequence whose manifest reflects a removal made when `sequence` was the last one used."""
     return sequence + 1
 
@@ -80,7 +80,7 @@ class Rules:
     next_sequence: Callable[[int, int], int] = next_sequence
     is_own: Callable[[ManifestName, int], bool] = is_own
     shows_successor: Callable[[Iterable[Name], int], bool] = shows_successor
-    forgotten_from: Callable[[int], int] = forgotten_from
+    unreferenced_from: Callable[[int], int] = unreferenced_from
     is_collectable: Callable[[int, int], bool] = is_collectable
     uploadable_end: Callable[[int, int], int] = uploadable_end
     must_reset_log: Callable[[int, int], bool] = must_reset_log

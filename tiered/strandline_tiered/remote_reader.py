@@ -200,10 +200,10 @@ class RemoteReader:
         running = self._fetches.get(name)
         if running is None:
             running = self._fetches[name] = asyncio.get_running_loop().create_task(fetch())
-            running.add_done_callback(lambda task: self._ended(name, task))
+            running.add_done_callback(lambda task: self._on_fetch_done(name, task))
         return running
 
-    def _ended(self, name: ChunkName, task: asyncio.Task[Any]) -> None:
+    def _on_fetch_done(self, name: ChunkName, task: asyncio.Task[Any]) -> None:
         del self._fetches[name]
         self._ahead.discard(name)
         # Waiting readers receive the error. A failed read-ahead has no reader, so count and log it here.

@@ -114,7 +114,7 @@ S3Client: TypeAlias = Any
 """aiobotocore's client. Its methods are generated at run time, so it has no static type."""
 RENEWAL_INTERVAL_S = 30.0
 """Minimum interval between reloads of rejected credentials."""
-LOOK_INTERVAL_S = 2.0
+FILE_CHECK_INTERVAL_S = 2.0
 """Interval between checks for changed credential and certificate files."""
 
 
@@ -187,7 +187,7 @@ def foreign_errors(operation: str, key: str) -> Iterator[None]:
     except ObjectStoreError:
         raise
     except ClientError as error:
-        raise of_response(operation, key, error.response) from None
+        raise error_from_response(operation, key, error.response) from None
     except (FlexibleChecksumError, IncompleteReadError) as error:
         raise CorruptResponse(f"{operation} {key}: {type(error).__name__}") from None
     except BotoCoreError as error:
@@ -208,7 +208,7 @@ def _host_of(error: Any) -> str:
     return f" (host {host})" if host else ""
 
 
-def of_response(operation: str, key: str, response: dict[str, Any]) -> ObjectStoreError:
+def error_from_response(operation: str, key: str, response: dict[str, Any]) -> ObjectStoreError:
     """Return the exception for an error response that botocore has parsed."""
     error = response.get("Error", {})
     metadata = response.get("ResponseMetadata", {})
@@ -244,13 +244,13 @@ def _shorten(message: str) -> str:
     return " ".join(message.split())[:MAX_SERVER_MESSAGE_CHARS]
 
 
-class _Open:
+class _SharedClient:
     """A client, and the requests that use it."""
 
-    def __init__(self, client: S3Client, connections: contextlib.AsyncExitStack, made_at: float) -> None:
+    def __init__(self, client: S3Client, connections: contextlib.AsyncExitStack, created_at: float) -> None:
         self.client = client
         self.connections = connections
-        self.made_at = made_at
+        self.created_at = created_at
         self.users = 0
         self.replaced = False
 
@@ -263,9 +263,9 @@ class ClientHolder:
         self._files = files_of(config.credentials_directory) + (
             (config.ca_file,) if config.ca_file is not None else ()
         )
-        self._open: _Open | None = None
+        self._open: _SharedClient | None = None
         self._creation_lock = asyncio.Lock()
-        self._seen = signature(())
+        self._files_signature = signature(())
         self._next_check_at = 0.0
         self._needs_reload = False
         self._closing: set[asyncio.Task[None]] = set()
@@ -283,7 +283,7 @@ class ClientHolder:
 
     def credentials_rejected(self) -> None:
         """Reload the credentials before the next request, unless they were loaded recently."""
-        if self._open is not None and self._now() - self._open.made_at >= RENEWAL_INTERVAL_S:
+        if self._open is not None and self._now() - self._open.created_at >= RENEWAL_INTERVAL_S:
             self._needs_reload = True
 
     async def close(self) -> None:
@@ -293,7 +293,7 @@ class ClientHolder:
             await former.connections.aclose()
         await asyncio.gather(*self._closing, return_exceptions=True)
 
-    async def _current(self) -> _Open:
+    async def _current(self) -> _SharedClient:
         if self._open is None or self._is_outdated():
             async with self._creation_lock:
                 if self._open is None or self._is_outdated():
@@ -303,29 +303,29 @@ class ClientHolder:
 
     def _is_outdated(self) -> bool:
         if self._now() >= self._next_check_at:
-            self._next_check_at = self._now() + LOOK_INTERVAL_S
-            self._needs_reload |= signature(self._files) != self._seen
+            self._next_check_at = self._now() + FILE_CHECK_INTERVAL_S
+            self._needs_reload |= signature(self._files) != self._files_signature
         return self._needs_reload
 
     async def _replace(self) -> None:
         """Create a new client. On failure keep the old one, because the files may be only partly written."""
         former = self._open
-        self._seen, self._needs_reload = signature(self._files), False
+        self._files_signature, self._needs_reload = signature(self._files), False
         try:
             with foreign_errors("connect to", self._config.bucket):
-                self._open = await self._make()
+                self._open = await self._create()
         except ObjectStoreError as error:
             if former is None:
                 raise
             logger.warning("cannot reload the bucket's credentials, keeping the current ones: %s", error)
-            former.made_at = self._now()
+            former.created_at = self._now()
             return
         if former is not None:
             logger.info("reloaded the bucket's credentials")
             former.replaced = True
             self._close_unused(former)
 
-    def _close_unused(self, client: _Open) -> None:
+    def _close_unused(self, client: _SharedClient) -> None:
         if client.replaced and client.users == 0:
             # Close in a separate task, because the last request may have been cancelled.
             task = asyncio.get_running_loop().create_task(client.connections.aclose())
@@ -336,7 +336,7 @@ class ClientHolder:
     def _now() -> float:
         return asyncio.get_running_loop().time()
 
-    async def _make(self) -> _Open:
+    async def _create(self) -> _SharedClient:
         from aiobotocore.session import get_session
         from botocore.handlers import add_expect_header
 
@@ -352,7 +352,7 @@ class ClientHolder:
         if config.ca_file is not None:
             await asyncio.to_thread(_check_certificates, config.ca_file)
         session = get_session()
-        session.register_component("data_loader", _descriptions())
+        session.register_component("data_loader", _model_loader())
         # Other AWS tools honor AWS_REGION, but botocore reads only AWS_DEFAULT_REGION and the config file.
         region = config.region or os.environ.get("AWS_REGION") or session.get_config_variable("region")
         connections = contextlib.AsyncExitStack()
@@ -369,7 +369,7 @@ class ClientHolder:
         # Not every server supports `Expect: 100-continue`, and it costs a round trip on those that do.
         client.meta.events.unregister("before-call.s3", add_expect_header)
         client.meta.events.register("before-call.s3.DeleteObjects", _add_content_md5)
-        return _Open(client, connections, self._now())
+        return _SharedClient(client, connections, self._now())
 
 
 def _client_config(config: S3Config) -> Any:
@@ -420,7 +420,7 @@ def _check_certificates(path: str) -> None:
 
 
 @cache
-def _descriptions() -> Any:
+def _model_loader() -> Any:
     """Return a shared loader, so that each new session does not parse botocore's 1 MB model of S3 again."""
     from botocore.loaders import create_loader
 
@@ -472,8 +472,8 @@ def files_of(directory: str | None) -> tuple[str, ...]:
     if directory is not None:
         return tuple(f"{directory}/{name}" for name in (*KEY_FILES, SHARED_FILE))
     return tuple(
-        str(Path(os.environ.get(variable) or usual).expanduser())
-        for variable, usual in (
+        str(Path(os.environ.get(variable) or default).expanduser())
+        for variable, default in (
             ("AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials"),
             ("AWS_CONFIG_FILE", "~/.aws/config"),
         )

@@ -49,8 +49,8 @@ from strandline_tiered.s3_client import (
     ClientHolder,
     S3Client,
     S3Config,
+    error_from_response,
     foreign_errors,
-    of_response,
 )
 from strandline_tiered.workers import run_workers
 
@@ -182,7 +182,7 @@ class S3Store:
             )
             for error in response.get("Errors", ()):
                 key = error.get("Key", "")[len(self._prefix) :]
-                failure = of_response(
+                failure = error_from_response(
                     "delete", key, {"Error": error, "ResponseMetadata": {"HTTPStatusCode": 0}}
                 )
                 if not isinstance(failure, NoSuchObject):
@@ -220,12 +220,12 @@ def _expected_length(key: str, response: Any, start: int, end: int | None, *, ra
     length: int = response["ContentLength"]
     if not ranged:
         return length
-    params = str(response.get("ContentRange", ""))
-    if not params:
+    content_range = str(response.get("ContentRange", ""))
+    if not content_range:
         raise Rejected("NoRangeReads", f"get {key}: the server sends whole objects instead of ranges")
-    total = params.rpartition("/")[2]
-    if not params.startswith(f"bytes {start}-") or not total.isdecimal():
-        raise CorruptResponse(f"get {key}: a response for {params!r} instead of bytes {start}-")
+    total = content_range.rpartition("/")[2]
+    if not content_range.startswith(f"bytes {start}-") or not total.isdecimal():
+        raise CorruptResponse(f"get {key}: a response for {content_range!r} instead of bytes {start}-")
     expected = (int(total) if end is None else min(end, int(total))) - start
     if length != expected:
         raise CorruptResponse(f"get {key}: {length} bytes from {start} on instead of {expected}")
@@ -336,7 +336,6 @@ class _BodyUpload:
         self._uploader = uploader
         self._what = (operation, key)
         self._range = (source, start, length)
-        self._mapping = contextlib.ExitStack()
         self.body = UploadBody(source, start, length)
         self.checksums: dict[str, Any] = {}
 

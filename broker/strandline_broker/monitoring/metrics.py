@@ -690,7 +690,7 @@ _BUCKET: Final[tuple[_Row[Tiering], ...]] = (
         "strandline_tier_uploads_under_way",
         _GAUGE,
         "Segments being uploaded.",
-        lambda tiering: tiering.uploader.under_way,
+        lambda tiering: tiering.uploader.in_flight,
     ),
     _Row(
         "strandline_tier_failures",
@@ -750,7 +750,7 @@ _BUCKET: Final[tuple[_Row[Tiering], ...]] = (
         "strandline_tier_cache_bytes",
         _GAUGE,
         "Memory used to cache data from the bucket.",
-        lambda tiering: tiering.reader.kept_bytes,
+        lambda tiering: tiering.reader.cached_bytes,
     ),
     _Row(
         "strandline_tier_bucket_usable",

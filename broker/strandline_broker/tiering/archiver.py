@@ -145,11 +145,11 @@ class Archiver:
         self._effects_started: Counter[type[Effect]] = Counter()
         # Events queued while the local log is being reset, because the protocol must not see the old log. Otherwise None.
         self._queued_events: list[Event] | None = None
-        self._seen: tuple[int, ...] = ()
+        self._log_summary: tuple[int, ...] = ()
         self._closed = False
         self._is_preparing = False
         self._is_repairing = False
-        self._start_until = float("-inf")
+        self._start_valid_until = float("-inf")
         self.state: ArchiverState
         self.problem = ""
         """Why recovery after an unclean election has not finished."""
@@ -164,7 +164,7 @@ class Archiver:
         The archiver must then be replaced.
         """
 
-    def is_of(self, partition: Partition) -> bool:
+    def belongs_to(self, partition: Partition) -> bool:
         """Whether this archiver belongs to the partition's current, uninterrupted leadership."""
         return partition is self.partition and partition.leadership is self._leadership
 
@@ -199,9 +199,9 @@ class Archiver:
             recovering=self.partition.recovery is Recovery.LOG,
         )
         self._tier.on_log_start_requested = self._raise_log_start
-        self._tier.on_new_replica = self._newcomer
+        self._tier.on_new_replica = self._ensure_start_offset
         self._tier.removal_limit = self._removal_limit
-        self._carry_out(effects)
+        self._start_effects(effects)
 
     async def close(self) -> None:
         """Cancel all work. Requests that were already sent may still land."""
@@ -219,9 +219,9 @@ class Archiver:
         base = log.active.base_offset
         # A sealed segment waits for the last stable offset, which can pass it long after the high watermark.
         stable = min(self.partition.last_stable_offset, base)
-        seen = (base, stable, self.copies, log.config.compact, self.partition.recovery is Recovery.LOG)
-        if seen != self._seen and not log.failed:
-            self._seen = seen
+        summary = (base, stable, self.copies, log.config.compact, self.partition.recovery is Recovery.LOG)
+        if summary != self._log_summary and not log.failed:
+            self._log_summary = summary
             self.handle(LogChanged())
         if self.losses and self._clock.monotonic() >= self._next_loss_check_at + LOSSES_RECHECK_S:
             self._check_losses()
@@ -285,7 +285,7 @@ class Archiver:
 
     def handle(self, event: Event) -> None:
         """Deliver an event to the protocol and execute the resulting effects."""
-        if self._is_over:
+        if self._has_ended:
             return
         if self._queued_events is not None:
             if not isinstance(event, _DROPPABLE_EVENTS):
@@ -298,9 +298,9 @@ class Archiver:
         if self.state.phase is ArchiverPhase.READY and (not was_ready or self.state.published is not before):
             assert self.state.published is not None
             self._publish_to_readers(self.state.published)
-        self._carry_out(effects)
+        self._start_effects(effects)
         self._request_epoch(event)
-        if self._replaces_log:
+        if self._is_replacing_log:
             return
         # Repeat a log start request that the protocol ignored while it was still loading.
         began = self.state.phase is not former and self.state.phase in (
@@ -327,13 +327,13 @@ class Archiver:
         log = self.partition.log
         prepare_adoption(log)
         await log.changes.wait()
-        if self._is_over or log.failed:
+        if self._has_ended or log.failed:
             return
         adopt_incomplete_log(log, self.leader_epoch)
         if log.first_unstable_offset < end:
             assert self._remote is not None, "the manifest is loaded"
             await self._end_transactions(self._remote, end)
-        if not self._is_over:
+        if not self._has_ended:
             self._serve()
 
     async def _end_transactions(self, remote: BucketLog, end: int) -> None:
@@ -348,14 +348,16 @@ class Archiver:
         while True:
             try:
                 listed = await remote.aborted_transactions(end - 1)
-                if self._is_over:
+                if self._has_ended:
                     return
                 # First offsets are not compared, because the cleaner may have removed a transaction's first batches.
-                producer_ids = {one.producer_id for one in listed if one.last_offset >= end}
+                producer_ids = {
+                    transaction.producer_id for transaction in listed if transaction.last_offset >= end
+                }
                 aborted = {
-                    (one.producer_id, one.txn_first_offset)
-                    for one in partition.producers
-                    if one.producer_id in producer_ids
+                    (producer.producer_id, producer.txn_first_offset)
+                    for producer in partition.producers
+                    if producer.producer_id in producer_ids
                 }
                 partition.end_transactions(end, aborted, self._clock.now_ms())
                 break
@@ -391,13 +393,13 @@ class Archiver:
             self.partition.request_store_update()
 
     @property
-    def _replaces_log(self) -> bool:
+    def _is_replacing_log(self) -> bool:
         return self._queued_events is not None
 
     @property
-    def _is_over(self) -> bool:
+    def _has_ended(self) -> bool:
         """Whether the leadership has ended or the archiver was closed."""
-        return self._closed or not self.is_of(self.partition)
+        return self._closed or not self.belongs_to(self.partition)
 
     def _publish_to_readers(self, manifest: Manifest) -> None:
         if self._remote is None:
@@ -437,7 +439,7 @@ class Archiver:
 
     # -- effects -------------------------------------------------------------------------------------------------------
 
-    def _carry_out(self, effects: tuple[Effect, ...]) -> None:
+    def _start_effects(self, effects: tuple[Effect, ...]) -> None:
         for effect in effects:
             self._effects_started[type(effect)] += 1
             match effect:
@@ -456,9 +458,9 @@ class Archiver:
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
         task = self._loop.create_task(work)
         self._tasks[task] = None
-        task.add_done_callback(self._done)
+        task.add_done_callback(self._on_task_done)
 
-    def _done(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         del self._tasks[task]
         if not task.cancelled() and task.exception() is not None:
             self.has_died = True
@@ -481,9 +483,9 @@ class Archiver:
 
     async def _run_bucket_effect(self, effect: Any) -> None:
         manifest = self.state.published
-        event = await self._bucket.carry_out(effect)
+        event = await self._bucket.execute(effect)
         if isinstance(event, Listed) and isinstance(effect, ListAll) and manifest is not None:
-            await self._compare(manifest, event.names)
+            await self._find_losses(manifest, event.names)
         if isinstance(event, Deleted):
             for name in event.names:
                 self._reader.segments.forget(self.keys.key(name))
@@ -523,10 +525,10 @@ class Archiver:
 
     # -- new replicas --------------------------------------------------------------------------------------------------
 
-    def _newcomer(self) -> bool:
+    def _ensure_start_offset(self) -> bool:
         """Return whether the start offset for new replicas is ready. If it is missing or stale, start computing it."""
         start = self._tier.start
-        if self._clock.monotonic() < self._start_until and (
+        if self._clock.monotonic() < self._start_valid_until and (
             start is None or start.offset >= self.partition.log.start_offset
         ):
             return True
@@ -542,12 +544,12 @@ class Archiver:
         unavailable, they start at an earlier offset instead of waiting.
         """
         try:
-            sealed_end = self._seal()
+            sealed_end = self._roll_for_new_replica()
             until = self._clock.monotonic() + NEW_REPLICA_WAIT_S
-            while self._is_awaited(sealed_end) and self._clock.monotonic() < until:
+            while self._is_upload_pending(sealed_end) and self._clock.monotonic() < until:
                 await asyncio.sleep(_POLL_INTERVAL_S)
                 self.poll_log()
-            self._tier.start = await self._start_here()
+            self._tier.start = await self._compute_start()
         except (OSError, CorruptBatch, KafkaError) as error:
             logger.warning(
                 "%r: new replicas must load their initial state from the bucket: %s", self.partition, error
@@ -555,9 +557,9 @@ class Archiver:
             self._tier.start = None
         finally:
             self._is_preparing = False
-            self._start_until = self._clock.monotonic() + START_VALID_S
+            self._start_valid_until = self._clock.monotonic() + START_VALID_S
 
-    def _seal(self) -> int:
+    def _roll_for_new_replica(self) -> int:
         """Roll the active segment if it is large enough, and return the end of the sealed segments. Raises KafkaError."""
         log = self.partition.log
         if log.config.compact:
@@ -568,7 +570,7 @@ class Archiver:
             self.poll_log()
         return log.active.base_offset
 
-    def _is_awaited(self, sealed_end: int) -> bool:
+    def _is_upload_pending(self, sealed_end: int) -> bool:
         """Whether uploads up to `sealed_end` are unfinished but making progress."""
         return (
             self._tier.tiered_through < sealed_end
@@ -577,7 +579,7 @@ class Archiver:
             and self.state.phase not in (ArchiverPhase.SUPERSEDED, ArchiverPhase.STUCK)
         )
 
-    async def _start_here(self) -> TierStart | None:
+    async def _compute_start(self) -> TierStart | None:
         """Return the end offset of the tiered data and the state there, or None if the state is too large to send.
 
         Everything below the local start offset is known to be tiered, even while the manifest cannot be loaded. Raises
@@ -597,18 +599,18 @@ class Archiver:
     def _check_losses(self) -> None:
         """Start a rate-limited search for lost objects, after a failed read or to see whether they were restored."""
         now = self._clock.monotonic()
-        if self._is_over or now < self._next_loss_check_at:
+        if self._has_ended or now < self._next_loss_check_at:
             return
         self._next_loss_check_at = now + LOSSES_INTERVAL_S
         self._spawn(self._list_losses())
 
     async def _list_losses(self) -> None:
         manifest = self.state.published
-        event = await self._bucket.carry_out(ListAll())
+        event = await self._bucket.execute(ListAll())
         if isinstance(event, Listed) and manifest is not None:
-            await self._compare(manifest, event.names)
+            await self._find_losses(manifest, event.names)
 
-    async def _compare(self, manifest: Manifest, names: tuple[Name, ...]) -> None:
+    async def _find_losses(self, manifest: Manifest, names: tuple[Name, ...]) -> None:
         """Find the objects that a manifest references but a later listing lacks, unless there is a successor."""
         if RULES.shows_successor(names, self.leader_epoch):
             return
@@ -625,10 +627,10 @@ class Archiver:
             else:
                 expanded[part.name] = (part,)
         published = self.state.published
-        if self._is_over or published is None:
+        if self._has_ended or published is None:
             return
         # Ignore the parts that were removed, replaced or unspilled in the meantime, because their deletion is legitimate.
-        parts = [one for part in published.parts for one in expanded.get(part.name, ())]
+        parts = [entry for part in published.parts for entry in expanded.get(part.name, ())]
         self._has_rewritten_losses = self._has_rewritten_losses and self.state.rewrite is not None
         self._set_losses(above(losses_of(parts, present, self.keys), published.log_start))
 
@@ -682,7 +684,7 @@ class Archiver:
     async def _restart_log(self, effect: ResetLocalLog) -> None:
         """Restart the log empty at the manifest's end. Raises RemoteError, KafkaError, LeadershipEndedError."""
         tail = await self._reader.state_at(self.keys, effect.last, effect.epochs)
-        if self._is_over:
+        if self._has_ended:
             raise LeadershipEndedError
         self._tier.raise_log_start(effect.log_start)
         self.partition.start_over(effect.start_offset, tail)

@@ -197,7 +197,7 @@ class Tiering:
         self._executor = threads.pool("tiering")
         self._archivers: dict[TopicIdPartition, Archiver] = {}
         # The last epoch of each partition in which something may have been written to the bucket.
-        self._begun: dict[TopicIdPartition, int] = {}
+        self._last_written_epoch: dict[TopicIdPartition, int] = {}
         self._scrub_at: dict[TopicIdPartition, float] = {}
         self._restart_at: dict[TopicIdPartition, float] = {}
         self._closing: dict[asyncio.Task[None], None] = {}
@@ -293,7 +293,7 @@ class Tiering:
         }
         for key in list(self._archivers) if keys is None else keys:
             archiver, partition = self._archivers.get(key), led.get(key)
-            if archiver is not None and (partition is None or not archiver.is_of(partition)):
+            if archiver is not None and (partition is None or not archiver.belongs_to(partition)):
                 del self._archivers[key]
                 self._scrub_at.pop(key, None)
                 self._restart_at.pop(key, None)
@@ -308,8 +308,8 @@ class Tiering:
         assert leadership is not None, "this broker leads the partition"
         epoch = partition.leader_epoch
         is_own = leadership.state.leader_incarnation == self.incarnation
-        is_new = is_own and self._begun.get(key, -1) < epoch
-        self._begun[key] = max(epoch, self._begun.get(key, -1))
+        is_new = is_own and self._last_written_epoch.get(key, -1) < epoch
+        self._last_written_epoch[key] = max(epoch, self._last_written_epoch.get(key, -1))
         keys = PartitionKeys(self.cluster_id, partition.topic, key[0], key[1])
         archiver = self._archivers[key] = Archiver(
             partition,
@@ -439,8 +439,8 @@ class Tiering:
                 tier.request_log_start(log_start)
             return
         policy = Policy(retention_ms=config.retention_ms, retention_bytes=config.retention_bytes)
-        waiting = bytes_from(partition.log, manifest.end_offset)
-        plan = remote_retention(manifest, waiting, self._retention_time_ms(config.retention_ms), policy)
+        pending_bytes = bytes_from(partition.log, manifest.end_offset)
+        plan = remote_retention(manifest, pending_bytes, self._retention_time_ms(config.retention_ms), policy)
         if plan.log_start > manifest.log_start:
             tier.request_log_start(plan.log_start)
         if plan.needs_page is not None:
@@ -486,14 +486,14 @@ class Tiering:
         age_ms = self._age_ms(log, _first_unprotected(archiver))
         if manifest is None:
             return TierStats(state.phase.value, -1, -1, -1, -1, -1, age_ms, problem)
-        waiting = unprotected_bytes(log, manifest.end_offset)
+        pending_bytes = unprotected_bytes(log, manifest.end_offset)
         return TierStats(
             state.phase.value,
             manifest.size,
             manifest.object_bytes,
             manifest.log_start,
             manifest.end_offset,
-            waiting,
+            pending_bytes,
             age_ms,
             problem,
             tuple(

@@ -93,9 +93,9 @@ class BucketReader:
         self._pages: BucketCache[tuple[Entry, ...]] = BucketCache(pages)
 
     @property
-    def kept_bytes(self) -> int:
+    def cached_bytes(self) -> int:
         """The memory used by the caches, in bytes."""
-        return self.segments.memory_bytes + self._pages.kept_bytes
+        return self.segments.memory_bytes + self._pages.cached_bytes
 
     async def close(self) -> None:
         """Cancel all fetches and wait for pending writes to the disk cache."""
@@ -130,7 +130,8 @@ class BucketReader:
                 raise RemoteUnavailable(f"{last.name}: {error}") from error
         tail = await self.tail_state(last.key(keys), last.end_offset) if last is not None else None
         return TailState(
-            [(one.epoch, one.start_offset) for one in epochs], tail.producers if tail is not None else []
+            [(start.epoch, start.start_offset) for start in epochs],
+            tail.producers if tail is not None else [],
         )
 
     async def tail_state(self, segment_key: str, offset: int) -> TailState:
@@ -141,13 +142,13 @@ class BucketReader:
             tail = parse_tail(await self._store.get(segment_key, footer.log_bytes, size), size)
             if footer.info.end_offset != offset:
                 raise RemoteCorrupt(f"{segment_key} ends at {footer.info.end_offset}, not at {offset}")
-            known = tail.companions
-            producers = decode_snapshot(known.producers) if known.producers else []
+            companions = tail.companions
+            producers = decode_snapshot(companions.producers) if companions.producers else []
         except (NoSuchObject, FormatError, CorruptSnapshot) as error:
             raise RemoteCorrupt(f"{segment_key}: {error}") from error
         except ObjectStoreError as error:
             raise RemoteUnavailable(f"{segment_key}: {error}") from error
-        return TailState(list(known.epochs), producers)
+        return TailState(list(companions.epochs), producers)
 
 
 class BucketLog:
@@ -230,10 +231,10 @@ class BucketLog:
                 return []
             tail = await self._reader.segments.tail(self._ref(entry))
             try:
-                known = decode_aborted(tail.aborted_transactions)
+                aborted = decode_aborted(tail.aborted_transactions)
             except DecodeError as error:
                 raise RemoteCorrupt(f"{entry.key(self._keys)}: {error}") from error
-        return [one for one in known if one.last_offset >= offset]
+        return [transaction for transaction in aborted if transaction.last_offset >= offset]
 
     def _ref(self, entry: Entry) -> SegmentRef:
         return SegmentRef(entry.key(self._keys), entry.object_bytes, entry.log_bytes)
@@ -292,11 +293,11 @@ class BucketLog:
         floor = self._readable_from
         best: OffsetAt | None = None
         parts = [part for part in self.manifest.parts if part.end_offset > floor and part.start_offset < end]
-        for part in sorted(parts, key=lambda one: (-one.max_timestamp, one.start_offset)):
-            if part.max_timestamp < 0 or (best is not None and not _may_be_better(part, best)):
+        for part in sorted(parts, key=lambda part: (-part.max_timestamp, part.start_offset)):
+            if part.max_timestamp < 0 or (best is not None and not _may_be_later(part, best)):
                 break
             for entry in await self._expand(part):
-                if entry.end_offset > floor and entry.start_offset < end and _may_be_better(entry, best):
+                if entry.end_offset > floor and entry.start_offset < end and _may_be_later(entry, best):
                     found = await self._latest(entry, floor, end)
                     if found is not None and (
                         best is None or (-found.timestamp, found.offset) < (-best.timestamp, best.offset)
@@ -319,7 +320,7 @@ class BucketLog:
             async for header, batch in self._batches(entry, position):
                 if header.max_timestamp >= timestamp and header.last_offset >= floor:
                     with _decode_errors(entry, header):
-                        found = await first_record(header, partial(_itself, batch), timestamp, floor)
+                        found = await first_record(header, partial(_identity, batch), timestamp, floor)
                     if found is not None:
                         return OffsetAt(*found, header.leader_epoch)
         return None
@@ -336,7 +337,7 @@ class BucketLog:
                 if header.max_timestamp <= (best.timestamp if best is not None else -1):
                     continue
                 with _decode_errors(entry, header):
-                    found = await latest_record(header, partial(_itself, batch), floor, end)
+                    found = await latest_record(header, partial(_identity, batch), floor, end)
                 if found is not None and found[0] > (best.timestamp if best is not None else -1):
                     best = OffsetAt(*found, header.leader_epoch)
                 if best is not None and best.timestamp >= entry.max_timestamp:
@@ -363,7 +364,7 @@ class BucketLog:
             wanted = max(_SCANNED_BYTES, needed)
 
 
-def _may_be_better(part: Entry | PageRef, best: OffsetAt | None) -> bool:
+def _may_be_later(part: Entry | PageRef, best: OffsetAt | None) -> bool:
     if best is None:
         return True
     return (-part.max_timestamp, part.start_offset) < (-best.timestamp, best.offset)
@@ -402,7 +403,7 @@ def _cut(key: str, position: int, data: memoryview, offset: int, max_bytes: int)
     return (start, end, 0) if start >= 0 else (at, at, HEADER_SIZE)
 
 
-def _itself(batch: memoryview) -> memoryview:
+def _identity(batch: memoryview) -> memoryview:
     return batch
 
 
@@ -422,7 +423,7 @@ class BucketCache(Generic[V]):
         self._max_bytes = max_bytes
         self._entries: OrderedDict[str, tuple[V, int]] = OrderedDict()
         self._loading: dict[str, asyncio.Future[V]] = {}
-        self.kept_bytes = 0
+        self.cached_bytes = 0
         self.hits = 0
 
     async def get(self, key: str, load: Callable[[], Awaitable[tuple[V, int]]]) -> V:
@@ -457,13 +458,13 @@ class BucketCache(Generic[V]):
             raise
         else:
             future.set_result(value)
-            self._keep(key, value, size)
+            self._insert(key, value, size)
             return value
         finally:
             del self._loading[key]
 
-    def _keep(self, key: str, value: V, size: int) -> None:
+    def _insert(self, key: str, value: V, size: int) -> None:
         self._entries[key] = value, size
-        self.kept_bytes += size
-        while self.kept_bytes > self._max_bytes and len(self._entries) > 1:
-            self.kept_bytes -= self._entries.popitem(last=False)[1][1]
+        self.cached_bytes += size
+        while self.cached_bytes > self._max_bytes and len(self._entries) > 1:
+            self.cached_bytes -= self._entries.popitem(last=False)[1][1]

@@ -85,7 +85,7 @@ class BucketFindings:
             # Keep the first message. Messages vary between attempts, and each change would update the Lease.
             self._failure = reason, message[:MAX_MESSAGE]
 
-    def oldest_unprotected(self, age_ms: int, now_ms: int) -> None:
+    def record_unprotected_age(self, age_ms: int, now_ms: int) -> None:
         """Record the age of the oldest record that this broker has yet to upload, or 0 if there is none."""
         if not self._unprotected_since and age_ms > self._late_after_ms:
             self._unprotected_since = _time(now_ms - age_ms)
@@ -182,7 +182,7 @@ class BucketWatch:
             if archiver.should_copy:
                 oldest_ms = max(oldest_ms, stats.unprotected_age_ms)
         self.findings.stuck = stuck
-        self.findings.oldest_unprotected(oldest_ms, self._clock.now_ms())
+        self.findings.record_unprotected_age(oldest_ms, self._clock.now_ms())
 
     def _log(self, former: StorageReport, report: StorageReport) -> None:
         if report.unreachable_since and not former.unreachable_since:

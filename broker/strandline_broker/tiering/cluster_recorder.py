@@ -92,7 +92,7 @@ class ClusterRecorder:
         self._clock = clock
         self._backoff = Backoff(rng, first_s=1.0, cap_s=60.0)
         self._changed = asyncio.Event()
-        self._one_at_a_time = asyncio.Lock()
+        self._write_lock = asyncio.Lock()
         self._sequence = itertools.count(1)
         self._epoch: int | None = None
         self._refresh_at = 0.0
@@ -137,12 +137,12 @@ class ClusterRecorder:
     def _on_change(self, change: Change) -> None:
         if change.kind == PARTITION_SET:
             new = change.new
-            matters = isinstance(new, PartitionSet) and new.topic_name == CONSUMER_OFFSETS
+            is_relevant = isinstance(new, PartitionSet) and new.topic_name == CONSUMER_OFFSETS
             if change.old is None and self._topics_due_at is None:
-                self._topics_due_at, matters = self._clock.monotonic() + TOPICS_INTERVAL_S, True
+                self._topics_due_at, is_relevant = self._clock.monotonic() + TOPICS_INTERVAL_S, True
         else:
-            matters = change.kind != LEASE and change.substantial
-        if matters:
+            is_relevant = change.kind != LEASE and change.substantial
+        if is_relevant:
             self._changed.set()
 
     @property
@@ -161,7 +161,7 @@ class ClusterRecorder:
 
         Raises ObjectStoreError, StoreError, or UnsupportedVersion if a newer release wrote the newest record.
         """
-        async with self._one_at_a_time:
+        async with self._write_lock:
             epoch, cluster = self.epoch, self._view.last_cluster
             if epoch is None:
                 return False
@@ -171,7 +171,7 @@ class ClusterRecorder:
                 self.stored = await self._load()
                 self._epoch, self._refresh_at, self._absent_since = epoch, 0.0, None
                 self._topics_due_at = 0.0
-            wanted = await self._wanted(cluster)
+            wanted = await self._build_record(cluster)
             if self._clock.monotonic() < self._refresh_at and _is_unchanged(wanted, self.stored):
                 return True
             # A write with an unknown outcome may land, so the next attempt writes even if the change was undone.
@@ -192,7 +192,7 @@ class ClusterRecorder:
             logger.error("replacing a damaged cluster record, so the cluster's lineage is lost: %s", error)
             return None
 
-    async def _wanted(self, cluster: Cluster) -> ClusterRecord:
+    async def _build_record(self, cluster: Cluster) -> ClusterRecord:
         """Return the record to store. The lineage and the last completed flush carry over from the last one."""
         contents, state = await self._contents(cluster), self._view.state
         former = self.stored or ClusterRecord(self._cluster_id, "", "", 0)
@@ -221,12 +221,14 @@ class ClusterRecorder:
         if sources is None or view.fresh_since is None or not view.follows(ACCESS_RULES):
             raise Unavailable("the cluster's access rules are not known to be current")
         rules = {
-            one.name: one.spec_object()
-            for one in sources
-            if one.managed_by in (CREATED_BY_KAFKA_ADMIN, CLIENT_QUOTAS_MANAGER)
+            source.name: source.spec_object()
+            for source in sources
+            if source.managed_by in (CREATED_BY_KAFKA_ADMIN, CLIENT_QUOTAS_MANAGER)
         }
-        entries = {key: one for key, one in entries_of(secret).items() if key.startswith(CLIENT_KEY_PREFIX)}
-        users = tuple(sorted(one.name for one in entries.values()))
+        entries = {
+            key: entry for key, entry in entries_of(secret).items() if key.startswith(CLIENT_KEY_PREFIX)
+        }
+        users = tuple(sorted(entry.name for entry in entries.values()))
         credentials = {key: secret[key] for key in entries}
         # A topic stays listed while it exists, even without its Topic object.
         names = self._client_topics | {

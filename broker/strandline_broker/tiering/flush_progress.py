@@ -96,8 +96,8 @@ class FlushProgress:
             return report._replace(problems=_summarize(blocked))
         return report._replace(
             covered=coverage(assigned),
-            contents=format_digest(combine(one.digest for one in flushed)),
-            changed=any(one.changed for one in flushed),
+            contents=format_digest(combine(result.digest for result in flushed)),
+            changed=any(result.changed for result in flushed),
         )
 
     def _advance(self, duty: Duty) -> _Waiting | _Flushed:
@@ -133,7 +133,7 @@ class FlushProgress:
     def _flush_records(self, key: TopicIdPartition, partition: Partition) -> _Waiting | _Flushed:
         """Roll the active segment, and check whether a confirmed manifest has reached the target."""
         archiver = self._tiering.archiver(key)
-        if archiver is None or not archiver.is_of(partition):
+        if archiver is None or not archiver.belongs_to(partition):
             return _Waiting(_NOT_STARTED)
         if partition.recovery is Recovery.LOG or not archiver.copies:
             return _Waiting(_archiver_problem(archiver))

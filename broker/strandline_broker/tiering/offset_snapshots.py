@@ -48,7 +48,7 @@ COLLECT_EVERY = 10
 """A leader collects older snapshots after its first snapshot, and then once in this many."""
 FIRST_RETRY_S = 1.0
 LONGEST_RETRY_S = 60.0
-_RUN = 4096
+_SORT_RUN_LENGTH = 4096
 # The format cannot store a larger partition number. See `_as_committed`.
 _MAX_PARTITION = (1 << 31) - 1
 
@@ -96,7 +96,7 @@ class OffsetSnapshots:
         self._progress: dict[Slot[GroupShard], _Progress] = {}
         # Shared by all partitions and epochs, so that this incarnation never reuses a name.
         self._sequence = itertools.count(1)
-        self._one_at_a_time = asyncio.Lock()
+        self._write_lock = asyncio.Lock()
         self.written = 0
         self.written_bytes = 0
         self.failures = 0
@@ -105,20 +105,23 @@ class OffsetSnapshots:
     @property
     def stale_s(self) -> float:
         """The longest time, in seconds, that any partition's committed offsets have been waiting for a snapshot."""
-        since = [one.stale_since for one in self._progress.values() if one.stale_since is not None]
+        since = [
+            progress.stale_since for progress in self._progress.values() if progress.stale_since is not None
+        ]
         return self._clock.monotonic() - min(since) if since else 0.0
 
     @property
     def has_unsaved_changes(self) -> bool:
         """Whether any offsets have changed since this broker stored a snapshot of them."""
         return any(
-            0 <= one.written_changes != slot.machine.offset_changes for slot, one in self._progress.items()
+            0 <= progress.written_changes != slot.machine.offset_changes
+            for slot, progress in self._progress.items()
         )
 
     def slot_of(self, partition: Partition) -> Slot[GroupShard] | None:
         """Return a partition's slot, or None until this broker may write its snapshots."""
         return next(
-            (one for one in self._progress if one.partition is partition and self._may_write(one)), None
+            (slot for slot in self._progress if slot.partition is partition and self._may_write(slot)), None
         )
 
     def saved_digest(self, slot: Slot[GroupShard], changes: int) -> int | None:
@@ -139,7 +142,7 @@ class OffsetSnapshots:
 
     async def poll(self) -> None:
         """Write the due snapshots one at a time. A failed one is deferred and does not block the others."""
-        self._follow()
+        self._track_slots()
         for slot, progress in list(self._progress.items()):
             if progress.stale_since is None or self._clock.monotonic() < progress.due_at:
                 continue
@@ -166,12 +169,12 @@ class OffsetSnapshots:
 
     async def write_all(self) -> None:
         """Write all changed snapshots before shutdown, even if they are not due. Raises ObjectStoreError."""
-        self._follow()
+        self._track_slots()
         for slot, progress in list(self._progress.items()):
             if progress.stale_since is not None:
                 await self._write(slot, progress)
 
-    def _follow(self) -> None:
+    def _track_slots(self) -> None:
         """Track added, removed and changed slots."""
         now = self._clock.monotonic()
         former, self._progress = self._progress, {}
@@ -207,7 +210,7 @@ class OffsetSnapshots:
         )
 
     async def _write(self, slot: Slot[GroupShard], progress: _Progress) -> None:
-        async with self._one_at_a_time:
+        async with self._write_lock:
             if not self._may_write(slot):
                 return
             partition = slot.partition
@@ -250,9 +253,9 @@ class OffsetSnapshots:
         cut, end_offset = slot.machine.cut_offsets(), slot.settled_through
         time_slice = _TimeSlice()
         groups: dict[str, list[bytes]] = {}
-        left_out = digest = 0
-        while (taken := cut.take()) is not None:
-            group, topics = taken
+        invalid_count = digest = 0
+        while (captured := cut.take()) is not None:
+            group, topics = captured
             encoded: list[bytes] = []
             for topic in sorted(topics):
                 offsets = topics[topic]
@@ -261,7 +264,7 @@ class OffsetSnapshots:
                     for partition, (_, value) in offsets.items()
                     if (committed := _as_committed(partition, value)) is not None
                 }
-                left_out += len(offsets) - len(stored)
+                invalid_count += len(offsets) - len(stored)
                 if stored:
                     encoded.append(encode_topic(topic, stored))
                     digest += offsets_digest(group, encoded[-1])
@@ -270,10 +273,10 @@ class OffsetSnapshots:
                 groups[group] = encoded
             if not self._may_write(slot):
                 return None
-        if left_out and not progress.warned:
+        if invalid_count and not progress.warned:
             progress.warned = True
             logger.warning(
-                "%r: %d committed offsets are invalid and were not saved", slot.partition, left_out
+                "%r: %d committed offsets are invalid and were not saved", slot.partition, invalid_count
             )
         encoder = OffsetsEncoder(slot.partition.index, name, end_offset, written_at_ms=self._clock.now_ms())
         async for group in _in_order(groups, time_slice):
@@ -307,11 +310,11 @@ def _as_committed(partition: int, value: OffsetValue) -> CommittedOffset | None:
 async def _in_order(ids: Iterable[str], time_slice: _TimeSlice) -> AsyncIterator[str]:
     """Yield `ids` in order without blocking the loop on one long sort. The caller may remove the yielded ids."""
     left, runs = list(ids), []
-    for first in range(0, len(left), _RUN):
-        runs.append(sorted(left[first : first + _RUN]))
+    for first in range(0, len(left), _SORT_RUN_LENGTH):
+        runs.append(sorted(left[first : first + _SORT_RUN_LENGTH]))
         await time_slice.yield_if_expired()
-    for one in heapq.merge(*runs):
-        yield one
+    for group in heapq.merge(*runs):
+        yield group
         await time_slice.yield_if_expired()
 
 

@@ -139,10 +139,16 @@ class TopicRecorder:
         purged = frozenset(state.purged_topic_ids) if state is not None else frozenset()
         sets = (part for part in self._view.partition_sets() if part.topic_name in names)
         wanted = topics_to_record(sets, purged, self._broker_id, self._incarnation)
-        for gone in [key for key, one in self._stored.items() if one.topic in names and key not in wanted]:
+        for gone in [
+            key for key, manifest in self._stored.items() if manifest.topic in names and key not in wanted
+        ]:
             del self._stored[gone]
-        due = [one for topic_id, one in wanted.items() if not is_recorded(one, self._stored.get(topic_id))]
-        self._due_names = {one.topic for one in due}
+        due = [
+            manifest
+            for topic_id, manifest in wanted.items()
+            if not is_recorded(manifest, self._stored.get(topic_id))
+        ]
+        self._due_names = {manifest.topic for manifest in due}
         self.pending = len(due)
         return due
 
@@ -152,7 +158,7 @@ class TopicRecorder:
         if changes is not None and all(change.kind != CLUSTER_STATE for change in changes):
             return {name for change in changes for name in change.topics}
         # Any topic may have been purged.
-        stored = {one.topic for one in self._stored.values()}
+        stored = {manifest.topic for manifest in self._stored.values()}
         return stored | {part.topic_name for part in self._view.partition_sets()}
 
     async def _write(self, wanted: TopicManifest) -> None:
@@ -302,11 +308,11 @@ class TopicSweeper:
         self._due_at = self._clock.monotonic() + delay_s
 
 
-def sweeper_id(leases: Mapping[int, BrokerLease], silent: Collection[int]) -> int | None:
+def sweeper_id(leases: Mapping[int, BrokerLease], stale_brokers: Collection[int]) -> int | None:
     """Return the id of the sweeper, which is the running broker with the lowest id."""
     running = (
         broker_id
         for broker_id, lease in leases.items()
-        if lease.held and lease.state is BrokerPhase.RUNNING and broker_id not in silent
+        if lease.held and lease.state is BrokerPhase.RUNNING and broker_id not in stale_brokers
     )
     return min(running, default=None)

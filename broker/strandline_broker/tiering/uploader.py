@@ -85,7 +85,7 @@ class SegmentUploader:
         # For metrics.
         self.uploads = 0
         self.uploaded_bytes = 0
-        self.under_way = 0
+        self.in_flight = 0
 
     async def upload(self, partition: Partition, keys: PartitionKeys, effect: Upload) -> Entry:
         """Upload a sealed segment under a new name, and return its entry.
@@ -123,7 +123,7 @@ class SegmentUploader:
         # Without the producer snapshot that the roll has queued, a thread would rebuild it and compete for the GIL.
         await log.changes.wait()
         async with self._slots:
-            self.under_way += 1
+            self.in_flight += 1
             try:
                 yield
             except ObjectStoreError as error:
@@ -131,7 +131,7 @@ class SegmentUploader:
             except (OSError, CorruptBatch) as error:
                 raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, f"{log.directory}: {error}") from error
             finally:
-                self.under_way -= 1
+                self.in_flight -= 1
 
     async def _upload(
         self, partition: Partition, keys: PartitionKeys, number: int, start: int, *, is_partial: bool
@@ -162,7 +162,7 @@ class SegmentUploader:
         name = SegmentName(base, leader_epoch, self._new_id())
         await self._pace.take(built.size)
         # Simultaneous uploads delay producers, so space them out unless there is a backlog.
-        if self.under_way < self._max_uploads:
+        if self.in_flight < self._max_uploads:
             await self._spacing.take(min(built.size, SPACING_BYTES_PER_S))
         await self._store.put(keys.key(name), built)
         self.uploads += 1
@@ -202,7 +202,9 @@ def producers_at(log: Log, segments: list[Segment], snapshots: list[int], offset
         producers.load(entries, snapshot, log.now_ms)
         covered = snapshot
         break
-    for segment in segments[max(bisect_right(segments, covered, key=lambda one: one.base_offset) - 1, 0) :]:
+    for segment in segments[
+        max(bisect_right(segments, covered, key=lambda segment: segment.base_offset) - 1, 0) :
+    ]:
         for position, header in segment.headers():
             if covered <= header.base_offset < offset:
                 note_batch(producers, segment, position, header)

@@ -123,7 +123,7 @@ def _nobody_else(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
     monkeypatch.setenv("AWS_SHARED_CREDENTIALS_FILE", str(tmp_path / "shared"))
     monkeypatch.setenv("AWS_CONFIG_FILE", str(tmp_path / "config"))
-    monkeypatch.setattr(s3_client, "LOOK_INTERVAL_S", 0.0)
+    monkeypatch.setattr(s3_client, "FILE_CHECK_INTERVAL_S", 0.0)
 
 
 async def missing(store: S3Store) -> str:
@@ -271,7 +271,7 @@ def test_a_file_without_certificates_is_named(tmp_path: Path, monkeypatch: pytes
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", "first")
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "s")
     file = tmp_path / "ca.crt"
-    file.write_text("no readable PEM certificate")
+    file.write_text("no certificate")
 
     async def scenario() -> None:
         store = S3Store(S3Config("b", endpoint_url="https://127.0.0.1:1", ca_file=str(file)))

@@ -435,9 +435,9 @@ def test_another_epoch_of_the_partition_is_another_archivers() -> None:
         partition = led()
         archiver, tier = world.archive(partition)
         await settled(archiver)
-        assert archiver.is_of(partition)
+        assert archiver.belongs_to(partition)
         lead_alone(partition, 2)
-        assert not archiver.is_of(partition)
+        assert not archiver.belongs_to(partition)
         assert tier.remote is None
         archiver.poll_log()
         assert not archiver._tasks

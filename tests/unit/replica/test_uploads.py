@@ -86,7 +86,7 @@ def test_few_are_under_way_at_once() -> None:
         segments = sealed(partition)
         await asyncio.gather(*(up.upload(partition, KEYS, Upload(one.base_offset, one)) for one in segments))
         assert store.most == 2
-        assert (up.uploads, up.under_way) == (len(segments), 0)
+        assert (up.uploads, up.in_flight) == (len(segments), 0)
         assert up.uploaded_bytes == sum(map(len, store.objects.values()))
 
     run(test())
@@ -111,7 +111,7 @@ def test_what_fails_says_whose_fault_it_is() -> None:
         with pytest.raises(KafkaError):
             await up.upload(partition, KEYS, Upload(second.base_offset, second))
         assert up.uploads == 0
-        assert up.under_way == 0
+        assert up.in_flight == 0
 
     run(test())
 

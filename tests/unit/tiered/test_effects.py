@@ -52,7 +52,7 @@ def run(test: Callable[[BucketEffects, MemoryStore, FaultyStore], Coroutine[Any,
 def test_a_claim_is_an_empty_object() -> None:
     async def test(bucket: BucketEffects, store: MemoryStore, _: FaultyStore) -> None:
         effect = PutClaim(ClaimName(EPOCH))
-        assert await bucket.carry_out(effect) == Stored(effect)
+        assert await bucket.execute(effect) == Stored(effect)
         assert store.objects == {KEYS.key(ClaimName(EPOCH)): b""}
 
     run(test)
@@ -61,14 +61,14 @@ def test_a_claim_is_an_empty_object() -> None:
 def test_a_manifest_is_read_as_it_was_written() -> None:
     async def test(bucket: BucketEffects, store: MemoryStore, _: FaultyStore) -> None:
         effect = PutManifest(MANIFEST)
-        assert await bucket.carry_out(effect) == Stored(effect)
-        assert await bucket.carry_out(ReadManifest(MANIFEST.name)) == ManifestRead(MANIFEST.name, MANIFEST)
+        assert await bucket.execute(effect) == Stored(effect)
+        assert await bucket.execute(ReadManifest(MANIFEST.name)) == ManifestRead(MANIFEST.name, MANIFEST)
         missing = ReadManifest(ManifestName(EPOCH, 2))
-        assert await bucket.carry_out(missing) == NotFound(missing)
+        assert await bucket.execute(missing) == NotFound(missing)
         store.objects[KEYS.key(missing.name)] = encode_manifest(MANIFEST)
-        assert isinstance(await bucket.carry_out(missing), Damaged), "it calls itself something else"
+        assert isinstance(await bucket.execute(missing), Damaged), "it calls itself something else"
         store.objects[KEYS.key(MANIFEST.name)] = b"nothing"
-        assert isinstance(await bucket.carry_out(ReadManifest(MANIFEST.name)), Damaged)
+        assert isinstance(await bucket.execute(ReadManifest(MANIFEST.name)), Damaged)
 
     run(test)
 
@@ -82,10 +82,10 @@ def test_lists_show_what_the_protocol_asked_for() -> None:
         store.objects[KEYS.prefix + "manifests/somebody's"] = b""
         store.objects[KEYS._replace(partition=30).key(older)] = b""
         manifests = (older, ClaimName(4), own, ClaimName(EPOCH), newer, ClaimName(6))
-        assert await bucket.carry_out(ListManifests()) == Listed(ListManifests(), manifests)
+        assert await bucket.execute(ListManifests()) == Listed(ListManifests(), manifests)
         look = CheckSuccessor(own)
-        assert await bucket.carry_out(look) == Listed(look, (newer, ClaimName(6)))
-        answer = await bucket.carry_out(ListAll())
+        assert await bucket.execute(look) == Listed(look, (newer, ClaimName(6)))
+        answer = await bucket.execute(ListAll())
         assert isinstance(answer, Listed)
         assert set(answer.names) == set(names)
 
@@ -94,25 +94,25 @@ def test_lists_show_what_the_protocol_asked_for() -> None:
 
 def test_a_page_is_read_as_it_was_written() -> None:
     async def test(bucket: BucketEffects, store: MemoryStore, _: FaultyStore) -> None:
-        stored = await bucket.carry_out(PutPage((ENTRY,)))
+        stored = await bucket.execute(PutPage((ENTRY,)))
         assert isinstance(stored, PageStored)
         assert (stored.page.name.leader_epoch, stored.page.name.object_id) == (EPOCH, UUID(int=77))
         read = ReadPage(stored.page)
-        assert await bucket.carry_out(read) == PageRead(stored.page, (ENTRY,))
+        assert await bucket.execute(read) == PageRead(stored.page, (ENTRY,))
         key = KEYS.key(stored.page.name)
         store.objects[key] = store.objects[key][:-1] + b"x"
-        assert isinstance(await bucket.carry_out(read), Damaged)
+        assert isinstance(await bucket.execute(read), Damaged)
         del store.objects[key]
-        assert await bucket.carry_out(read) == NotFound(read)
+        assert await bucket.execute(read) == NotFound(read)
 
     run(test)
 
 
 def test_what_is_deleted_is_gone() -> None:
     async def test(bucket: BucketEffects, store: MemoryStore, _: FaultyStore) -> None:
-        await bucket.carry_out(PutClaim(ClaimName(EPOCH)))
+        await bucket.execute(PutClaim(ClaimName(EPOCH)))
         names = (ClaimName(EPOCH), ENTRY.name)
-        assert await bucket.carry_out(Delete(names)) == Deleted(names)
+        assert await bucket.execute(Delete(names)) == Deleted(names)
         assert store.objects == {}
 
     run(test)
@@ -124,9 +124,9 @@ def test_a_failure_is_an_answer_and_remembered_until_something_succeeds() -> Non
             [Fault(Kind.UNAVAILABLE)] * 3, operations=("put", "list", "get", "delete")
         )
         for effect in (PutClaim(ClaimName(EPOCH)), ListManifests(), ReadManifest(MANIFEST.name)):
-            assert await bucket.carry_out(effect) == Failed(effect)
+            assert await bucket.execute(effect) == Failed(effect)
             assert bucket.last_failure is not None
-        assert isinstance(await bucket.carry_out(ListManifests()), Listed)
+        assert isinstance(await bucket.execute(ListManifests()), Listed)
         assert bucket.last_failure is None
 
     run(test)

@@ -69,23 +69,23 @@ def test_a_bucket_is_away_once_it_was_asked_and_back_with_its_next_answer() -> N
 def test_records_are_late_at_twice_the_age_and_that_moves_only_when_it_ends() -> None:
     found = findings()
     late = 2 * AGE_MS
-    found.oldest_unprotected(late, NOW_MS)
+    found.record_unprotected_age(late, NOW_MS)
     assert not found.report(WORKS, "free").unprotected_since
-    found.oldest_unprotected(late + 1000, NOW_MS)
+    found.record_unprotected_age(late + 1000, NOW_MS)
     since = found.report(WORKS, "free").unprotected_since
     assert since == "2023-11-14T21:53:19Z"
     for age_ms in (late + 60_000, late, int(0.8 * late)):
-        found.oldest_unprotected(age_ms, NOW_MS + 60_000)
+        found.record_unprotected_age(age_ms, NOW_MS + 60_000)
         assert found.report(WORKS, "free").unprotected_since == since
-    found.oldest_unprotected(int(0.75 * late), NOW_MS)
+    found.record_unprotected_age(int(0.75 * late), NOW_MS)
     assert not found.report(WORKS, "free").unprotected_since
 
 
 def test_uploads_get_a_minute_where_segments_are_sealed_often() -> None:
     found = BucketFindings(1000, 0.0, NOW_MS)
-    found.oldest_unprotected(61_000, NOW_MS)
+    found.record_unprotected_age(61_000, NOW_MS)
     assert not found.report(WORKS, "free").unprotected_since
-    found.oldest_unprotected(61_001, NOW_MS)
+    found.record_unprotected_age(61_001, NOW_MS)
     assert found.report(WORKS, "free").unprotected_since
 
 
