@@ -42,7 +42,7 @@ async def _next_cluster(store: ObjectStore, after: str) -> UUID | None:
 
 
 async def read_stored_cluster(store: ObjectStore, cluster_id: UUID) -> StoredCluster:
-    """Return what the bucket knows about one cluster. Raises Rejected, Unavailable."""
+    """Return a cluster's newest record, and whether the cluster is complete. Raises Rejected, Unavailable."""
     try:
         record = await load_newest_record(store, cluster_id)
     except FormatError as error:

@@ -1,4 +1,4 @@
-"""Chooses the cluster that a new Cluster restores, from the records of all clusters under a prefix (design 7.7). Pure."""
+"""Chooses the cluster that a new Cluster restores, from the records under a prefix (design 7.7). This module does no I/O."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ _SHUTDOWN_MS = 120_000
 
 @dataclass(frozen=True, slots=True)
 class StoredCluster:
-    """A cluster in a bucket. `record` is None if an older release wrote the cluster, or if `damage` explains why.
+    """A cluster in a bucket. `record` is None if an older release wrote the cluster, or if the record is unreadable.
 
-    `is_complete` is false for a restore whose brokers have never run.
+    `damage` describes an unreadable record. `is_complete` is false for a restore whose brokers have never run.
     """
 
     cluster_id: UUID
@@ -66,7 +66,7 @@ def predecessor(
 def superseded_by_restore(
     clusters: Sequence[StoredCluster], identity: tuple[str, str], source: UUID
 ) -> tuple[UUID, ...]:
-    """Return the clusters that a restore of `source` replaces, including the candidates that the user passed over."""
+    """Return the clusters that a restore of `source` replaces, including the candidates that were not chosen."""
     others = sorted({one.cluster_id for one in _family(clusters, identity) if one.is_complete} - {source})
     return (source, *others)[:MAX_SUPERSEDED]
 
@@ -76,6 +76,11 @@ def _family(clusters: Sequence[StoredCluster], identity: tuple[str, str]) -> lis
 
 
 def _supersedes(successor: StoredCluster, former: StoredCluster) -> bool:
+    """Whether `successor` has replaced `former`, so that `former` is no longer a candidate.
+
+    If `former` kept running after the restore, either cluster may have the newer data. It is then replaced only if its
+    last record is clearly older than the successor's.
+    """
     new, old = successor.record, former.record
     if new is None or new.lineage is None or former.cluster_id not in new.lineage.supersedes:
         return False

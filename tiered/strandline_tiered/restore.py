@@ -57,7 +57,7 @@ _ATTEMPTS = 5
 async def read_cluster(
     store: ObjectStore, cluster_id: UUID, *, at_once: int = READS_AT_ONCE
 ) -> list[FoundTopic]:
-    """Return a cluster's topics in key order, or none if the cluster is unknown. Raises Rejected, Unavailable.
+    """Return a cluster's topics in key order. An unknown cluster has none. Raises Rejected, Unavailable.
 
     An unreadable object is reported in the `problem` of its partition or topic.
     """
@@ -134,7 +134,7 @@ async def _find_partition(store: ObjectStore, listing: PartitionListing) -> Foun
 async def _newest_with_pages(
     store: ObjectStore, keys: PartitionKeys, name: ManifestName | None
 ) -> tuple[Manifest | None, dict[PageName, tuple[Entry, ...]]]:
-    """Return the greatest manifest and the entries of its pages. Raises FormatError, NoSuchObject, with the key."""
+    """Return the newest manifest and the entries of its pages. Raises FormatError or NoSuchObject with the key."""
     for attempt in range(_ATTEMPTS):
         if name is None:
             return None, {}
@@ -196,7 +196,8 @@ class BucketRestore:
     async def partitions(self, partitions: Sequence[PartitionPlan]) -> dict[PartitionKeys, NoSuchObject]:
         """Write the objects and manifests of partitions. Raises FormatError, Rejected, Unavailable.
 
-        Returns the partitions that got no manifest because an object was missing. They do not count in `progress`.
+        Return the partitions whose manifests were not written because a source object was missing. These partitions
+        are subtracted from `progress`.
         """
         progress, missing = self.progress, {}
         progress.objects_total += sum(len(partition.copies) for partition in partitions)

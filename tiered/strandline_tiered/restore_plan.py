@@ -7,8 +7,8 @@ writes different content under the same key (invariant 4).
   prefix. Objects that belonged to another partition (an *origin*) become the partition's own.
 - Each partition gets one new manifest, with an epoch above every epoch in the old prefix. The leaders of the new cluster
   start above that epoch.
-- A deleted topic is restored only on request, and never after it was purged. For a topic that is not tiered, only the
-  definition is restored. A compacted topic is restored like a tiered one, and its leaders download it.
+- A deleted topic is restored only on request, and never after it was purged. For a topic that opted out and has no
+  uploads, only the definition is restored. A compacted topic is restored like a tiered one, and its leaders download it.
 - A group may have consumed records that were never uploaded. Its offset is clamped to the restored end offset, with the
   leader epoch of the last restored record, so that it does not skip new records. Offsets are dropped if their topic is
   not restored, or was an earlier topic of the same name.
@@ -82,12 +82,12 @@ class FoundTopic:
 
     @property
     def is_deleted(self) -> bool:
-        """Whether it has a tombstone."""
+        """Whether the topic has a tombstone."""
         return self.manifest is not None and self.manifest.deleted_at_ms is not None
 
     @property
     def is_purged(self) -> bool:
-        """Whether it has the final tombstone, after which its objects are swept."""
+        """Whether the topic has the final tombstone, after which its objects are swept."""
         return self.manifest is not None and self.manifest.name == FINAL
 
     @property
@@ -100,7 +100,7 @@ class FoundTopic:
 
     @property
     def object_bytes(self) -> int:
-        """Bytes of the objects that its manifests name."""
+        """The size of the objects that the topic's manifests reference."""
         return sum(one.manifest.object_bytes for one in self.partitions if one.manifest is not None)
 
 
@@ -469,7 +469,7 @@ def _clamp(
 
 
 def _is_for(committed: CommittedOffset, end: RestoredEnd) -> bool:
-    """Whether an offset was committed for the topic that is restored, as far as that is known."""
+    """Whether an offset was committed for the restored topic. An unknown topic id matches any topic."""
     return None in (committed.topic_id, end.topic_id) or committed.topic_id == end.topic_id
 
 
