@@ -195,5 +195,5 @@ def test_a_copy_that_is_not_whole_is_told() -> None:
 
     store = Tears()
     store.objects = lost_cluster().objects
-    with pytest.raises(FormatError, match="the copy is not what"):
+    with pytest.raises(FormatError, match="does not match the manifest"):
         restore(store)
