@@ -101,7 +101,7 @@ def encode_record(record: ClusterRecord) -> bytes:
         and {
             "restoredFrom": str(lineage.restored_from),
             "restoredAtMs": lineage.restored_at_ms,
-            "supersedes": [str(one) for one in lineage.supersedes],
+            "supersedes": [str(cluster_id) for cluster_id in lineage.supersedes],
         },
         "contents": contents
         and {
@@ -149,7 +149,7 @@ def _lineage(fields: Fields) -> Lineage:
     return Lineage(
         envelope.uuid(fields.text("restoredFrom"), "SLCR.lineage.restoredFrom"),
         fields.number("restoredAtMs"),
-        tuple(envelope.uuid(one, "SLCR.lineage.supersedes") for one in fields.texts("supersedes")),
+        tuple(envelope.uuid(text, "SLCR.lineage.supersedes") for text in fields.texts("supersedes")),
     )
 
 
@@ -169,6 +169,6 @@ def _contents(fields: Fields) -> Contents:
 
 
 def _strings(value: object, name: str) -> dict[str, str]:
-    if not isinstance(value, dict) or not all(isinstance(one, str) for one in value.values()):
+    if not isinstance(value, dict) or not all(isinstance(item, str) for item in value.values()):
         raise FormatError(f"SLCR.contents.{name}: not an object of strings")
     return value

@@ -1,4 +1,4 @@
-"""Chooses the cluster that a new Cluster restores, from the records under a prefix (design 7.7). This module does no I/O."""
+"""Chooses the cluster that a new Cluster restores, from the records under a prefix (design 7.7)."""
 
 from __future__ import annotations
 
@@ -51,12 +51,14 @@ def predecessor(
 
     With `any_name`, clusters of all names are candidates if none has this name.
     """
-    complete = [one for one in clusters if one.is_complete]
+    complete = [cluster for cluster in clusters if cluster.is_complete]
     family = _family(complete, identity)
-    if any_name and all(one.identity != identity for one in complete):
+    if any_name and all(cluster.identity != identity for cluster in complete):
         family = complete
     candidates = [
-        one for one in family if not one.is_deleted and not any(_supersedes(other, one) for other in family)
+        cluster
+        for cluster in family
+        if not cluster.is_deleted and not any(_supersedes(other, cluster) for other in family)
     ]
     if len(candidates) > 1 or (candidates and candidates[0].record is None and len(complete) > 1):
         raise AmbiguousPredecessorError(candidates)
@@ -67,12 +69,14 @@ def superseded_by_restore(
     clusters: Sequence[StoredCluster], identity: tuple[str, str], source: UUID
 ) -> tuple[UUID, ...]:
     """Return the clusters that a restore of `source` replaces, including the candidates that were not chosen."""
-    others = sorted({one.cluster_id for one in _family(clusters, identity) if one.is_complete} - {source})
+    others = sorted(
+        {cluster.cluster_id for cluster in _family(clusters, identity) if cluster.is_complete} - {source}
+    )
     return (source, *others)[:MAX_SUPERSEDED]
 
 
 def _family(clusters: Sequence[StoredCluster], identity: tuple[str, str]) -> list[StoredCluster]:
-    return [one for one in clusters if one.identity in (identity, None)]
+    return [cluster for cluster in clusters if cluster.identity in (identity, None)]
 
 
 def _supersedes(successor: StoredCluster, former: StoredCluster) -> bool:

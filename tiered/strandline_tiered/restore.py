@@ -78,7 +78,7 @@ async def read_cluster(
             keys,
             topic.highest_epoch,
             topic.manifest,
-            tuple(sorted(partitions.get(keys, ()), key=lambda one: one.keys.partition)),
+            tuple(sorted(partitions.get(keys, ()), key=lambda partition: partition.keys.partition)),
             topic.problem,
         )
         for keys, topic in sorted(topics.items())
@@ -94,13 +94,19 @@ async def read_partition(store: ObjectStore, keys: PartitionKeys) -> FoundPartit
 async def has_changed(store: ObjectStore, cluster_id: UUID, found: Iterable[FoundTopic]) -> bool:
     """Whether the cluster has written manifests or offsets since `found` was read. Raises Rejected, Unavailable."""
     before = {
-        one.keys: (one.manifest and one.manifest.name, one.offsets and one.offsets.name)
+        partition.keys: (
+            partition.manifest and partition.manifest.name,
+            partition.offsets and partition.offsets.name,
+        )
         for topic in found
-        for one in topic.partitions
+        for partition in topic.partitions
     }
     async with contextlib.aclosing(scan(store, cluster_id=cluster_id)) as listings:
-        async for one in listings:
-            if isinstance(one, PartitionListing) and before.get(one.keys) != (one.manifest, one.offsets):
+        async for listing in listings:
+            if isinstance(listing, PartitionListing) and before.get(listing.keys) != (
+                listing.manifest,
+                listing.offsets,
+            ):
                 return True
     return False
 
@@ -214,7 +220,7 @@ class BucketRestore:
                 progress.objects_total -= len(plan.copies)
                 progress.bytes_total -= plan.object_bytes
 
-        await for_each(_each(partitions), write, at_once=self._at_once)
+        await for_each(_as_async_iterator(partitions), write, at_once=self._at_once)
         return missing
 
     async def topic_manifests(self, topics: Iterable[TopicPlan]) -> None:
@@ -225,7 +231,9 @@ class BucketRestore:
                 topic.keys.key(topic.manifest.name), (encode_topic_manifest(topic.manifest),)
             )
 
-        await for_each(_each(topic for topic in topics if topic.partitions), write, at_once=self._at_once)
+        await for_each(
+            _as_async_iterator(topic for topic in topics if topic.partitions), write, at_once=self._at_once
+        )
 
     async def leftovers(
         self, cluster_id: UUID, topics: Iterable[TopicPlan], offsets: OffsetsPlan
@@ -234,12 +242,16 @@ class BucketRestore:
         wanted: set[str] = set()
         for topic in topics:
             wanted.add(topic.keys.key(topic.manifest.name))
-            for one in topic.partitions:
+            for partition in topic.partitions:
                 wanted.update(
-                    (one.keys.key(one.manifest.name), *one.pages), (copy.target for copy in one.copies)
+                    (partition.keys.key(partition.manifest.name), *partition.pages),
+                    (copy.target for copy in partition.copies),
                 )
         if offsets.keys is not None:
-            wanted.update(offsets.keys.partition(one.partition).key(one.name) for one in offsets.snapshots)
+            wanted.update(
+                offsets.keys.partition(snapshot.partition).key(snapshot.name)
+                for snapshot in offsets.snapshots
+            )
         keys = [
             info.key async for info in self._store.list(cluster_prefix(cluster_id)) if info.key not in wanted
         ]
@@ -258,31 +270,31 @@ class BucketRestore:
         prefix = plan.keys.prefix
         present = {info.key: info.size async for info in self._store.list(prefix)} if plan.copies else {}
 
-        async def copy(one: ObjectCopy) -> None:
+        async def copy(planned: ObjectCopy) -> None:
             async with self._objects:
-                await self._copy(plan, one, present.get(one.target))
-                done.append(one.entry)
+                await self._copy(plan, planned, present.get(planned.target))
+                done.append(planned.entry)
 
-        await for_each(_each(plan.copies), copy, at_once=self._at_once)
+        await for_each(_as_async_iterator(plan.copies), copy, at_once=self._at_once)
         for key, data in plan.pages.items():
             await self._store.put(key, (data,))
         await self._store.put(plan.keys.key(plan.manifest.name), (encode_manifest(plan.manifest),))
         self.progress.manifests += 1
         self._changed(self.progress)
 
-    async def _copy(self, plan: PartitionPlan, one: ObjectCopy, present: int | None) -> None:
-        entry, progress = one.entry, self.progress
-        keeps = present is not None and await self._copier.is_whole(plan.keys, entry, one.target)
-        if not keeps:
-            await self._copier.copy(plan.keys, entry, one.source, one.target)
+    async def _copy(self, plan: PartitionPlan, planned: ObjectCopy, present: int | None) -> None:
+        entry, progress = planned.entry, self.progress
+        is_reusable = present is not None and await self._copier.is_intact(plan.keys, entry, planned.target)
+        if not is_reusable:
+            await self._copier.copy(plan.keys, entry, planned.source, planned.target)
         progress.objects += 1
         progress.bytes += entry.object_bytes
-        progress.objects_kept += keeps
-        progress.objects_repaired += present is not None and not keeps
+        progress.objects_kept += is_reusable
+        progress.objects_repaired += present is not None and not is_reusable
         self._changed(progress)
 
 
-async def _each(items: Iterable[T]) -> AsyncIterator[T]:
+async def _as_async_iterator(items: Iterable[T]) -> AsyncIterator[T]:
     for item in items:
         yield item
 
@@ -314,12 +326,12 @@ class SegmentCopier:
             with tempfile.TemporaryFile() as file:
                 await self._fetch(entry, source, file)
                 await self._store.put(target, _FileSource(file, entry.object_bytes))
-        if not await self.is_whole(keys, entry, target):
+        if not await self.is_intact(keys, entry, target):
             # No manifest references the copy yet. Delete it, or a later run with a shallower check might accept it.
             await self._store.delete([target])
             raise FormatError(f"{target}: the copy of {source} does not match the manifest")
 
-    async def is_whole(self, keys: PartitionKeys, entry: Entry, key: str) -> bool:
+    async def is_intact(self, keys: PartitionKeys, entry: Entry, key: str) -> bool:
         """Whether the object at `key` matches the entry. Raises NoSuchObject, Rejected, Unavailable."""
         try:
             if self._log_check is None:

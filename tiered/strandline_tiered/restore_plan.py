@@ -101,7 +101,9 @@ class FoundTopic:
     @property
     def object_bytes(self) -> int:
         """The size of the objects that the topic's manifests reference."""
-        return sum(one.manifest.object_bytes for one in self.partitions if one.manifest is not None)
+        return sum(
+            partition.manifest.object_bytes for partition in self.partitions if partition.manifest is not None
+        )
 
 
 class Tiers(Enum):
@@ -121,7 +123,7 @@ class Choice(NamedTuple):
     left_out: frozenset[str] = frozenset()
     include_deleted: bool = False
 
-    def takes(self, topic: FoundTopic) -> bool:
+    def includes(self, topic: FoundTopic) -> bool:
         """Whether the topic is selected."""
         names = {topic.keys.topic, topic.label}
         return not names & self.left_out and (not self.topics or bool(names & self.topics))
@@ -200,18 +202,18 @@ def plan_topics(
     skipped: list[tuple[str, str]] = []
     notes: list[str] = []
     wanted: list[FoundTopic] = []
-    live_names = {topic.keys.topic for topic in found if not topic.is_deleted and choice.takes(topic)}
+    live_names = {topic.keys.topic for topic in found if not topic.is_deleted and choice.includes(topic)}
     for topic in found:
         if topic.keys.topic in INTERNAL_TOPICS:
             continue
         if topic.is_deleted and not _is_requested(topic, choice, live_names):
             skipped.append((topic.label, DELETED))
-        elif not choice.takes(topic):
+        elif not choice.includes(topic):
             skipped.append((topic.label, "it was not selected"))
         else:
             wanted.append(topic)
             problems += topic.damage
-    problems += _not_restored(found, wanted, choice)
+    problems += _selection_problems(found, wanted, choice)
     for name, count in sorted(Counter(topic.keys.topic for topic in wanted).items()):
         if count > 1:
             labels = ", ".join(topic.label for topic in wanted if topic.keys.topic == name)
@@ -224,7 +226,7 @@ def plan_topics(
 
 def _is_requested(deleted: FoundTopic, choice: Choice, live_names: set[str]) -> bool:
     """Whether a deleted topic is to be restored. A name without an id means the live topic, if there is one."""
-    if deleted.is_purged or not choice.takes(deleted):
+    if deleted.is_purged or not choice.includes(deleted):
         return False
     name = deleted.keys.topic
     return deleted.label in choice.topics or (
@@ -232,7 +234,9 @@ def _is_requested(deleted: FoundTopic, choice: Choice, live_names: set[str]) -> 
     )
 
 
-def _not_restored(found: Sequence[FoundTopic], wanted: Sequence[FoundTopic], choice: Choice) -> Iterator[str]:
+def _selection_problems(
+    found: Sequence[FoundTopic], wanted: Sequence[FoundTopic], choice: Choice
+) -> Iterator[str]:
     """Yield why a named topic would not be restored, or why no topic would."""
     restored = {CONSUMER_OFFSETS, *(name for topic in wanted for name in (topic.keys.topic, topic.label))}
     for name in sorted(choice.topics - restored):
@@ -246,7 +250,7 @@ def _not_restored(found: Sequence[FoundTopic], wanted: Sequence[FoundTopic], cho
         else:
             yield f"topic {name} is both named and left out"
     deleted = [
-        topic.label for topic in found if topic.is_deleted and not topic.is_purged and choice.takes(topic)
+        topic.label for topic in found if topic.is_deleted and not topic.is_purged and choice.includes(topic)
     ]
     if deleted and not wanted:
         yield f"all topics are deleted; restore them with --include-deleted, or name some: --topic {deleted[0]}"
@@ -272,7 +276,7 @@ def _plan_topic(
         notes.append(f"{topic.keys.topic}: restored empty, {tiered.value}")
         return TopicPlan(keys, replace(old, config=config))
     if "compact" in config.get("cleanup.policy", "") and all(
-        one.manifest is None for one in topic.partitions
+        partition.manifest is None for partition in topic.partitions
     ):
         notes.append(f"{topic.keys.topic}: restored empty, the bucket has no records of this compacted topic")
     found = {partition.keys.partition: partition for partition in topic.partitions}
@@ -407,15 +411,17 @@ def plan_offsets(
             )
         )
     (topic,) = candidates
-    problems = tuple(text for text in (topic.problem, *(one.problem for one in topic.partitions)) if text)
+    problems = tuple(
+        text for text in (topic.problem, *(partition.problem for partition in topic.partitions)) if text
+    )
     if problems:
         return OffsetsPlan(problems=problems)
-    snapshots = [one.offsets for one in topic.partitions if one.offsets is not None]
-    groups = _clamp(snapshots, _ends(topics), restored_at_ms)
-    known = topic.manifest.partitions if topic.manifest is not None else DEFAULT_PARTITIONS
-    count = max(known, *(one.keys.partition + 1 for one in topic.partitions), 1)
-    epoch = 1 + max((topic.highest_epoch, *(one.highest_epoch for one in topic.partitions)))
-    written_at_ms = max((one.written_at_ms for one in snapshots), default=0)
+    snapshots = [partition.offsets for partition in topic.partitions if partition.offsets is not None]
+    groups = _clamp(snapshots, _restored_ends(topics), restored_at_ms)
+    declared = topic.manifest.partitions if topic.manifest is not None else DEFAULT_PARTITIONS
+    count = max(declared, *(partition.keys.partition + 1 for partition in topic.partitions), 1)
+    epoch = 1 + max((topic.highest_epoch, *(partition.highest_epoch for partition in topic.partitions)))
+    written_at_ms = max((snapshot.written_at_ms for snapshot in snapshots), default=0)
     placed: list[dict[str, Mapping[TopicPartition, CommittedOffset]]] = [{} for _ in range(count)]
     for group, counted in groups.items():
         if counted.offsets:
@@ -428,13 +434,13 @@ def plan_offsets(
             for number, offsets in enumerate(placed)
         ),
         tuple(
-            GroupReport(group, one.restored, one.clamped, one.left_out)
-            for group, one in sorted(groups.items())
+            GroupReport(group, counted.restored, counted.clamped, counted.left_out)
+            for group, counted in sorted(groups.items())
         ),
     )
 
 
-def _ends(topics: Sequence[TopicPlan]) -> dict[TopicPartition, RestoredEnd]:
+def _restored_ends(topics: Sequence[TopicPlan]) -> dict[TopicPartition, RestoredEnd]:
     ends: dict[TopicPartition, RestoredEnd] = {}
     for topic in topics:
         for partition in topic.partitions:
@@ -457,7 +463,7 @@ def _clamp(
             count = groups.setdefault(group, _RestoredOffsets())
             for where, committed in offsets.items():
                 end = ends.get(where)
-                if end is None or not _is_for(committed, end):
+                if end is None or not _is_same_topic(committed, end):
                     count.left_out += 1
                     continue
                 new = clamped(committed, end)
@@ -468,7 +474,7 @@ def _clamp(
     return groups
 
 
-def _is_for(committed: CommittedOffset, end: RestoredEnd) -> bool:
+def _is_same_topic(committed: CommittedOffset, end: RestoredEnd) -> bool:
     """Whether an offset was committed for the restored topic. An unknown topic id matches any topic."""
     return None in (committed.topic_id, end.topic_id) or committed.topic_id == end.topic_id
 
@@ -486,8 +492,11 @@ def clamped(committed: CommittedOffset, end: RestoredEnd) -> CommittedOffset:
 def with_sequence(topic: TopicPlan, sequence: int) -> TopicPlan:
     """Return the plan with this sequence number in all manifest names, so that it outranks earlier attempts."""
     partitions = tuple(
-        replace(one, manifest=replace(one.manifest, name=ManifestName(one.leader_epoch, sequence)))
-        for one in topic.partitions
+        replace(
+            partition,
+            manifest=replace(partition.manifest, name=ManifestName(partition.leader_epoch, sequence)),
+        )
+        for partition in topic.partitions
     )
     name = topic.manifest.name._replace(sequence=sequence)
     return TopicPlan(topic.keys, replace(topic.manifest, name=name), partitions)

@@ -298,7 +298,7 @@ async def _register(store: ObjectStore, target: Target, source: UUID, identity: 
 def _next_step(found: Sequence[FoundTopic], choice: Choice) -> str:
     if choice.unknown(found):
         return "nothing was restored; `strandline tier ls` shows the names and ids of the topics"
-    if any(topic.damage for topic in found if choice.takes(topic) or topic.keys.topic == CONSUMER_OFFSETS):
+    if any(topic.damage for topic in found if choice.includes(topic) or topic.keys.topic == CONSUMER_OFFSETS):
         return "nothing was restored; --leave-out TOPIC restores all but that topic"
     return "nothing was restored"
 
