@@ -77,6 +77,7 @@ class GroupLag(NamedTuple):
     group: str
     topic: str
     lag: int
+    group_type: str = "classic"
 
 
 class Lags(NamedTuple):
@@ -102,10 +103,10 @@ class GroupLags:
         await self._count()
         found: list[GroupLag] = []
         processed = 0
-        for group, topic, offsets in self._committed():
+        for group, group_type, topic, offsets in self._committed():
             lag = self._lag(topic, offsets)
             if lag is not None:
-                found.append(GroupLag(group, topic, lag))
+                found.append(GroupLag(group, topic, lag, group_type))
             processed += len(offsets)
             if processed >= _SLICE:
                 processed = 0
@@ -114,13 +115,14 @@ class GroupLags:
         shown = await asyncio.to_thread(heapq.nsmallest, MAX_LAGS, found, _most_behind)
         return Lags(shown, len(found) - len(shown))
 
-    def _committed(self) -> Iterator[tuple[str, str, Mapping[int, int]]]:
-        """Yield each group and topic that exists, with the committed offsets by partition."""
+    def _committed(self) -> Iterator[tuple[str, str, str, Mapping[int, int]]]:
+        """Yield each group, its type and each of its topics that exists, with the committed offsets by partition."""
         for slot in self._broker.groups.active_slots():
             for group in slot.machine.groups_with_offsets():
+                group_type = "consumer" if slot.machine.is_consumer_group(group) else "classic"
                 for topic, offsets in slot.machine.committed_offsets(group).items():
                     if self._broker.view.topic_by_name(topic) is not None:
-                        yield group, topic, offsets
+                        yield group, group_type, topic, offsets
 
     def _distances(self, topic: str, offsets: Mapping[int, int]) -> Iterator[tuple[_Position, int]]:
         """Yield each position that is not at the end of its partition, with that end; -1 if the end is unknown."""
@@ -143,7 +145,7 @@ class GroupLags:
         """Have the leaders count the records after the committed offsets that are due."""
         ends: dict[_Position, int] = {}
         processed = 0
-        for _, topic, offsets in self._committed():
+        for _, _, topic, offsets in self._committed():
             ends.update(self._distances(topic, offsets))
             if len(ends) >= MAX_TRACKED:
                 break
@@ -216,7 +218,7 @@ class GroupLags:
             return
         wanted: dict[int, set[_Partition]] = defaultdict(set)
         processed = 0
-        for _, topic, offsets in self._committed():
+        for _, _, topic, offsets in self._committed():
             for index in offsets:
                 state = broker.view.partition(topic, index)
                 if state is not None and broker.replicas.find(topic, index) is None and state.leader >= 0:

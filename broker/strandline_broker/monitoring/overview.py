@@ -42,6 +42,7 @@ from strandline_broker.cluster.model import (
 )
 from strandline_broker.cluster.store import StoreError
 from strandline_broker.errors import KafkaError
+from strandline_broker.monitoring.group_lag import GroupLag
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
@@ -162,7 +163,7 @@ class Share:
     disk: tuple[int, int] = (-1, -1)
     """Size and free bytes of its volume, -1 for unknown."""
     topics: dict[str, TopicShare] = field(default_factory=dict)
-    lags: list[tuple[str, str, int]] = field(default_factory=list)
+    lags: list[GroupLag] = field(default_factory=list)
     lags_left_out: int = 0
 
     def to_json(self) -> bytes:
@@ -186,7 +187,11 @@ class Share:
             return cls(
                 (int(size), int(free)),
                 {name: TopicShare(*map(float, row[:5])) for name, row in found["topics"].items()},
-                [(str(group), str(topic), int(lag)) for group, topic, lag, *_ in found["lags"][:MAX_LAGS]],
+                # An older broker sends no type, because it has only classic groups.
+                [
+                    GroupLag(str(group), str(topic), int(lag), *map(str, rest[:1]))
+                    for group, topic, lag, *rest in found["lags"][:MAX_LAGS]
+                ],
                 int(found["lagsLeftOut"]),
             )
         except (TypeError, KeyError, AttributeError) as error:
@@ -256,7 +261,7 @@ class Overview:
         return Share(
             (pressure.total_bytes, pressure.free_bytes),
             {topic: TopicShare(*map(round, row)) for topic, row in sums.items()},
-            [(lag.group, lag.topic, lag.lag) for lag in lags.shown[:MAX_LAGS]],
+            lags.shown[:MAX_LAGS],
             lags.left_out + max(0, len(lags.shown) - MAX_LAGS),
         )
 
@@ -427,7 +432,7 @@ class Overview:
         status = broker.view.cluster.status if broker.view.cluster is not None else {}
         conditions = [*problems(f"Cluster {broker.config.cluster_name}", status), *self._conditions]
         lags = self._current_lags(shares)
-        shown = heapq.nlargest(MAX_LAGS, lags, key=lambda entry: entry[2])
+        shown = heapq.nlargest(MAX_LAGS, lags, key=lambda row: row.lag)
         left_out = sum(share.lags_left_out for share in shares.values()) + len(lags) - len(shown)
         return {
             "cluster": broker.config.cluster_name,
@@ -440,7 +445,10 @@ class Overview:
                 for broker_id, lease in sorted(broker.view.leases.items())
             ],
             "offline": layout.leads[NO_LEADER],
-            "groups": [{"group": group, "topic": topic, "lag": lag} for group, topic, lag in shown],
+            "groups": [
+                {"group": row.group, "type": row.group_type, "topic": row.topic, "lag": row.lag}
+                for row in shown
+            ],
             "groupsLeftOut": left_out,
             "rebalances": [self._rebalance_row(entry) for entry in self._rebalances[:MAX_REBALANCES]],
             "moves": layout.moves,
@@ -468,17 +476,17 @@ class Overview:
             **{name: rebalance.status[name] for name in reported if name in rebalance.status},
         }
 
-    def _current_lags(self, shares: Mapping[int, Share]) -> list[tuple[str, str, int]]:
+    def _current_lags(self, shares: Mapping[int, Share]) -> list[GroupLag]:
         """Return the lags without duplicates.
 
         For a few seconds after a failover, the former coordinator reports them too.
         """
-        found: dict[tuple[str, str], tuple[int, int]] = {}
+        found: dict[tuple[str, str], GroupLag] = {}
         for broker_id, share in shares.items():
-            for group, topic, lag in share.lags:
-                if (group, topic) not in found or self._coordinates(broker_id, group):
-                    found[group, topic] = broker_id, lag
-        return [(group, topic, lag) for (group, topic), (_, lag) in found.items()]
+            for row in share.lags:
+                if (row.group, row.topic) not in found or self._coordinates(broker_id, row.group):
+                    found[row.group, row.topic] = row
+        return list(found.values())
 
     def _coordinates(self, broker_id: int, group: str) -> bool:
         try:

@@ -57,6 +57,7 @@ def list_groups(names: Sequence[str], output: str, target: Target) -> None:
     found: list[dict[str, Any]] = [
         {
             "group": name,
+            "type": known[name].type,
             "state": known[name].state,
             "topics": list(lags[name]),
             "lag": sum(lags[name].values()),
@@ -72,9 +73,10 @@ def list_groups(names: Sequence[str], output: str, target: Target) -> None:
     columns = ["GROUP", "STATE", "LAG", "TOPICS"]
     more: dict[str, tuple[str, ...]] = {}
     if output == WIDE:
-        columns += ["MEMBERS", "COORDINATOR"]
+        columns += ["MEMBERS", "COORDINATOR", "TYPE"]
         for name, group in queries.describe_groups(admin, chosen).items():
-            more[name] = str(len(group.members)), "" if group.coordinator is None else str(group.coordinator)
+            coordinator = "" if group.coordinator is None else str(group.coordinator)
+            more[name] = str(len(group.members)), coordinator, group.type
     rows = [
         (one["group"], one["state"], str(one["lag"]), ",".join(one["topics"]), *more.get(one["group"], ()))
         for one in found
@@ -125,7 +127,13 @@ def _described(target: Target, admin: AdminClient, name: str) -> dict[str, Any]:
         }
         for one in queries.partition_lags(target, admin, group)
     ]
-    return {"group": name, "state": group.state, "members": len(group.members), "partitions": partitions}
+    return {
+        "group": name,
+        "type": group.type,
+        "state": group.state,
+        "members": len(group.members),
+        "partitions": partitions,
+    }
 
 
 @groups.command()

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from strandline_broker.monitoring import assets
+from strandline_broker.monitoring.group_lag import GroupLag
 from strandline_broker.monitoring.overview import NEXT_STEPS, POSITIVE, Share, TopicShare, problems
 from strandline_operator.controller import status
 from strandline_operator.controller.conditions import Reason
@@ -48,11 +49,12 @@ def test_a_problem_is_told_once() -> None:
 
 
 def test_another_broker_may_say_more_than_this_version_knows() -> None:
-    share = Share((100, 40), {'<b>"t': TopicShare(1, 2, 3, 4, 5)}, [("g", "t", 7)], 2)
+    share = Share((100, 40), {'<b>"t': TopicShare(1, 2, 3, 4, 5)}, [GroupLag("g", "t", 7, "consumer")], 2)
     told = share.to_json()
     assert Share.from_json(told) == share
-    newer = told.replace(b"[1,2,3,4,5]", b"[1,2,3,4,5,6]").replace(b'"t",7]', b'"t",7,"new"]')
+    newer = told.replace(b"[1,2,3,4,5]", b"[1,2,3,4,5,6]").replace(b'"consumer"]', b'"consumer","new"]')
     assert newer != told
+    assert Share.from_json(told.replace(b',"consumer"', b"")).lags == [("g", "t", 7, "classic")]
     assert Share.from_json(newer.replace(b'{"disk"', b'{"new":1,"disk"')) == share
 
 

@@ -206,6 +206,9 @@ def _group(found: Any) -> Group:
 
 
 def _state(group: Any) -> str:
+    # librdkafka has no names for Assigning and Reconciling, the two states in which a consumer group rebalances.
+    if group.state.name == "UNKNOWN" and _type(group) == "consumer":
+        return "reconciling"
     return str(group.state.name).lower().replace("_", " ")
 
 

@@ -4,7 +4,7 @@ import { watch } from "./api.js";
 import { sum } from "./format.js";
 import { sample } from "./trends.js";
 
-/** Return `{data, error}`. `data.groups` has each group's `name`, `lags` by topic and `lag`, and more in the console. */
+/** Return `{data, error}`. `data.groups` has each group's `name`, `type`, `lags` by topic and `lag`; the console adds more. */
 export function watchGroups(app) {
   const { data, error } = app.isConsole ? watch("v1/groups") : { data: fromOverview(app.overview) };
   const source = app.isConsole ? data : app.overview;
@@ -18,8 +18,8 @@ export function watchGroups(app) {
 
 function fromOverview(overview) {
   const groups = new Map();
-  for (const { group, topic, lag } of overview.groups) {
-    if (!groups.has(group)) groups.set(group, { name: group, lags: Object.create(null) });
+  for (const { group, type, topic, lag } of overview.groups) {
+    if (!groups.has(group)) groups.set(group, { name: group, type, lags: Object.create(null) });
     groups.get(group).lags[topic] = lag;
   }
   const errors = overview.groupsLeftOut ? ["the broker reports only the largest lags"] : [];

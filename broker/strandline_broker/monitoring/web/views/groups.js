@@ -37,7 +37,7 @@ function groupTable(groups, isConsole) {
     columns: [
       { title: "Group", cell: (group) => (CONSUMER_TYPES.has(group.type) ? groupLink(group.name) : visible(group.name)), sort: (group) => group.name },
       isConsole && { title: "State", cell: (group) => groupState(group.state), sort: (group) => group.state },
-      isConsole && { title: "Type", wide: true, cell: (group) => (group.type === "unknown" ? UNKNOWN : visible(group.type)), sort: (group) => group.type },
+      { title: "Type", wide: true, cell: (group) => (group.type === "unknown" ? UNKNOWN : visible(group.type)), sort: (group) => group.type },
       { title: "Topics", wide: isConsole, cell: topicLinks },
       isConsole && { title: "Members", numeric: true, wide: true, cell: (group) => number(group.members), sort: (group) => group.members },
       { title: "Lag", numeric: true, cell: (group) => number(group.lag), sort: (group) => group.lag },
