@@ -17,6 +17,7 @@ from tests.harness.group_requests import (
 from tests.harness.in_process import cluster, eventually, leads, run, running, until
 from tests.harness.trio import trio
 
+from strandline_broker.api.handlers import consumer_group_describe
 from strandline_broker.cluster.model import ACCESS_RULES, AccessRules
 from strandline_broker.config.broker import STANDARD_AUTHORIZER
 from strandline_broker.coordinator import groups
@@ -64,6 +65,29 @@ def test_a_partition_moves_to_a_new_member_after_its_revocation(tmp_path, versio
             assert (group.group_state, group.group_epoch, group.assignor_name) == ("Stable", 2, "uniform")
             assert rows(await second.commit(client, {1: 7})) == [(1, ErrorCode.NONE)]
             assert await committed(client) == {("t", 1): 7}
+
+    run(scenario())
+
+
+def test_a_large_group_is_described_in_slices_from_one_snapshot(tmp_path, monkeypatch):
+    async def scenario():
+        async with one_broker(tmp_path) as (_, broker, client):
+            for name in "abc":
+                await ConsumerMember(name).beat(client)
+            expected = await describe_consumer_group(client)
+            members = broker.groups.shard("g")._groups.get("g").members
+            events, encode_row = [], consumer_group_describe.encode_row
+
+            def encode_member(*arguments):
+                events.append("member")
+                members.pop("c", None)
+                asyncio.get_running_loop().call_soon(events.append, "pause")
+                return encode_row(*arguments)
+
+            monkeypatch.setattr(consumer_group_describe, "encode_row", encode_member)
+            monkeypatch.setattr(consumer_group_describe, "_SLICE_WORK", 1)
+            assert await describe_consumer_group(client) == expected
+            assert events == ["member", "pause"] * 3
 
     run(scenario())
 
@@ -220,7 +244,8 @@ def test_a_member_keeps_its_epoch_and_partitions_when_the_coordinator_crashes(tm
             assert await three.write(b"x", b"x", b"x") == [0, 0, 0]
             assert rows(await member.commit(client, {0: 1})) == [(0, ErrorCode.NONE)]
             await eventually(
-                GroupLags(serving(three)[0]).compute, lambda lags: lags.shown == [GroupLag("g", "t", 2)]
+                GroupLags(serving(three)[0]).compute,
+                lambda lags: lags.shown == [GroupLag("g", "t", 2, "consumer")],
             )
 
     run(scenario())

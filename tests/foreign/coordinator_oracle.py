@@ -171,6 +171,7 @@ class ComparedCoordinator(Coordinator):
                 self._compare_response(request, self.answers[ticket], self._kafka_responses.pop(ticket))
         try:
             described = self.shard.describe_consumer_group(GROUP)
+            described["members"] = list(described["members"])
         except KafkaError as error:
             described = requests.consumer_describe_error(GROUP, error)
         self.counts[f"state {described['group_state'] or 'classic'}"] += 1

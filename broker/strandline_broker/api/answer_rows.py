@@ -7,7 +7,8 @@ the response is full, the remaining rows carry an error.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
+import itertools
+from collections.abc import Awaitable, Callable, Collection, Generator, Iterator, Mapping
 from typing import Any, TypeVar
 
 from strandline_broker.api.context import Request
@@ -29,27 +30,33 @@ def encode_limited_rows(
     path: str,
     items: Collection[_Item],
     *,
-    describe: Callable[[_Item], _Row],
+    describe: Callable[[_Item], _Row | Generator[None, None, _Row]],
     error_row: Callable[[_Item, KafkaError], _Row],
     build_response: Callable[[list[EncodedRow]], Mapping[str, Any]],
 ) -> Mapping[str, Any] | Awaitable[Mapping[str, Any]]:
     """Encode one row for each of the distinct `items`, and return the response that `build_response` builds from the rows.
 
     `path` names the response array, such as `topics.partitions`. `error_row` builds the error row for an item that no
-    longer fits.
+    longer fits. For a row that takes long to build, `describe` returns a generator that yields at each pause.
     """
     rows = _encode(request, path, items, describe, error_row)
-    if len(items) <= _MAX_ROWS_WITHOUT_YIELD:
-        return build_response(list(rows))
-    return _with_pauses(rows, build_response)
+    if len(items) > _MAX_ROWS_WITHOUT_YIELD:
+        return _with_pauses(rows, build_response)
+    encoded: list[EncodedRow] = []
+    for row in rows:
+        if row is None:
+            return _with_pauses(itertools.chain([None], encoded, rows), build_response)
+        encoded.append(row)
+    return build_response(encoded)
 
 
 async def _with_pauses(
-    rows: Iterator[EncodedRow], build_response: Callable[[list[EncodedRow]], Mapping[str, Any]]
+    rows: Iterator[EncodedRow | None], build_response: Callable[[list[EncodedRow]], Mapping[str, Any]]
 ) -> Mapping[str, Any]:
     encoded = []
     for row in rows:
-        encoded.append(row)
+        if row is not None:
+            encoded.append(row)
         await asyncio.sleep(0)
     return build_response(encoded)
 
@@ -58,14 +65,16 @@ def _encode(
     request: Request,
     path: str,
     items: Collection[_Item],
-    describe: Callable[[_Item], _Row],
+    describe: Callable[[_Item], _Row | Generator[None, None, _Row]],
     error_row: Callable[[_Item, KafkaError], _Row],
-) -> Iterator[EncodedRow]:
+) -> Iterator[EncodedRow | None]:
     size = 0
     full: KafkaError | None = None
     for item in items:
         if full is None:
-            row = encode_row(request.api_key, request.version, path, describe(item))
+            described = describe(item)
+            fields = (yield from described) if isinstance(described, Generator) else described
+            row = encode_row(request.api_key, request.version, path, fields)
             size += len(row)
             if size <= MAX_ANSWER_BYTES:
                 yield row

@@ -221,6 +221,7 @@ class ClassicGroup:
     initial_wait: tuple[int, int] | None = None
     readable: bool = False
     predecessor: Any = None  # a group of either type
+    upgrade_draft: Any = None  # belongs to `consumer.migration`
     awaiting_join_count: int = 0
     _protocols: ProtocolCounts = field(default_factory=ProtocolCounts)
 

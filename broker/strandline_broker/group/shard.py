@@ -20,7 +20,7 @@ from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.group import classic_group, classic_protocol, offsets, requests
 from strandline_broker.group.classic_group import ClassicGroup
 from strandline_broker.group.config import GroupConfig
-from strandline_broker.group.consumer import classic_members, heartbeat, membership
+from strandline_broker.group.consumer import classic_members, heartbeat, membership, migration
 from strandline_broker.group.consumer import records as consumer_records
 from strandline_broker.group.consumer.group import ConsumerGroup
 from strandline_broker.group.modern.metadata import ClusterMetadata
@@ -441,7 +441,10 @@ class GroupShard:
         return classic_group.describe(group)
 
     def describe_consumer_group(self, group_id: str) -> Body:
-        """Return one entry of ConsumerGroupDescribe's `groups`. Raises KafkaError(GROUP_ID_NOT_FOUND)."""
+        """Return one entry of ConsumerGroupDescribe's `groups`, as `ConsumerGroup.describe` does.
+
+        Raises KafkaError(GROUP_ID_NOT_FOUND).
+        """
         group = self._groups.get_readable(group_id)
         if not isinstance(group, ConsumerGroup):
             problem = "not found" if group is None else "is not a consumer group"
@@ -520,6 +523,10 @@ class GroupShard:
                 classic_protocol.on_join_timer(group, out)
             elif key[0] == classic_protocol.SYNC:
                 classic_protocol.on_sync_timer(group, out)
+            elif key[0] == migration.UPGRADE:
+                migration.continue_upgrade(group, out)
+            elif key[0] == migration.DROP_DRAFT:
+                group.upgrade_draft = None
         return self._finish(out)
 
     def expire_offsets(self, now_ms: int) -> Effects:

@@ -8,9 +8,16 @@ from tests.harness.group.consumers import GROUP, REBALANCE_TIMEOUT_MS, Consumer,
 
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.group.config import GroupConfig
+from strandline_broker.group.consumer import migration
 from strandline_broker.group.consumer.heartbeat import validate
 from strandline_broker.group.modern import slices, target
-from strandline_broker.group.requests import DeleteOffsetsRequest, FetchOffsetsRequest, TopicPartitions
+from strandline_broker.group.requests import (
+    DeleteOffsetsRequest,
+    FetchOffsetsRequest,
+    LeaveRequest,
+    LeavingMember,
+    TopicPartitions,
+)
 
 NONE = ErrorCode.NONE
 
@@ -287,3 +294,55 @@ def test_a_large_assignment_is_computed_after_the_heartbeat_and_survives_a_failo
 def test_invalid_heartbeats(changes, message):
     with pytest.raises(KafkaError, match=message):
         validate(Coordinator().heartbeat_of(Consumer("m"), **changes))
+
+
+# -- converting large groups ----------------------------------------------------------------------------------------
+
+
+def classic_group(size):
+    coordinator = Coordinator(a=12)
+    consumers = [Consumer("", is_classic=True) for _ in range(size)]
+    coordinator.rebalance(*consumers)
+    return coordinator, consumers
+
+
+def test_a_large_group_is_upgraded_in_slices_and_includes_changes_made_meanwhile(monkeypatch):
+    monkeypatch.setattr(migration, "SLICE_WORK", 1)
+    coordinator, (leaver, *others) = classic_group(4)
+    new, log_size = Consumer("new"), len(coordinator.log)
+    assert coordinator.beat(new)["error_code"] is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+    assert (coordinator.group.group_type, len(coordinator.log)) == ("classic", log_size)
+    coordinator.send(LeaveRequest(GROUP, (LeavingMember(leaver.member_id),)))
+    coordinator.rebalance(*others)
+    assert coordinator.beat(new)["error_code"] is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+    assert coordinator.beat(new)["error_code"] is NONE
+    assert set(coordinator.group.members) == {"new", *(consumer.member_id for consumer in others)}
+    for consumer in others:
+        current = coordinator.group.current(consumer.member_id)
+        assert current.epoch == consumer.epoch
+        assert [sorted(found) for found in current.assigned.values()] == [partitions(consumer)]
+    loaded = Coordinator(a=12).shard
+    for offset, (timestamp_ms, key, value) in enumerate(coordinator.log):
+        loaded.replay(key, value, offset=offset, timestamp_ms=timestamp_ms)
+    assert state_of(loaded) == state_of(coordinator.shard)
+
+
+def test_an_upgrade_is_abandoned_if_the_new_member_does_not_retry(monkeypatch):
+    monkeypatch.setattr(migration, "SLICE_WORK", 1)
+    coordinator, _ = classic_group(3)
+    coordinator.beat(Consumer("new"))
+    assert coordinator.group.upgrade_draft is not None
+    coordinator.wait(30_000)
+    assert coordinator.group.upgrade_draft is None
+
+
+def test_a_member_can_leave_a_group_that_is_too_large_to_downgrade():
+    coordinator, _ = classic_group(3)
+    new = Consumer("new")
+    coordinator.beat(new)
+    coordinator.auto_commit = False
+    coordinator.start(coordinator.heartbeat_of(new, member_epoch=-1))
+    coordinator.fail_next(ErrorCode.MESSAGE_TOO_LARGE)
+    coordinator.auto_commit = True
+    assert coordinator.beat(new, member_epoch=-1)["error_code"] is NONE
+    assert (coordinator.group.group_type, len(coordinator.group.members)) == ("consumer", 3)

@@ -14,7 +14,6 @@ from typing import NamedTuple
 from strandline_broker.errors import DecodeError
 from strandline_broker.group.modern.assignors import Assignment
 from strandline_broker.group.modern.metadata import ClusterMetadata
-from strandline_broker.group.records import encode_string
 from strandline_broker.wire import primitives as p
 
 _WITH_OWNED_PARTITIONS = 1
@@ -69,7 +68,7 @@ def encode_assignment(
     """Encode an assignment in the version of the member's subscription."""
     version = min(max(int.from_bytes(subscription[:2], signed=True), 0), _MAX_VERSION)
     topics = [
-        encode_string(cluster.by_id[topic_id].name)
+        p.encode_string(cluster.by_id[topic_id].name)
         + struct.pack(f">{len(found) + 1}i", len(found), *sorted(found))
         for topic_id, found in partitions.items()
         if topic_id in cluster.by_id

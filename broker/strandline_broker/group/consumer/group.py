@@ -52,6 +52,8 @@ class ConsumerGroup(ModernGroup[Member]):
         self.patterns: Counter[str] = Counter()
         self.classic_protocols: Counter[str] = Counter()
         self.classic_count = 0
+        # Set by `migration` after the log has rejected a downgrade as too large.
+        self.max_downgrade_members: int | None = None
         self._members_bytes = 0
         self._assignor_votes: Counter[str] = Counter()
         self._current: dict[str, Current] = {}
@@ -111,8 +113,8 @@ class ConsumerGroup(ModernGroup[Member]):
             (Part.PATTERN, self.resolved),
             (Part.EPOCH, ("",)),
         ):
-            for name in names:
-                out.record(*self.encode(part, name, None))
+            for key in records.encode_keys(self.group_id, part, names):
+                out.record(key, None)
 
     # -- queries -------------------------------------------------------------------------------------------------
 
@@ -163,7 +165,14 @@ class ConsumerGroup(ModernGroup[Member]):
         return len(self.members), self._members_bytes + _ENTRY_BYTES * matches
 
     def describe(self) -> MutableBody:
-        """Return the group's entry in ConsumerGroupDescribe."""
+        """Return the group's entry in ConsumerGroupDescribe.
+
+        `members` is an iterator over a snapshot, so the caller can consume it in slices while the group changes.
+        """
+        snapshot = [
+            (member_id, member, self.current(member_id), self.targets.get(member_id, {}))
+            for member_id, member in self.members.items()
+        ]
         return {
             "error_code": ErrorCode.NONE,
             "error_message": None,
@@ -172,22 +181,22 @@ class ConsumerGroup(ModernGroup[Member]):
             "group_epoch": self.epoch,
             "assignment_epoch": self.assignment_epoch,
             "assignor_name": self.assignor_name,
-            "members": [
+            "members": (
                 {
                     "member_id": member_id,
                     "instance_id": member.instance_id,
                     "rack_id": member.rack_id,
-                    "member_epoch": self.current(member_id).epoch,
+                    "member_epoch": current.epoch,
                     "client_id": member.client_id,
                     "client_host": member.client_host,
                     "subscribed_topic_names": sorted(member.topic_names),
                     "subscribed_topic_regex": member.pattern,
-                    "assignment": self.describe_assignment(self.current(member_id).assigned),
-                    "target_assignment": self.describe_assignment(self.targets.get(member_id, {})),
+                    "assignment": self.describe_assignment(current.assigned),
+                    "target_assignment": self.describe_assignment(target),
                     "member_type": int(member.classic is None),
                 }
-                for member_id, member in self.members.items()
-            ],
+                for member_id, member, current, target in snapshot
+            ),
         }
 
     # -- checks --------------------------------------------------------------------------------------------------

@@ -4,12 +4,18 @@ A group is upgraded when the first member that uses ConsumerGroupHeartbeat joins
 The generation becomes the group epoch and the reverse, so classic members can keep committing. One batch holds the
 tombstones of the old group and the records of the new one.
 
+An upgrade builds three records per member, which takes too long for one input if the group is large. `UpgradeDraft` builds
+them in slices while the classic group keeps running. The joining member gets COORDINATOR_LOAD_IN_PROGRESS meanwhile, and
+its retry completes the upgrade.
+
 Source: Kafka 4.2, `ConsumerGroup.fromClassicGroup`, `ClassicGroup.fromConsumerGroup`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection
+from functools import partial
+from typing import Any
 
 from strandline_broker.errors import DecodeError, ErrorCode, KafkaError, quoted
 from strandline_broker.group import classic_group, classic_protocol, requests
@@ -19,21 +25,100 @@ from strandline_broker.group.consumer.group import ConsumerGroup
 from strandline_broker.group.consumer.records import ClassicMetadata, Current, Member
 from strandline_broker.group.modern.assignors import Assignment
 from strandline_broker.group.modern.group import GroupEpoch, Part
+from strandline_broker.group.modern.metadata import ClusterMetadata
+from strandline_broker.group.modern.slices import SLICE_WORK
 from strandline_broker.group.outbox import Outbox
 from strandline_broker.group.registry import GroupRegistry
 
+UPGRADE = "upgrade"
+DROP_DRAFT = "drop-upgrade-draft"
+#: How long a draft waits for the joining member's retry.
+_DRAFT_LIFETIME_MS = 30_000
+# Work, in the units of `slices`, to convert one member, and each topic in its assignment.
+_MEMBER_WORK = 50
+_TOPIC_WORK = 4
+_MEMBER_PARTS = (Part.MEMBER, Part.TARGET, Part.CURRENT)
+
+
+class UpgradeDraft:
+    """The consumer group that a classic group will become, and the records of its members. No request sees the draft."""
+
+    def __init__(self, group_id: str, cluster: ClusterMetadata) -> None:
+        self.group = ConsumerGroup(group_id, cluster)
+        self.records: dict[str, list[tuple[bytes, bytes | None]]] = {}
+        # By member id, the values from which the member's records were built.
+        self._sources: dict[str, tuple[Any, ...]] = {}
+
+    def catch_up(self, classic: ClassicGroup) -> bool:
+        """Convert one slice of the members that are new or have changed. Return whether the draft is now complete.
+
+        Raises KafkaError(GROUP_ID_NOT_FOUND) if a member cannot be converted.
+        """
+        for member_id in self._sources.keys() - classic.members.keys():
+            del self._sources[member_id], self.records[member_id]
+            for part in _MEMBER_PARTS:
+                self.group.apply(part, member_id, None)
+        work = 0
+        for member_id, old in classic.members.items():
+            source = (
+                classic.generation,
+                old.protocols,
+                old.assignment,
+                old.rebalance_timeout_ms,
+                old.session_timeout_ms,
+            )
+            if self._sources.get(member_id) != source:
+                if work >= SLICE_WORK:
+                    return False
+                work += self._put(classic, old)
+                self._sources[member_id] = source
+        return True
+
+    def _put(self, classic: ClassicGroup, old: classic_group.Member) -> int:
+        """Add or replace a member, and return the work that this took."""
+        member, assignment = _convert(self.group.cluster, classic, old)
+        epoch = classic.generation
+        owned = {topic_id: dict.fromkeys(sorted(found), epoch) for topic_id, found in assignment.items()}
+        records = self.records[old.member_id] = []
+        values = member, assignment, Current(epoch, epoch, assigned=owned)
+        for part, value in zip(_MEMBER_PARTS, values, strict=True):
+            records.append(self.group.encode(part, old.member_id, value))
+            self.group.apply(part, old.member_id, value)
+        assignment_work = sum(_TOPIC_WORK + len(found) // 2 for found in assignment.values())
+        return _MEMBER_WORK + len(member.topic_names) + assignment_work
+
+
+def continue_upgrade(classic: ClassicGroup, out: Outbox) -> None:
+    """Build the next slice of the group's draft, if it has one. The `UPGRADE` timer calls this."""
+    try:
+        if classic.upgrade_draft is not None and not classic.upgrade_draft.catch_up(classic):
+            out.arm((UPGRADE, classic.group_id), 0)
+    except KafkaError as error:
+        # The joining member's retry stops at the same member, and receives this error.
+        out.note(f"group {quoted(classic.group_id)}: {quoted(error.message)}")
+
 
 def upgrade(groups: GroupRegistry, classic: ClassicGroup, out: Outbox) -> ConsumerGroup:
-    """Replace a classic group that has members. Raises KafkaError(GROUP_ID_NOT_FOUND) if that is not possible."""
+    """Replace a classic group that has members.
+
+    Raises KafkaError GROUP_ID_NOT_FOUND if that is not possible, and COORDINATOR_LOAD_IN_PROGRESS if it needs more slices.
+    """
     if out.config.consumer_migration_policy not in ("bidirectional", "upgrade"):
         raise _cannot_upgrade(classic, "online upgrade is disabled")
     if not classic.uses_consumer_protocol:
         raise _cannot_upgrade(classic, "the group does not use the consumer embedded protocol")
     if len(classic.members) > out.config.consumer_max_size:
         raise _cannot_upgrade(classic, "the group size exceeds the consumer group maximum size")
-    converted = {
-        member_id: _convert(groups, classic, member) for member_id, member in classic.members.items()
-    }
+    draft: UpgradeDraft = classic.upgrade_draft or UpgradeDraft(classic.group_id, groups.cluster)
+    if not draft.catch_up(classic):
+        classic.upgrade_draft = draft
+        out.arm((UPGRADE, classic.group_id), 0)
+        out.arm((DROP_DRAFT, classic.group_id), _DRAFT_LIFETIME_MS)
+        raise KafkaError(
+            ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
+            f"Group {classic.group_id} is being upgraded to a consumer group.",
+        )
+    classic.upgrade_draft = None
     retry = ErrorCode.REBALANCE_IN_PROGRESS
     for old in classic.members.values():
         if classic.respond_to_join(
@@ -41,14 +126,12 @@ def upgrade(groups: GroupRegistry, classic: ClassicGroup, out: Outbox) -> Consum
         ) or classic.respond_to_sync(old, out, requests.sync_error(retry)):
             # A parked member may have no timer, and needs one if the upgrade is undone.
             classic_protocol.renew_session(classic, old, out)
-    group = ConsumerGroup(classic.group_id, groups.cluster)
+    group, epoch = draft.group, classic.generation
     groups.replace(group, out)
-    epoch = classic.generation
-    for member_id, (member, assignment) in converted.items():
-        owned = {topic_id: dict.fromkeys(sorted(found), epoch) for topic_id, found in assignment.items()}
-        group.write(Part.MEMBER, member_id, member, out)
-        group.write(Part.TARGET, member_id, assignment, out)
-        group.write(Part.CURRENT, member_id, Current(epoch, epoch, assigned=owned), out)
+    # These records need no undo of their own, because undoing `replace` discards the whole group.
+    for member_id in classic.members:
+        for key, value in draft.records[member_id]:
+            out.record(key, value)
     group.write(Part.EPOCH, "", GroupEpoch(epoch, groups.cluster.hash_of(group.subscribed_topics)), out)
     group.write(Part.TARGET_EPOCH, "", epoch, out)
     out.note(f"group {quoted(group.group_id)}: upgrading to the consumer protocol in generation {epoch}")
@@ -56,13 +139,13 @@ def upgrade(groups: GroupRegistry, classic: ClassicGroup, out: Outbox) -> Consum
 
 
 def _convert(
-    groups: GroupRegistry, classic: ClassicGroup, old: classic_group.Member
+    cluster: ClusterMetadata, classic: ClassicGroup, old: classic_group.Member
 ) -> tuple[Member, Assignment]:
     # A group has no protocol before its first generation, and a rejoining member may have dropped it.
     metadata = dict(old.protocols).get(classic.protocol_name or "", old.protocols[0][1])
     try:
-        subscription = embedded.decode_subscription(metadata, groups.cluster)
-        assignment, has_user_data = embedded.decode_assignment(old.assignment, groups.cluster)
+        subscription = embedded.decode_subscription(metadata, cluster)
+        assignment, has_user_data = embedded.decode_assignment(old.assignment, cluster)
     except DecodeError as error:
         raise _cannot_upgrade(classic, "the embedded consumer protocol is malformed") from error
     if has_user_data:
@@ -93,10 +176,10 @@ def may_downgrade(group: ConsumerGroup, leaving: Collection[str], out: Outbox) -
     """Whether the group can become a classic group once the `leaving` members are gone."""
     remaining = len(group.members) - len(leaving)
     classic = group.classic_count - sum(group.members[member_id].classic is not None for member_id in leaving)
-    return 0 < remaining == classic <= out.config.max_size and out.config.consumer_migration_policy in (
-        "bidirectional",
-        "downgrade",
-    )
+    if group.max_downgrade_members is not None and remaining > group.max_downgrade_members:
+        return False
+    is_allowed = out.config.consumer_migration_policy in ("bidirectional", "downgrade")
+    return is_allowed and 0 < remaining == classic <= out.config.max_size
 
 
 def downgrade(
@@ -126,13 +209,26 @@ def downgrade(
                 )
             )
     protocol = classic.protocol_name = classic.select_protocol()
-    classic.subscribed_topics = classic.compute_subscribed_topics()
+    # Decoding every subscription again would take most of the time of a large downgrade.
+    subscriptions = {group.members[member_id].topic_names for member_id in classic.members}
+    classic.subscribed_topics = frozenset().union(*subscriptions)
     for new in classic.members.values():
         target = group.targets.get(new.member_id, {})
         new.assignment = embedded.encode_assignment(target, new.metadata(protocol), groups.cluster)
         classic_protocol.renew_session(classic, new, out)
     groups.replace(classic, out)
     classic.write(classic.assignments(), out)
+    out.when_failed(partial(_limit_downgrades, group, len(classic.members)))
     out.note(f"group {quoted(group.group_id)}: downgrading to the classic protocol in epoch {group.epoch}")
     if rebalance:
         classic_protocol.prepare_rebalance(classic, "the last member with the consumer protocol is gone", out)
+
+
+def _limit_downgrades(group: ConsumerGroup, member_count: int, error: ErrorCode, out: Outbox) -> None:
+    """Keep the consumer group if its downgrade does not fit into one batch, until half of its members are gone.
+
+    Otherwise every attempt to remove the departed member would fail in the same way, and it would keep its partitions.
+    """
+    if error is ErrorCode.UNKNOWN_SERVER_ERROR:  # `response_error` maps MESSAGE_TOO_LARGE to this
+        group.max_downgrade_members = member_count // 2
+        out.note(f"group {quoted(group.group_id)}: too large to downgrade, so it stays a consumer group")

@@ -14,7 +14,7 @@ All values have version 0. Type 8 has the assignment epochs of KIP-1251 in a tag
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from enum import IntEnum
 from types import MappingProxyType
 from typing import Any, NamedTuple, TypeAlias
@@ -102,6 +102,12 @@ def encode_key(group_id: str, part: Part, name: str) -> bytes:
     """Encode a record key."""
     key = p.INT16.pack(_KEY_TYPES[part]) + encode_string(group_id)
     return key if part in _UNNAMED else key + encode_string(name)
+
+
+def encode_keys(group_id: str, part: Part, names: Iterable[str]) -> list[bytes]:
+    """Encode many keys of one type, faster than `encode_key` does."""
+    prefix = p.INT16.pack(_KEY_TYPES[part]) + encode_string(group_id)
+    return [prefix] if part in _UNNAMED else [prefix + encode_string(name) for name in names]
 
 
 def decode_key(key: bytes) -> Key | None:
