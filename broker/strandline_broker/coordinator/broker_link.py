@@ -25,7 +25,7 @@ class BrokerLink:
         self._connection: PeerConnection | None = None
         self._lock = asyncio.Lock()
 
-    async def ask(self, key: ApiKey, version: int, body: Mapping[str, Any]) -> Any:
+    async def request(self, key: ApiKey, version: int, body: Mapping[str, Any]) -> Any:
         """Send a request and return the response as a kio entity. Raises PeerError, after which the outcome is unknown.
 
         If a reused connection fails, the request is resent on a new one, so it may arrive twice.

@@ -65,11 +65,11 @@ async def replay_log(
     machine: Replayed,
     *,
     run_blocking: Callable[[Callable[[], object]], Awaitable[object]],
-    wanted: Callable[[], bool],
+    is_current: Callable[[], bool],
 ) -> int:
     """Replay the log up to its current end, and return the number of records.
 
-    Stops early if `wanted()` is false after a pause. Raises KafkaError, OSError, and ValueError for a malformed record.
+    Stops early if `is_current()` is false after a pause. Raises KafkaError, OSError, and ValueError for a malformed record.
     """
     pause = _Pause()
     offset, end = log.start_offset, log.end_offset
@@ -78,7 +78,7 @@ async def replay_log(
         if part is None:
             break  # compaction removed the rest
         data = memoryview(cast("bytes", await run_blocking(part.read)))
-        if not wanted():
+        if not is_current():
             break
         before = offset
         for position, header in iter_batches(data):
@@ -88,12 +88,12 @@ async def replay_log(
                     ErrorCode.CORRUPT_MESSAGE, f"{log.directory}: corrupt batch at {header.base_offset}"
                 )
             await _replay_batch(machine, header, batch, offset, pause)
-            if not wanted():
+            if not is_current():
                 return pause.records
             offset = header.next_offset
         if offset == before:
             raise KafkaError(ErrorCode.CORRUPT_MESSAGE, f"{log.directory}: no whole batch at {offset}")
-        await pause.take()
+        await pause.wait()
     if pause.records >= _MANY_RECORDS:
         gc.freeze()
     return pause.records
@@ -119,7 +119,7 @@ async def _replay_batch(
                 producer_id=producer_id,
             )
         if pause.due:
-            await pause.take()
+            await pause.wait()
 
 
 class _Pause:
@@ -134,11 +134,11 @@ class _Pause:
 
     @property
     def due(self) -> bool:
-        """Count one record; return whether to `take` a pause."""
+        """Count one record; return whether the slice is used up."""
         self.records += 1
         return self.records % _STRIDE == 0 and self._loop.time() >= self._end
 
-    async def take(self) -> None:
+    async def wait(self) -> None:
         """Yield to the event loop and start a new slice."""
         await asyncio.sleep(0)
         self._end = self._loop.time() + SLICE_S
@@ -147,19 +147,19 @@ class _Pause:
 class Recoveries(Generic[M]):
     """Recovers the slots of one runtime from the bucket. Each recovery is a task that yields after every batch.
 
-    `lacking` reads a slot's snapshot and returns the records that the shard lacks, which may be computed lazily. It raises
-    RemoteError.
+    `read_missing` reads a slot's snapshot and returns the records that the shard lacks, which may be computed lazily.
+    It raises RemoteError.
     """
 
     def __init__(
         self,
-        lacking: Callable[[Slot[M]], Awaitable[Iterable[KeyValue]]],
+        read_missing: Callable[[Slot[M]], Awaitable[Iterable[KeyValue]]],
         *,
         clock: Clock,
         loop: asyncio.AbstractEventLoop,
         rng: random.Random,
     ) -> None:
-        self._lacking = lacking
+        self._read_missing = read_missing
         self._clock = clock
         self._loop = loop
         self._rng = rng
@@ -212,7 +212,7 @@ class Recoveries(Generic[M]):
         """Append the missing records. Raises RemoteError or KafkaError, and a retry then skips those already appended."""
         partition = slot.partition
         count = 0
-        for group in batches(await self._lacking(slot)):
+        for group in batches(await self._read_missing(slot)):
             if slot.phase is not Phase.LOADING or not slot.leading:
                 return
             if append_and_replay(slot, group, self._clock.now_ms()):

@@ -220,7 +220,11 @@ class MarkerSender:
             if delivery.job.owner not in self._owners:
                 continue
             topic = next(
-                (one for one in self._topics_of(delivery.partition) if one.topic_id not in delivery.marked),
+                (
+                    candidate
+                    for candidate in self._topics_of(delivery.partition)
+                    if candidate.topic_id not in delivery.marked
+                ),
                 None,
             )
             if self._may_skip(delivery.partition) or (topic is None and delivery.marked):
@@ -301,11 +305,12 @@ class MarkerSender:
                     continue
                 with_ids = self._view.format_version >= HIDDEN_PARTITIONS_VERSION
                 named = [
-                    (one, one.target.qualified_name if with_ids else one.target.topic) for one in attempts
+                    (attempt, attempt.target.qualified_name if with_ids else attempt.target.topic)
+                    for attempt in attempts
                 ]
                 try:
                     async with asyncio.timeout(REQUEST_TIMEOUT_S):
-                        response = await link.ask(ApiKey.WRITE_TXN_MARKERS, _VERSION, _request(named))
+                        response = await link.request(ApiKey.WRITE_TXN_MARKERS, _VERSION, _request(named))
                 except (PeerError, TimeoutError) as error:
                     reason = (
                         error if isinstance(error, PeerError) else f"broker {leader} did not respond in time"
@@ -384,11 +389,11 @@ def _outcomes(named: Iterable[tuple[_Attempt, str]], response: Any) -> list[tupl
     }
     return [
         (
-            one,
+            attempt,
             codes.get(
-                (one.delivery.job.marker.producer_id, name, one.target.partition),
+                (attempt.delivery.job.marker.producer_id, name, attempt.target.partition),
                 ErrorCode.UNKNOWN_SERVER_ERROR,
             ),
         )
-        for one, name in named
+        for attempt, name in named
     ]

@@ -123,9 +123,13 @@ class OrphanAborter:
                 if leader == self._own_id
                 else await self._list_at(leader, epochs, producer_ids)
             )
-            for one in found:
-                known.setdefault(one.producer.producer_id, []).append(one)
-        return [one for one in suspects if not any(map(one.belongs_to, known.get(one.entry.producer_id, ())))]
+            for transaction in found:
+                known.setdefault(transaction.producer.producer_id, []).append(transaction)
+        return [
+            suspect
+            for suspect in suspects
+            if not any(map(suspect.belongs_to, known.get(suspect.entry.producer_id, ())))
+        ]
 
     def _list_here(self, epochs: Mapping[int, int]) -> list[_Unfinished]:
         for index, epoch in epochs.items():
@@ -144,23 +148,23 @@ class OrphanAborter:
         link = BrokerLink(leader, self._connect)
         try:
             await _check_epochs(link, epochs)
-            listed = await link.ask(
+            listed = await link.request(
                 ApiKey.LIST_TRANSACTIONS, 0, {"producer_id_filters": sorted(producer_ids)}
             )
             _raise_for(listed.error_code)
-            names = [one.transactional_id for one in listed.transaction_states]
-            described = await link.ask(ApiKey.DESCRIBE_TRANSACTIONS, 0, {"transactional_ids": names})
+            names = [state.transactional_id for state in listed.transaction_states]
+            described = await link.request(ApiKey.DESCRIBE_TRANSACTIONS, 0, {"transactional_ids": names})
             await _check_epochs(link, epochs)
         finally:
             link.close()
         found = []
-        for one in described.transaction_states:
-            _raise_for(one.error_code)
+        for state in described.transaction_states:
+            _raise_for(state.error_code)
             partitions = {
-                TxnPartition.parse(topic.topic, index) for topic in one.topics for index in topic.partitions
+                TxnPartition.parse(topic.topic, index) for topic in state.topics for index in topic.partitions
             }
-            producer = ProducerEpoch(one.producer_id, one.producer_epoch)
-            found.append(_Unfinished(producer, one.transaction_state.startswith("Prepare"), partitions))
+            producer = ProducerEpoch(state.producer_id, state.producer_epoch)
+            found.append(_Unfinished(producer, state.transaction_state.startswith("Prepare"), partitions))
         return found
 
 
@@ -171,7 +175,7 @@ async def _check_epochs(link: BrokerLink, epochs: Mapping[int, int]) -> None:
         for index, epoch in epochs.items()
     ]
     body = {"topics": [{"topic": TRANSACTION_STATE, "partitions": partitions}]}
-    (topic,) = (await link.ask(ApiKey.OFFSET_FOR_LEADER_EPOCH, 4, body)).topics
+    (topic,) = (await link.request(ApiKey.OFFSET_FOR_LEADER_EPOCH, 4, body)).topics
     for partition in topic.partitions:
         _raise_for(partition.error_code)
 

@@ -65,7 +65,7 @@ class PurgedPartitions:
                 topic for topic in map(Topic.from_object, objects) if topic.cluster == self._view.cluster_name
             ]
             if await self._view.refresh(PARTITION_SET):
-                self._absent = {one for one in partitions if not self._exists(one, topics)}
+                self._absent = {partition for partition in partitions if not self._exists(partition, topics)}
         except (StoreError, *MALFORMED) as error:
             logger.warning(
                 "cannot check whether the partitions of waiting transactions were purged: %r", error
@@ -81,7 +81,8 @@ class PurgedPartitions:
             if part.topic_id not in self._view.purged_ids
         ]
         declared = [
-            (one.topic_name, one.status.get("topicId"), one.status.get("partitions", 0)) for one in topics
+            (topic.topic_name, topic.status.get("topicId"), topic.status.get("partitions", 0))
+            for topic in topics
         ]
         return any(
             topic_id == str(partition.topic_id)

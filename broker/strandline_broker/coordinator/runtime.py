@@ -60,7 +60,7 @@ class CoordinatorRuntime(Generic[M]):
     def __init__(
         self,
         topic: str,
-        make: Callable[[], M],
+        create_shard: Callable[[], M],
         *,
         replicas: ReplicaManager,
         clock: Clock,
@@ -72,14 +72,14 @@ class CoordinatorRuntime(Generic[M]):
         on_unloaded: Callable[[Slot[M]], None] = lambda _: None,
         recoveries: Recoveries[M] | None = None,
     ) -> None:
-        """`make` returns an empty shard. `on_active` and `on_unloaded` are called when a shard starts and stops serving.
+        """`create_shard` returns an empty shard. `on_active` and `on_unloaded` run when a shard starts and stops serving.
 
         `on_decided` receives the transactions whose markers must be written. `recoveries` restores recovering partitions
         from the bucket, and is None if this broker has no bucket.
         """
         self._recoveries = recoveries
         self._topic = topic
-        self._make = make
+        self._create_shard = create_shard
         self._replicas = replicas
         self._clock = clock
         self._loop = loop
@@ -315,7 +315,7 @@ class CoordinatorRuntime(Generic[M]):
                 self._begin_load(partition)
 
     def _begin_load(self, partition: Partition) -> None:
-        slot = Slot(partition, self._make())
+        slot = Slot(partition, self._create_shard())
         self._slots[partition.index] = slot
         log = partition.log
         if log.start_offset == log.end_offset:
@@ -346,15 +346,15 @@ class CoordinatorRuntime(Generic[M]):
         partition = slot.partition
         started = self._loop.time()
 
-        def wanted() -> bool:
+        def is_current() -> bool:
             return slot.phase is Phase.LOADING and slot.leading
 
         end = partition.log.end_offset
         with partition.log.compaction.replaying():
             records = await replay_log(
-                partition.log, slot.machine, run_blocking=self._run_blocking, wanted=wanted
+                partition.log, slot.machine, run_blocking=self._run_blocking, is_current=is_current
             )
-        if wanted():
+        if is_current():
             elapsed_ms = (self._loop.time() - started) * 1000
             logger.info("%r: %d records replayed in %.0f ms", partition, records, elapsed_ms)
             self._recover_if_needed(slot, end)

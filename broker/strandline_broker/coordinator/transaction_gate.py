@@ -150,7 +150,7 @@ class CoordinatorGate:
             while queue:
                 in_flight = _dequeue_batch(queue)
                 try:
-                    response = await link.ask(ApiKey.ADD_PARTITIONS_TO_TXN, _VERSION, _request(in_flight))
+                    response = await link.request(ApiKey.ADD_PARTITIONS_TO_TXN, _VERSION, _request(in_flight))
                 except PeerError as error:
                     logger.info("cannot reach a transaction coordinator: %s", error)
                     for check in in_flight:

@@ -251,15 +251,15 @@ class TransactionCoordinator:
     def stuck(self) -> list[Unfinished]:
         """Return the transactions that have been in a Prepare state for `STUCK_AFTER_MS` or longer."""
         latest_ms = self._clock.now_ms() - STUCK_AFTER_MS
-        prepared = (one for shard in self.shards() for one in shard.unfinished(prepared_only=True))
-        return [one for one in prepared if one.transaction.updated_ms <= latest_ms]
+        prepared = (entry for shard in self.shards() for entry in shard.unfinished(prepared_only=True))
+        return [entry for entry in prepared if entry.transaction.updated_ms <= latest_ms]
 
     def stuck_summary(self) -> str:
         """Describe the oldest stuck transaction and count the others; empty if there is none."""
         stuck = self.stuck()
         if not stuck:
             return ""
-        oldest = min(stuck, key=lambda one: (one.transaction.updated_ms, one.transactional_id))
+        oldest = min(stuck, key=lambda entry: (entry.transaction.updated_ms, entry.transactional_id))
         awaited = self._describe(min(oldest.partitions)) if oldest.partitions else TRANSACTION_STATE
         others = f" ({len(stuck) - 1} more are stuck)" if len(stuck) > 1 else ""
         state = oldest.transaction.state.text

@@ -131,7 +131,7 @@ class OffsetTable:
         for group_id, found in self._groups.items():
             for topic in found if topics is None else found.keys() & topics:
                 for partition, (_, value) in found[topic].items():
-                    if deleted.had(topic, value):
+                    if deleted.covers(topic, value):
                         yield OffsetKey(group_id, topic, partition)
 
     def groups(self) -> list[str]:
@@ -152,22 +152,22 @@ class Cut:
     A group is copied before its first change, so each group is copied at most once.
     """
 
-    __slots__ = ("_kept", "_untouched")
+    __slots__ = ("_copied", "_untouched")
 
     def __init__(self, groups: dict[str, _Topics]) -> None:
         self._untouched = groups.copy()
-        self._kept: dict[str, _Topics] = {}
+        self._copied: dict[str, _Topics] = {}
 
     def about_to_change(self, group_id: str) -> None:
         """Copy a group before the table modifies it."""
         topics = self._untouched.pop(group_id, None)
         if topics is not None:
-            self._kept[group_id] = _copy(topics)
+            self._copied[group_id] = _copy(topics)
 
     def take(self) -> tuple[str, _Topics] | None:
         """Return another group with its (order, offset) by topic and partition, or None when all have been returned."""
-        if self._kept:
-            return self._kept.popitem()
+        if self._copied:
+            return self._copied.popitem()
         if not self._untouched:
             return None
         group_id, topics = self._untouched.popitem()
@@ -188,7 +188,7 @@ class DeletedTopics(NamedTuple):
     ids: frozenset[int] = frozenset()
     names: frozenset[str] = frozenset()
 
-    def had(self, topic: str, value: OffsetValue) -> bool:
+    def covers(self, topic: str, value: OffsetValue) -> bool:
         """Whether an offset was committed for one of the deleted topics."""
         # Use the id's integer, because hashing a UUID runs Python code and a shard may have a million offsets.
         return value.topic_id.int in self.ids if value.topic_id.int else topic in self.names
@@ -268,9 +268,9 @@ class OffsetStore:
         """Whether the key's newest offset, or else one in an open transaction, belongs to a deleted topic."""
         newest = self.newest(key)
         if newest is not None:
-            return deleted.had(key.topic, newest)
+            return deleted.covers(key.topic, newest)
         held = (table.get(key) for table in self._transactions.values())
-        return any(one is not None and deleted.had(key.topic, one[1]) for one in held)
+        return any(pending is not None and deleted.covers(key.topic, pending[1]) for pending in held)
 
     # -- writing -------------------------------------------------------------------------------------------------
 
@@ -570,7 +570,7 @@ def _expire_one(group: Group, offsets: OffsetStore, key: OffsetKey, out: Outbox)
     return _is_expired(group, value, out)
 
 
-def lacking(offsets: OffsetStore, groups: Groups) -> Iterator[tuple[bytes, bytes]]:
+def missing_records(offsets: OffsetStore, groups: Groups) -> Iterator[tuple[bytes, bytes]]:
     """Yield the record key and value of every offset in a snapshot that `offsets` lacks.
 
     An existing offset is newer than the snapshot and is kept. Raises EncodeError if a name is too long for a record.

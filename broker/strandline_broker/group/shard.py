@@ -112,7 +112,7 @@ class GroupShard:
 
         Raises EncodeError.
         """
-        return offsets.lacking(self._offsets, groups)
+        return offsets.missing_records(self._offsets, groups)
 
     def loaded(self, now_ms: int) -> Effects:
         """Finish loading: restart member sessions, rebalance oversized groups and schedule the expiry sweep."""

@@ -201,7 +201,7 @@ class TransactionShard:
                 entry.current.check_not_superseded(request.expected)
                 self._abort(entry, "a new producer instance is starting", now_ms, effects, ticket)
                 return effects
-            next_state = entry.current.initialised(request.timeout_ms, request.expected, new_id, now_ms)
+            next_state = entry.current.initialized(request.timeout_ms, request.expected, new_id, now_ms)
         except KafkaError as error:
             effects.replies.append((ticket, producer_error(error.code)))
             return effects
@@ -256,7 +256,8 @@ class TransactionShard:
             return dict.fromkeys(partitions, error.code)
         return {
             partition: ErrorCode.NONE
-            if partition in current.partitions or any(one[:2] == partition[:2] for one in current.partitions)
+            if partition in current.partitions
+            or any(added[:2] == partition[:2] for added in current.partitions)
             else ErrorCode.TRANSACTION_ABORTABLE
             for partition in partitions
         }
@@ -445,7 +446,7 @@ class TransactionShard:
             raise KafkaError(ErrorCode.TRANSACTIONAL_ID_NOT_FOUND)
         current = entry.current
         topics: dict[str, list[int]] = {}
-        named = ((name_of(one), one.partition) for one in entry.unfinished_partitions)
+        named = ((name_of(partition), partition.partition) for partition in entry.unfinished_partitions)
         for topic, index in sorted({(topic, index) for topic, index in named if topic is not None}):
             topics.setdefault(topic, []).append(index)
         return {

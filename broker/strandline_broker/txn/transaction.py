@@ -118,7 +118,7 @@ class Transaction(NamedTuple):
 
     # -- InitProducerId ------------------------------------------------------------------------------------------------
 
-    def initialised(
+    def initialized(
         self, timeout_ms: int, expected: ProducerEpoch | None, new_id: int, now_ms: int
     ) -> Transaction:
         """Handle InitProducerId: raise the epoch, or switch to `new_id` with epoch 0 if the epochs are exhausted.

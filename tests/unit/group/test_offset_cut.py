@@ -86,5 +86,5 @@ def test_only_the_group_that_changes_is_copied() -> None:
     table.put(OffsetKey("g5", "t", 1), 1, value(7))
     table.put(OffsetKey("g5", "t", 0), 1, value(8))
     table.put(OffsetKey("new", "t", 0), 1, value(9))
-    assert len(cut._kept) == 1
+    assert len(cut._copied) == 1
     assert taken(cut) == before

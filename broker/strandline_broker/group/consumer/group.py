@@ -161,7 +161,7 @@ class ConsumerGroup(ModernGroup[Member]):
 
     def count_members(self) -> tuple[int, int]:
         """Return the number of members, and the size of their metadata and of the resolved regular expressions."""
-        matches = sum(len(one.topics) for one in self.resolved.values())
+        matches = sum(len(result.topics) for result in self.resolved.values())
         return len(self.members), self._members_bytes + _ENTRY_BYTES * matches
 
     def describe(self) -> MutableBody:

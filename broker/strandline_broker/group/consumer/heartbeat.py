@@ -220,7 +220,7 @@ def _leave(
         assigned: Owned = {
             topic_id: dict.fromkeys(found, JOIN_EPOCH) for topic_id, found in current.assigned.items()
         }
-        away = current._replace(epoch=STATIC_LEAVE_EPOCH, assigned=assigned, revoking=NOTHING)
-        group.write(Part.CURRENT, member_id, away, out)
+        departed = current._replace(epoch=STATIC_LEAVE_EPOCH, assigned=assigned, revoking=NOTHING)
+        group.write(Part.CURRENT, member_id, departed, out)
         out.cancel((membership.REVOKE, group.group_id, member_id))
     return consumer_heartbeat(member_id, request.member_epoch, 0, None)
