@@ -57,7 +57,7 @@ class _Suspect(NamedTuple):
 
     def belongs_to(self, known: _Unfinished) -> bool:
         """Whether the markers of `known` will end this transaction."""
-        # Preparing may raise the epoch. An open transaction with a higher epoch is a later one.
+        # The Prepare state may have raised the epoch by one. Any higher epoch belongs to a later transaction.
         highest_epoch = self.entry.epoch + known.is_prepared
         if known.producer.producer_id != self.entry.producer_id or known.producer.epoch > highest_epoch:
             return False
@@ -95,7 +95,7 @@ class OrphanAborter:
             return
         try:
             async with asyncio.timeout(_TIMEOUT_S):
-                # Most suspects are ordinary transactions. The first round spares the cluster store a list for those.
+                # Most suspects are ordinary transactions. The first round excludes them without listing the store.
                 suspects = await self._unknown(suspects)
                 if not suspects or not await self._view.refresh(PARTITION_SET):
                     return

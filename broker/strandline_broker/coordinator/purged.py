@@ -44,6 +44,7 @@ class PurgedPartitions:
 
     def request_audit(self, partition: TxnPartition) -> None:
         """Search the cluster store for a partition that the view lacks, if its purge could have left no other evidence."""
+        # A topic id is missing from `purged_ids` only if that list is full. A partition without an id may match any purge.
         enough_purges = MAX_PURGED_IDS if partition.has_id else 1
         if len(self._view.purged_ids) < enough_purges or partition.topic in INTERNAL_TOPICS:
             return

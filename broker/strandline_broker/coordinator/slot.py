@@ -29,7 +29,7 @@ class Phase(Enum):
 
 
 class Slot(Generic[M]):
-    """A shard bound to (partition, leader epoch): it never acts in another epoch."""
+    """A shard that is bound to one partition and leader epoch, and never acts in another epoch."""
 
     __slots__ = ("appends", "broken", "epoch", "machine", "partition", "phase", "retry_at")
 

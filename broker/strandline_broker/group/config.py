@@ -1,4 +1,4 @@
-"""The broker settings that group coordination obeys, with Kafka's names and defaults.
+"""The broker settings of the group coordinator, with Kafka's names and defaults.
 
 Source: Apache Kafka 4.2, `GroupCoordinatorConfig`. Built by the coordinator layer.
 """

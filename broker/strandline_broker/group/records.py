@@ -5,7 +5,7 @@ fields. A tombstone deletes the key. This package's state machines write the rec
 
 | key type | subject | value versions read | written, as by Kafka 4.2 |
 |---|---|---|---|
-| 0, 1 | group, topic, partition | 0-4 | 4; 1 when the client asked for a retention of its own |
+| 0, 1 | group, topic, partition | 0-4 | 4; 1 if the client set a retention time |
 | 2 | group | 0-4 | 3 |
 
 `consumer.records` has the types of consumer groups (KIP-848). All other types are skipped.
@@ -95,7 +95,7 @@ def encode_offset_key(group_id: str, topic: str, partition: int) -> bytes:
 
 
 def encode_offset_value(value: OffsetValue) -> bytes:
-    """Encode an OffsetCommitValue, version 4, or 1 if it has an expiry of its own."""
+    """Encode an OffsetCommitValue, version 4, or 1 if it has an expiry time."""
     if value.expire_timestamp_ms != -1:
         head = _OFFSET_V1_HEAD.pack(1, value.offset)
         return (
@@ -258,7 +258,7 @@ def _version(data: bytes) -> int:
 
 def encode_string(value: str) -> bytes:
     """Encode a string with an int16 length. Raises EncodeError."""
-    # Not primitives.encode_string: its cache is for names that many responses share.
+    # `primitives.encode_string` is avoided, because member ids and metadata would displace the names in its cache.
     data = value.encode()
     if len(data) > MAX_STRING_BYTES:
         raise EncodeError(f"string of {len(data)} bytes exceeds {MAX_STRING_BYTES}")

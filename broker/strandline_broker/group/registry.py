@@ -30,7 +30,7 @@ class GroupRegistry:
     def __init__(self, cluster: ClusterMetadata) -> None:
         self.cluster = cluster
         self._groups: dict[str, Group] = {}
-        # Groups whose tombstone is on its way, oldest first: an id may be deleted and used again several times.
+        # Groups whose tombstone is not committed yet, oldest first. An id may be deleted and reused several times.
         self._deleting: dict[str, list[Group]] = {}
 
     def __len__(self) -> int:
@@ -143,6 +143,7 @@ class GroupRegistry:
             deleted(out)
             # A group that is still not readable was never written, so the log has its predecessor.
             survivor = group if group.readable else group.predecessor
+            # If the id was reused meanwhile, the survivor returns only if the next group's creation fails too.
             successors = [*self._deleting.get(group_id, ()), *filter(None, [self._groups.get(group_id)])]
             if successors:
                 successors[0].predecessor = survivor

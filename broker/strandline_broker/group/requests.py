@@ -126,7 +126,7 @@ class TopicCommit:
 
 @dataclass(frozen=True, slots=True)
 class CommitRequest:
-    """One OffsetCommit request. `retention_time_ms` exists in versions 2-4 only; -1: the broker's retention."""
+    """One OffsetCommit request. `retention_time_ms` exists only in versions 2-4, and -1 selects the default."""
 
     group_id: str
     topics: tuple[TopicCommit, ...]

@@ -48,7 +48,7 @@ from strandline_broker.group.requests import (
 from strandline_broker.machine import Body, Effects, ProducerEpoch, Ticket, TimerKey, TimerTable
 from strandline_tiered.offsets_snapshot import Groups
 
-#: Keys of the shard's own timers. Those of groups have the group id in second place.
+#: Keys of the shard's own timers. The key of a group's timer has the group id as its second element.
 EXPIRY: TimerKey = ("expiry",)
 DELETED_TOPICS: TimerKey = ("deleted-topics",)
 #: Housekeeping runs in slices, so that batches stay small and no input blocks the event loop for long.
@@ -63,9 +63,8 @@ _CONFIRMATIONS_PER_SESSION = 3
 class GroupShard:
     """Groups and committed offsets of one `__consumer_offsets` partition.
 
-    Bodies of replies are complete response bodies of their API, but for `fetch_offsets` (one entry of `groups`),
-    `describe_group` (one entry of `groups`), `list_groups` (the entries of `groups`) and `delete_group`
-    (one entry of `results`).
+    Replies are complete response bodies, except in APIs that name several groups. There, `fetch_offsets`, the describe
+    methods and `delete_group` return the entry for one group, and `list_groups` returns this shard's entries.
     """
 
     def __init__(
@@ -170,9 +169,9 @@ class GroupShard:
     def _confirm_leadership(self, group_id: str, out: Outbox) -> bool:
         """Append a record that changes nothing if the shard has not written for a while. Return whether it did.
 
-        A coordinator that is cut off from the cluster store does not learn that it has a successor. Its followers then
-        fetch elsewhere, so this record never commits. Heartbeats time out and members look for the new coordinator,
-        before their sessions expire there.
+        A coordinator that is cut off from the cluster store does not learn that it has a successor. Its followers fetch
+        from the successor, so this record never commits. Heartbeats therefore time out, and the members discover the new
+        coordinator before their sessions expire on it.
         """
         group = self._groups.get(group_id)
         if out.effects.records or self._appends or not isinstance(group, ConsumerGroup):
@@ -366,11 +365,11 @@ class GroupShard:
         return count, size
 
     def has_group(self, group_id: str) -> bool:
-        """Whether there is such a group."""
+        """Whether the group exists."""
         return self._groups.get(group_id) is not None
 
     def is_consumer_group(self, group_id: str) -> bool:
-        """Whether there is such a group, and it uses the consumer protocol."""
+        """Whether the group exists and uses the consumer protocol."""
         return isinstance(self._groups.get(group_id), ConsumerGroup)
 
     def member_bytes(self, group_id: str, member_id: str) -> int | None:
@@ -404,7 +403,7 @@ class GroupShard:
         return self._offsets.committed.groups()
 
     def committed_offsets(self, group_id: str) -> dict[str, dict[int, int]]:
-        """Return what a group has committed, by topic and partition."""
+        """Return the committed offsets of a group by topic and partition."""
         return {
             topic: {index: value.offset for index, (_, value) in partitions.items()}
             for topic, partitions in self._offsets.committed.of_group(group_id).items()

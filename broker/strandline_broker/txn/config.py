@@ -1,4 +1,4 @@
-"""The broker settings that transaction coordinators obey, with Kafka's names and defaults.
+"""The broker settings of the transaction coordinator, with Kafka's names and defaults.
 
 Source: Apache Kafka 4.2, `TransactionStateManagerConfig`. Built by the coordinator layer.
 """

@@ -246,7 +246,7 @@ class TransactionShard:
     def verify_partitions(
         self, transactional_id: str, producer: ProducerEpoch, partitions: Iterable[TxnPartition]
     ) -> Mapping[TxnPartition, ErrorCode]:
-        """Check for each partition whether the producer has added its name to the open transaction (KIP-890)."""
+        """Check for each partition whether the open transaction includes it, ignoring topic ids (KIP-890)."""
         try:
             current = self._entry(transactional_id).current
             current.check_producer(producer)
@@ -546,8 +546,9 @@ class TransactionShard:
 def _after_end(entry: _Entry, request: EndRequest, new_id: int, now_ms: int) -> Transaction | None:
     """Return the state that follows EndTxn, or None for a retry. Raises KafkaError as `Transaction.ended` does.
 
-    librdkafka aborts without waiting for the response to AddPartitionsToTxn. If that request was rejected, the abort is for
-    the next, empty transaction. Without such a request, an abort contradicts the commit before it and is invalid.
+    An abort that follows a commit in the same epoch is normally invalid. The exception is a producer whose
+    AddPartitionsToTxn was rejected because the commit was still completing (`next_begun_by`). librdkafka aborts without
+    retrying that request, so the abort applies to the next transaction, which is empty.
     """
     current = entry.current
     if (

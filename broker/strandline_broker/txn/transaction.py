@@ -1,7 +1,7 @@
 """The state of one transactional id, and its transitions.
 
     (new) ──InitProducerId──▶ Empty ──partitions added──▶ Ongoing ──EndTxn──▶ PrepareCommit ──all markers──▶ CompleteCommit
-                                ▲                            │ EndTxn, time-out, or a new producer of the same name
+                                ▲                            │ EndTxn, timeout, or a new producer with the same id
                                 │                            └──▶ PrepareAbort ──all markers──▶ CompleteAbort
                                 └──InitProducerId── CompleteCommit, CompleteAbort ──partitions added──▶ Ongoing
 

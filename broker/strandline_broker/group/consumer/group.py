@@ -133,7 +133,7 @@ class ConsumerGroup(ModernGroup[Member]):
 
     @property
     def assignor_name(self) -> str:
-        """The assignor that most members ask for. The default wins a tie."""
+        """The assignor that most members request. The default wins a tie."""
         return max(ASSIGNORS, key=lambda name: (self._assignor_votes[name], name == DEFAULT_ASSIGNOR))
 
     def assignor(self) -> Assignor:
@@ -239,7 +239,7 @@ class ConsumerGroup(ModernGroup[Member]):
             return ErrorCode.NONE
         if member.classic is None and epoch < current.epoch and _has_owned_since(current, request):
             return ErrorCode.NONE
-        # Classic members and transactional producers do not know STALE_MEMBER_EPOCH.
+        # Classic members and transactional producers do not support STALE_MEMBER_EPOCH.
         is_classic = transactional or member.classic is not None
         return ErrorCode.ILLEGAL_GENERATION if is_classic else ErrorCode.STALE_MEMBER_EPOCH
 

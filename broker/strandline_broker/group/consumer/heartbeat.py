@@ -40,7 +40,7 @@ def new_member_id(rng: random.Random) -> str:
 
 
 def validate(request: ConsumerHeartbeatRequest) -> None:
-    """Check what does not depend on the group. Raises KafkaError INVALID_REQUEST, UNSUPPORTED_ASSIGNOR."""
+    """Check the fields that do not depend on the group. Raises KafkaError INVALID_REQUEST, UNSUPPORTED_ASSIGNOR."""
     problem = _problem(request)
     if problem is not None:
         raise KafkaError(ErrorCode.INVALID_REQUEST, problem)
@@ -197,7 +197,8 @@ def _update_subscription(
     )
     membership.update_member(group, member_id, new, out)
     patterns.refresh_if_outdated(group, request.may_describe, out)
-    # Dropped only now, so that the age of the old result also limits how often a member can try new patterns.
+    # The refresh is rate-limited by the age of the stored results. Dropping the old result first would let a member bypass
+    # that limit by changing its pattern.
     patterns.drop_if_unused(group, old.pattern, out)
     names_changed = new.topic_names is not old.topic_names and new.topic_names != old.topic_names
     pattern_changed = new.pattern != old.pattern

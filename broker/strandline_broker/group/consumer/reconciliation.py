@@ -28,7 +28,7 @@ from strandline_broker.group.modern.assignors import Assignment
 def reconcile(
     group: ConsumerGroup, member_id: str, reported: Assignment | None, *, resubscribed: bool
 ) -> Current:
-    """Return a member's next state. `reported` is what it says that it owns, or None if that has not changed."""
+    """Return a member's next state. `reported` has the partitions that it reports as owned, or None if unchanged."""
     current = group.current(member_id)
     must_wait = current.state is MemberState.UNREVOKED_PARTITIONS and _may_own(reported, current.revoking)
     if must_wait or group.is_reconciled(member_id):
@@ -77,7 +77,7 @@ def _follow_target(group: ConsumerGroup, member_id: str, reported: Assignment | 
         return Current(current.epoch, current.epoch, MemberState.UNREVOKED_PARTITIONS, kept, revoking)
     state = MemberState.STABLE
     for topic_id, partitions in target.items():
-        # The member itself is still listed as the owner of what it has just revoked.
+        # The member itself is still listed as the owner of the partitions that it has just revoked.
         just_revoked = current.revoking.get(topic_id, {})
         for partition in sorted(partitions.difference(kept.get(topic_id, ()))):
             if group.has_owner(topic_id, partition) and partition not in just_revoked:

@@ -44,7 +44,7 @@ _NULL, _PRESENT = b"\x00", b"\x01"
 
 
 class ClassicMetadata(NamedTuple):
-    """What a member that uses the classic protocol sent in its last JoinGroup."""
+    """The session timeout and protocols from a classic member's last JoinGroup."""
 
     session_timeout_ms: int
     protocols: tuple[tuple[str, bytes], ...]

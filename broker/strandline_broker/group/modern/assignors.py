@@ -205,8 +205,8 @@ def _even_out(
     heapq.heapify(heaviest)
     yield 1 + len(subscribers) // 2
     moved = 0
-    # A giver's entry in `lightest` overstates its load, and the reverse holds for a taker. That can only end this pass
-    # early, and the next round has correct entries.
+    # A move updates only one heap per member. The giver's entry in `lightest` is then too high, and the taker's entry in
+    # `heaviest` understates its load. Stale entries can only end this pass early, and the next round rebuilds the heaps.
     while heaviest and -heaviest[0][0] - lightest[0][0] > 1:
         giver, taker = heapq.heappop(heaviest)[1], lightest[0][1]
         drafts[taker].setdefault(topic_id, []).append(drafts[giver][topic_id].pop())

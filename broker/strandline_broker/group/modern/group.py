@@ -4,7 +4,7 @@
     assignment epoch   the group epoch for which the target assignment was computed
     member epoch       the assignment epoch that one member has reached
 
-The state is exactly what the group's records say. `apply` is the only way to change it, both while the log is replayed and
+The group's records determine its state. `apply` is the only way to change it, both while the log is replayed and
 when `write` appends a record. It accepts records in any order, because compaction removes any of the earlier ones.
 
 Source: Kafka 4.2, `ModernGroup`.
@@ -45,7 +45,7 @@ class GroupEpoch(NamedTuple):
 
 
 class Subscribing(Protocol):
-    """What `ModernGroup` needs to know about a member."""
+    """The fields of a member that `ModernGroup` uses."""
 
     @property
     def topic_names(self) -> frozenset[str]:
