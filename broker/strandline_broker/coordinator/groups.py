@@ -316,7 +316,7 @@ class GroupMemoryLimits:
             raise LimitReached(
                 "member_metadata",
                 ErrorCode.MESSAGE_TOO_LARGE,
-                f"a member's metadata of {size} bytes; it may have {MAX_MEMBER_BYTES}",
+                f"a member's metadata has {size} bytes, and the limit is {MAX_MEMBER_BYTES}",
             )
         held = shard.member_bytes(group_id, member_id)
         if held is not None and size <= held:
@@ -327,14 +327,15 @@ class GroupMemoryLimits:
         is_new = not shard.has_group(group_id)
         if held is None and all_members >= MAX_MEMBERS:
             raise _limit_error(
-                "group_members", f"groups have {all_members} members here, the limit for one broker"
+                "group_members", f"this broker has reached its limit of {MAX_MEMBERS} group members"
             )
         if all_bytes + size > MAX_METADATA_BYTES:
             raise _limit_error(
-                "group_metadata", f"members of groups hold {all_bytes} bytes, the limit for one broker"
+                "group_metadata",
+                f"this broker has reached its limit of {MAX_METADATA_BYTES} bytes of member metadata",
             )
         if is_new and self._groups >= MAX_GROUPS:
-            raise _limit_error("groups", f"there are {self._groups} groups here, the limit for one broker")
+            raise _limit_error("groups", f"this broker has reached its limit of {MAX_GROUPS} groups")
         self._groups += is_new
         self._members[shard] = members + (held is None), total + size + len(group_id)
 

@@ -217,7 +217,7 @@ class TransactionCoordinator:
         """Return the broker that coordinates an id. Raises KafkaError(COORDINATOR_NOT_AVAILABLE)."""
         state = self._view.partition(TRANSACTION_STATE, self.partition_of(transactional_id))
         if state is None or state.leader == NO_LEADER:
-            raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE, "its partition has no leader just now")
+            raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE, "the coordinator's partition has no leader")
         return state.leader
 
     def _request_topic(self) -> None:
