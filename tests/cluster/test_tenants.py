@@ -74,8 +74,9 @@ async def grow(client, name, count):
     return (await client.ask(ApiKey.CREATE_PARTITIONS, 3, body)).results[0]
 
 
-async def configure(client, name, retention_ms):
-    configs = [{"name": "retention.ms", "config_operation": 0, "value": retention_ms}]
+async def configure(client, name, value, key="retention.ms"):
+    """Set a topic config, or delete it if `value` is None."""
+    configs = [{"name": key, "config_operation": int(value is None), "value": value}]
     body = {
         "resources": [{"resource_type": 2, "resource_name": name, "configs": configs}],
         "validate_only": False,
@@ -252,6 +253,20 @@ async def test_topics_of_kafka_clients_count_towards_the_limits(site):
     assert (await delete(client, "shop.repartition")).error_code == ErrorCode.NONE
     await site.settle()
     assert site.served("shop.waiting") is not None
+
+
+@with_tenants({"namespace": "shop", "limits": {"retentionMs": 5000}})
+async def test_a_config_change_succeeds_when_the_limit_replaces_its_value(site):
+    site.user("shop")
+    await site.settle()
+    client = await site.client(SHOP)
+    assert (await create(client, "shop.orders", retention_ms="1000")).error_code == ErrorCode.NONE
+    assert (await configure(client, "shop.orders", None)).error_code == ErrorCode.NONE
+    assert site.served("shop.orders").config["retention.ms"] == "5000"
+    for local_ms, served in (("9000", "-2"), ("2000", "2000"), ("-1", "-2")):
+        response = await configure(client, "shop.orders", local_ms, "local.retention.ms")
+        assert response.error_code == ErrorCode.NONE
+        assert site.served("shop.orders").config["local.retention.ms"] == served
 
 
 @with_tenants("shop")

@@ -47,7 +47,7 @@ from strandline_broker.api.changes import (
 )
 from strandline_broker.api.context import BrokerApi
 from strandline_broker.api.topics import check_min_isr
-from strandline_broker.cluster import broker_config, group_config, topic_config
+from strandline_broker.cluster import broker_config, group_config, tenancy, topic_config
 from strandline_broker.cluster.cluster_settings import ConfigDefaults, config_defaults, has_tiering
 from strandline_broker.cluster.group_config import GROUP_CONFIGS
 from strandline_broker.cluster.json_patch import pointer
@@ -294,7 +294,7 @@ async def alter_topic(broker: BrokerApi, change: ConfigChange, *, validate_only:
             validate_only=validate_only,
         )
         return
-    touched: dict[str, str | None] = {}
+    touched: list[str] = []
 
     def decide(found: Topic) -> list[Operation]:
         new = changed_config(change, found.config, defaults, tiering=tiering)
@@ -304,8 +304,7 @@ async def alter_topic(broker: BrokerApi, change: ConfigChange, *, validate_only:
         )
         changed = {name: new[name] for name in names if name in new}
         topics.check_tenant_limits(broker.view, topic.topic_name, config=changed)
-        touched.clear()
-        touched.update((name, new.get(name)) for name in names)
+        touched[:] = names
         return _operations(found.config, new, names)
 
     if validate_only:
@@ -317,7 +316,7 @@ async def alter_topic(broker: BrokerApi, change: ConfigChange, *, validate_only:
     await wait_until_done(
         broker,
         written.topic,
-        lambda: _is_seen(broker, topic, touched),
+        lambda: _is_seen(broker, topic, written.topic.config, touched),
         asyncio.get_running_loop().time() + _MAX_WAIT_S,
         f"The configuration of topic '{topic.topic_name}' is written, but not every partition has it yet.",
     )
@@ -359,16 +358,20 @@ def _operations(old: Mapping[str, str], new: Mapping[str, str], names: list[str]
     ]
 
 
-def _is_seen(broker: BrokerApi, topic: TopicView, touched: Mapping[str, str | None]) -> bool:
+def _is_seen(
+    broker: BrokerApi, topic: TopicView, overrides: Mapping[str, str], touched: Sequence[str]
+) -> bool:
+    """Return whether all slices have the `touched` values that the operator derives from the Topic's `overrides`."""
     newest = broker.view.topic_by_id(topic.topic_id)
     if newest is None:
         return False
-    inherited = config_defaults(broker.view).merged
-    return all(
-        part.config.get(name) == (inherited.get(name) if text is None else text)
-        for part in newest.slices
-        for name, text in touched.items()
-    )
+    expected = config_defaults(broker.view).merged
+    expected |= {name: TOPIC_CONFIGS[name].normalise(text) for name, text in overrides.items()}
+    tenants = tenancy.recorded_tenants(broker.view.state)
+    tenant = tenancy.tenant_of_topic(tenants, newest.topic_name, newest.slices[0].owner)
+    if tenant is not None:
+        expected = tenancy.cap_retention(tenant, expected)
+    return all(part.config.get(name) == expected.get(name) for part in newest.slices for name in touched)
 
 
 async def _alter_state(

@@ -480,8 +480,9 @@ def cap_retention(tenant: Tenant, config: Mapping[str, str]) -> dict[str, str]:
     """Return a topic's effective config, with the tenant's limits in place of higher defaults."""
     effective = topic_config.effective(config)
     capped = {name: str(limit) for name, limit in _excessive_retention(tenant, effective).items()}
-    # A local retention above the total retention is invalid. -2 follows the total.
-    local = {
-        f"local.{name}": "-2" for name in capped if int(config.get(f"local.{name}", -2)) > int(capped[name])
-    }
-    return {**config, **capped, **local}
+    for name, limit in tuple(capped.items()):
+        local = int(config.get(f"local.{name}", -2))
+        # A local retention that is unlimited or above the total retention is invalid. -2 follows the total.
+        if local == -1 or local > int(limit):
+            capped[f"local.{name}"] = "-2"
+    return {**config, **capped}
