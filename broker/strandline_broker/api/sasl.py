@@ -252,8 +252,8 @@ class SaslGate:
     def _checked(self, future: asyncio.Future[Success | Failure], pending: Pending, encode: _Encode) -> None:
         error = future.exception()
         if error is not None:
-            logger.error("checking a login failed", exc_info=error)
-            self._connection.close("checking the login failed", CloseReason.HANDLER_ERROR)
+            logger.error("cannot verify a password", exc_info=error)
+            self._connection.close("the password could not be verified", CloseReason.HANDLER_ERROR)
             return
         result = self._session.checked(future.result(), now=self._now())
         if result.closing is None:

@@ -102,9 +102,7 @@ class PeerTls:
         """See `TlsSource.handshake_failed`."""
         if isinstance(error, NotTlsError):
             self.refresh_leases()
-            return (
-                "it does not encrypt, and all brokers of this cluster do; clients must use another listener"
-            )
+            return "the inter-broker listener requires TLS; clients must use another listener"
         if isinstance(error, ssl.SSLCertVerificationError):
             self.refresh_leases()
             return "its certificate is in no Lease of this cluster; a new broker is accepted once its Lease is visible"

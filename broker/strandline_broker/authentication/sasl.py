@@ -244,7 +244,7 @@ class UserDirectory:
     async def _load(self, data: Mapping[str, str]) -> None:
         self._of_cluster, problems = await asyncio.to_thread(_users_in, data, self._fallback_secret)
         for problem in problems:
-            logger.error("one of the cluster's users cannot log in: %s", problem)
+            logger.error("one of the cluster's users cannot authenticate: %s", problem)
         self._data = data
         self._replace()
 
@@ -335,10 +335,10 @@ class UsersFile:
         users, reserved = users.without_reserved()
         if reserved:
             names = ", ".join(map(repr, reserved[:10]))
-            logger.error("%s: users with reserved names cannot log in: %s", self._path, names)
+            logger.error("%s: users with reserved names cannot authenticate: %s", self._path, names)
         if users.clear_passwords:
             logger.warning(
-                "%s holds %d clear passwords: this is for development only; `strandline users add` makes entries "
+                "%s holds clear-text passwords (%d), which are for development only; `strandline users add` writes entries "
                 "that do not reveal the password",
                 self._path,
                 users.clear_passwords,

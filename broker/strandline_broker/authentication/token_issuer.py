@@ -124,7 +124,9 @@ class TokenIssuer:
         """Verify tokens with this issuer and these keys from now on. Raises ValueError."""
         keys = parse_keys(found["keys"])
         if self.verifier is None or self._cached.get("issuer") != found["issuer"]:
-            logger.info("clients log in with tokens of %s for %s", found["issuer"], self._settings.audience)
+            logger.info(
+                "accepting tokens of issuer %s for audience %s", found["issuer"], self._settings.audience
+            )
             self.verifier = Verifier(
                 found["issuer"],
                 self._settings.audience,
@@ -159,7 +161,7 @@ class TokenIssuer:
                 document = await _get(session, f"{settings.issuer.rstrip('/')}{DISCOVERY}", tls=tls)
                 if document.get("issuer") != settings.issuer:
                     raise TokenIssuerError(
-                        f"it calls itself {document.get('issuer')!r}, and is configured as {settings.issuer!r}"
+                        f"the discovery document names the issuer {document.get('issuer')!r}, not {settings.issuer!r}"
                     )
                 keys_url = str(document.get("jwks_uri"))
             return {

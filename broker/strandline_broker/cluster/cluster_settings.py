@@ -227,6 +227,10 @@ def count_replicas(part: PartitionSet) -> int:
     return len(part.partitions) * len(target_of(part.partitions[0])) if part.partitions else 0
 
 
+def _counted(number: int, noun: str) -> str:
+    return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
+
+
 class PartitionCapacity:
     """Tracks existing and reserved partitions against `cluster.max.partitions` and `broker.max.partitions`.
 
@@ -269,11 +273,11 @@ class PartitionCapacity:
         total = setting_or_default(self._config, MAX_PARTITIONS)
         if self._partitions + partitions > total:
             return (
-                f"{partitions} more partitions are too many, the cluster may have {total} in all: ask for fewer, delete "
-                f"topics, or raise {MAX_PARTITIONS} in spec.config of the Cluster"
+                f"adding {_counted(partitions, 'partition')} would exceed the cluster's limit of {total}; request fewer, "
+                f"delete topics, or raise {MAX_PARTITIONS} in spec.config of the Cluster"
             )
         rejection = self._replica_limit_error(
-            partitions * factor, f"{partitions} more partitions with {factor} replicas"
+            partitions * factor, f"{_counted(partitions, 'partition')} with {_counted(factor, 'replica')}"
         )
         if rejection:
             return rejection
@@ -282,7 +286,7 @@ class PartitionCapacity:
 
     def reserve_replicas(self, replicas: int) -> str:
         """Reserve more replicas for existing partitions. Return "" on success, or an error message for the user."""
-        rejection = self._replica_limit_error(replicas, f"{replicas} more replicas")
+        rejection = self._replica_limit_error(replicas, _counted(replicas, "replica"))
         if not rejection:
             self._replicas += replicas
         return rejection
@@ -292,6 +296,7 @@ class PartitionCapacity:
         if self._replicas + replicas <= each * self._broker_count:
             return ""
         return (
-            f"{what} are too many for {self._broker_count} brokers, which may hold {each} each: ask for fewer, delete "
-            f"topics, add brokers, or raise {MAX_BROKER_PARTITIONS} in spec.config of the Cluster"
+            f"adding {what} would exceed the limit of {_counted(each, 'replica')} per broker on "
+            f"{_counted(self._broker_count, 'broker')}; request fewer, delete topics, add brokers, or raise "
+            f"{MAX_BROKER_PARTITIONS} in spec.config of the Cluster"
         )

@@ -398,7 +398,9 @@ class LeaseThread:
                 was_hung, is_hung = is_hung, not pulse.is_alive(now, idle_s=interval_s)
                 if is_hung:
                     if not was_hung:
-                        logger.warning("the event loop hangs: its lease %s is not renewed", keeper.lease.name)
+                        logger.warning(
+                            "not renewing lease %s, because the event loop is hung", keeper.lease.name
+                        )
                     continue
                 store = store if store is not None else await self._open_store()
                 if await _try_renewal(keeper, store):

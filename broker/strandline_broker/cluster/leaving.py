@@ -78,9 +78,9 @@ def placement_obstacle(
     if cluster is None:
         return ""
     if broker_id in cluster.drained:
-        return "is to hold no replicas (spec.drainedBrokers of the Cluster)"
+        return "is drained (spec.drainedBrokers of the Cluster)"
     if broker_id in cluster.cordoned and not holds:
-        return "takes no new replicas (spec.cordonedBrokers of the Cluster)"
+        return "is cordoned (spec.cordonedBrokers of the Cluster)"
     if broker_id >= cluster.replicas and (lease is None or not lease.held):
-        return f"is gone: the Cluster has {cluster.replicas} brokers"
+        return f"was removed: the Cluster has {cluster.replicas} brokers"
     return ""

@@ -1509,7 +1509,7 @@ class AccessRules:
         """Return the JSON shape of `spec`. Raises ValueError for more than `MAX_RULES`."""
         if len(self.rules) > MAX_RULES:
             raise ValueError(
-                f"{len(self.rules)} access rules of {self.managed_by} are too many; at most {MAX_RULES}"
+                f"{self.managed_by} has {len(self.rules)} access rules; at most {MAX_RULES} are allowed"
             )
         return {
             "managedBy": self.managed_by,

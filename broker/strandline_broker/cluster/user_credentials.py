@@ -190,7 +190,7 @@ def _operations(data: Mapping[str, str], changes: Mapping[str, UserEntry | None]
             grows |= more > 0
             adds_user |= key not in data
     if grows and size > MAX_BYTES + (0 if adds_user else _RESERVE_BYTES):
-        raise TooManyUsersError("the cluster has as many users as fit: remove some that are not needed")
+        raise TooManyUsersError("the cluster has reached its limit of users; delete unused users")
     if operations and not data:
         # The Secret was emptied, and the API server omits an empty `data`.
         operations.insert(0, {"op": "add", "path": "/data", "value": {}})

@@ -535,7 +535,7 @@ class ClusterCache:
             if line[:9] != b"%08x " % zlib.crc32(line[9:]):
                 if number == len(lines):
                     break  # a torn final write, which the broker never acted on
-                raise ValueError("what was appended to the saved cluster state is damaged")
+                raise ValueError("an appended change in the saved cluster state is damaged")
             changes += self._apply_appended(orjson.loads(line[9:]))
         return changes
 

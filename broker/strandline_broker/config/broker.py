@@ -750,7 +750,7 @@ class BrokerConfig(TieringConfig):
             )
         if self.authorizer_class_name not in (None, STANDARD_AUTHORIZER):
             problems.append(
-                f"authorizer_class_name: {self.authorizer_class_name!r} is not {STANDARD_AUTHORIZER}, the only one there is"
+                f"authorizer_class_name: {self.authorizer_class_name!r} is not {STANDARD_AUTHORIZER}, the only authorizer"
             )
         problems += [
             f"super_users: {user!r} is not a principal; write User:{user}"
@@ -790,7 +790,7 @@ class BrokerConfig(TieringConfig):
             if listener.internal and not self.inter_broker_token_file:
                 raise ValueError(
                     f"inter_broker_token_file: needed for listener {listener.name} between brokers; "
-                    "`openssl rand -hex 32` makes a token, the same for all brokers"
+                    "`openssl rand -hex 32` generates a token, which all brokers must share"
                 )
 
     def resolve_listeners(self) -> tuple[ResolvedListener, ...]:

@@ -290,8 +290,8 @@ def _advertised(text: str | None, endpoints: tuple[ListenAddress, ...]) -> Mappi
     for shown in advertised.values():
         if shown.host in WILDCARD_HOSTS:
             raise ValueError(
-                f"advertised_listeners: clients cannot connect to {shown.host}; say for {shown.name} "
-                "which host they should use, for example "
+                f"advertised_listeners: clients cannot connect to {shown.host}; set a host for {shown.name} "
+                "that they can reach, for example "
                 f"{shown.name}://localhost:{shown.port}"
             )
     return advertised

@@ -246,7 +246,7 @@ class HttpServer:
         if not self._broker.storage.health.writable:
             yield "its disk cannot be written to"
         for name, index, reason in self._broker.replicas.unopened():
-            yield f"{name}-{index}: its log could not be opened, it is tried again: {reason}"
+            yield f"{name}-{index}: cannot open the log, retrying: {reason}"
         if self._broker.replicas.has_retired:
             return
         own = self._broker.own_ref

@@ -101,7 +101,7 @@ NEXT_STEPS: Final[Mapping[str, str]] = {
     "InternalError": "Check the operator's log.",
     "InvalidConfig": "Correct the setting that the message names.",
     "AccessRulesIgnored": "Set spec.image to a newer version: until then these brokers do not enforce ACLs.",
-    "MachinesShared": "Add machines, or accept that one failure may take two copies.",
+    "MachinesShared": "Add machines, or accept that one failure may affect two replicas.",
     "NoListener": "Add a listener with authentication to the Cluster, or remove the password from the User.",
     "NotEnoughBrokers": "Add brokers, or lower the topic's number of replicas.",
     "NotSupported": "Change the field that the message names.",
@@ -109,7 +109,7 @@ NEXT_STEPS: Final[Mapping[str, str]] = {
     "PartitionsLost": "Restore the PartitionSet objects from a backup.",
     "PartitionsOffline": "Start the broker that has an in-sync replica.",
     "PartitionsUnderMinIsr": "Start the missing broker, or lower min.insync.replicas.",
-    "PartitionsUnderReplicated": "If it lasts, look for a broker that is dead, slow or throttled.",
+    "PartitionsUnderReplicated": "If this persists, check for a broker that is dead, slow or throttled.",
     "Paused": "Remove the pause from the Cluster's spec when you are done.",
     "PodFieldsIgnored": "Remove the fields that the message names from spec.pod.",
     "PodTemplateRejected": "Correct the fields of spec.pod that the message names.",
@@ -117,7 +117,7 @@ NEXT_STEPS: Final[Mapping[str, str]] = {
     "ProducersRefused": "Delete a topic, lower a retention, or add space.",
     "Reassigning": "No action is needed.",
     "Rebalancing": "No action is needed.",
-    "RecordsLost": "Find out who deleted objects from the bucket; DeleteRecords gives the records up.",
+    "RecordsLost": "Find out who deleted objects from the bucket; DeleteRecords discards the lost range.",
     "RequestRefused": "Fix the API server error in the message.",
     "ResourceConflict": "Rename or delete the object that shows this condition; the other one may be in use.",
     "ReplicasOverridden": "Reassign the partitions again, or change spec.replicas.",
@@ -133,7 +133,7 @@ NEXT_STEPS: Final[Mapping[str, str]] = {
     "TransactionsStuck": "Bring back the brokers of the partition that the message names.",
     "VolumesCannotGrow": "Use a storage class that can expand volumes.",
     "VolumesGrowing": "Wait: the volumes are being expanded.",
-    "WaitingForBrokers": "Wait for the brokers to start; if it lasts, look at their logs.",
+    "WaitingForBrokers": "Wait for the brokers to start; if they do not, check their logs.",
 }
 """Advice for a condition, looked up by its type and then by its reason."""
 
@@ -195,7 +195,7 @@ class Share:
                 int(found["lagsLeftOut"]),
             )
         except (TypeError, KeyError, AttributeError) as error:
-            raise ValueError(f"no share of a broker: {error!r}") from error
+            raise ValueError(f"not a broker's share: {error!r}") from error
 
 
 @dataclass(slots=True)

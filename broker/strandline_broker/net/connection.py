@@ -160,7 +160,7 @@ class Pending:
         Raises RuntimeError if called twice.
         """
         if self.done:
-            raise RuntimeError("a request was answered twice")
+            raise RuntimeError("a response was completed twice")
         self.done = True
         owner = self._owner
         if owner is not None:
@@ -519,7 +519,7 @@ class Connection:
         response = self.http(bytes(view[position:end]))
         if response is not None:
             self._outbox.add(response)
-            self.close("an HTTP request was answered", CloseReason.HTTP_ANSWERED)
+            self.close("an HTTP request was served", CloseReason.HTTP_ANSWERED)
         return True
 
     def _reject_length(self, size: int, view: memoryview, position: int, end: int) -> None:

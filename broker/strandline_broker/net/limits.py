@@ -138,7 +138,7 @@ class UnauthenticatedConnections:
             return False
         self.forget(candidates[0])
         oldest.close(
-            f"{len(waiting) + 1} connections are not logged in yet, the limit: the oldest makes room"
+            f"evicted as the oldest of {len(waiting) + 1} unauthenticated connections (max_connections_before_login)"
         )
         return True
 

@@ -239,7 +239,7 @@ class SocketPeers:
             if base64.b64encode(stream.peer_certificate_bytes).decode() != certificate:
                 tls.refresh_leases()
                 raise PeerError(
-                    f"{name}: it has another certificate than its Lease names, so it is not that broker, or the Lease has "
+                    f"{name}: its certificate does not match its Lease; either it is another process, or the Lease has "
                     "just changed"
                 )
         except BaseException:
@@ -378,7 +378,7 @@ class SocketPeerConnection:
         if self._failure is not None:
             raise PeerError(str(self._failure))
         if self._waiter is not None:
-            raise RuntimeError(f"{self._name}: a request is under way already")
+            raise RuntimeError(f"{self._name}: a request is already in flight")
         self._response.begin()
         self._correlation_id = correlation_id = (self._correlation_id + 1) & _CORRELATION_IDS
         self._header_version = response_header_version(api_key, version)

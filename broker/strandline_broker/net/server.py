@@ -143,18 +143,18 @@ class Server:
         listener = entry.listener
         self.metrics.connections_accepted += 1
         if self._stopping:
-            self._reject(listener, stream, CloseReason.SHUTDOWN, "the broker stops", counted=False)
+            self._reject(listener, stream, CloseReason.SHUTDOWN, "the broker is shutting down", counted=False)
             return
         address = stream.peer[0]
         delay_s = 0.0
         if not listener.internal:
             at_address = self._address_counts.get(address, 0)
             if self._clients >= self.limits.max_connections:
-                text = f"{self._clients} connections are open, the limit"
+                text = f"reached the limit of {self._clients} connections (max.connections)"
                 self._reject(listener, stream, CloseReason.CONNECTION_LIMIT, text, counted=False)
                 return
             if at_address >= self.limits.max_connections_per_address:
-                text = f"{at_address} connections of this address are open, the limit"
+                text = f"reached the limit of {at_address} connections from this address (max.connections.per.ip)"
                 self._reject(listener, stream, CloseReason.ADDRESS_LIMIT, text, counted=False)
                 return
             self._clients += 1
@@ -187,7 +187,7 @@ class Server:
         if entry.tls is not None or entry.connected is not None:
             unauthenticated = self._hub.unauthenticated[listener.internal]
             if not unauthenticated.make_room(stream.peer[0], self._loop.time()):
-                text = f"{len(unauthenticated)} connections are not logged in yet, the limit"
+                text = f"too many unauthenticated connections: {len(unauthenticated)} (max_connections_before_login)"
                 self._reject(listener, stream, CloseReason.LOGIN_LIMIT, text)
                 return
         if entry.tls is None:
@@ -214,7 +214,7 @@ class Server:
         self.metrics.closed[kind] += 1
         level = logging.DEBUG if kind is CloseReason.SHUTDOWN else logging.WARNING
         host, port = stream.peer
-        self._hub.log.log(level, kind, f"refused {host}:{port} on listener {listener.name}: {text}")
+        self._hub.log.log(level, kind, f"rejected {host}:{port} on listener {listener.name}: {text}")
 
     def _uncount(self, listener: Listener, peer: Address) -> None:
         if not listener.internal:
@@ -345,11 +345,11 @@ class Server:
             ticker.stop()
         for stream, (listener, timer) in [*self._handshakes.items(), *self._waiting.items()]:
             timer.cancel()
-            self._reject(listener, stream, CloseReason.SHUTDOWN, "the broker stops")
+            self._reject(listener, stream, CloseReason.SHUTDOWN, "the broker is shutting down")
         self._handshakes.clear()
         self._waiting.clear()
         for connection in list(self._hub.connections):
-            connection.drain(grace_ms / 1000, CloseReason.SHUTDOWN, "the broker stops")
+            connection.drain(grace_ms / 1000, CloseReason.SHUTDOWN, "the broker is shutting down")
         watch = Ticker(self._loop, _MIN_TICK_S, self._check_times)
         try:
             if self._hub.connections:
@@ -360,7 +360,7 @@ class Server:
         finally:
             watch.stop()
             for connection in list(self._hub.connections):
-                connection.close("the broker stops", CloseReason.SHUTDOWN)
+                connection.close("the broker is shutting down", CloseReason.SHUTDOWN)
             self._all_closed.set()
 
 

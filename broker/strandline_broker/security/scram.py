@@ -217,7 +217,7 @@ class ScramClient:
             raise ScramRejected("the challenge is not SCRAM")
         nonce = match["nonce"]
         if not nonce.startswith(self._nonce) or len(nonce) == len(self._nonce):
-            raise ScramRejected("the challenge is not for this login: it has another nonce")
+            raise ScramRejected("the challenge has the wrong nonce")
         salt = _from_base64(match["salt"])
         if not _MIN_SALT_BYTES <= len(salt) <= MAX_SALT_BYTES:
             raise ScramRejected(f"a salt of {len(salt)} bytes")

@@ -211,7 +211,7 @@ def test_a_stranger_with_a_certificate_and_the_token_is_refused(
 def test_nobody_can_stand_in_for_a_broker(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with nodes(tmp_path, True, True, True) as (one, two, other):
-            with pytest.raises(PeerError, match="another certificate than its Lease names"):
+            with pytest.raises(PeerError, match="certificate does not match its Lease"):
                 await one.ask(other, certificate=two.inter.certificate)
             await asyncio.sleep(0)
             assert one.leases.lists == 1
@@ -241,7 +241,7 @@ def test_who_does_not_encrypt_is_refused_as_soon_as_all_others_do(
             assert one.server.metrics.closed[CloseReason.PLAIN_ON_TLS] == 2
 
     run(scenario())
-    assert "it does not encrypt, and all brokers of this cluster do" in caplog.text
+    assert "the inter-broker listener requires TLS" in caplog.text
 
 
 def test_what_is_no_certificate_shuts_nobody_else_out(

@@ -119,10 +119,7 @@ def test_health_and_readiness() -> None:
             broker.replicas.not_open.append(("t", 3, "no such disk"))
             async with http.get("/readyz") as answer:
                 assert answer.status == 503
-                assert (
-                    await answer.text()
-                    == "t-3: its log could not be opened, it is tried again: no such disk\n"
-                )
+                assert await answer.text() == "t-3: cannot open the log, retrying: no such disk\n"
 
     run(main())
 

@@ -26,10 +26,10 @@ async def leave(fake: Any, broker_id: int) -> None:
 @pytest.mark.parametrize(
     ("broker_id", "why"),
     [
-        (1, "broker 1, which takes no new replicas (spec.cordonedBrokers of the Cluster)."),
-        (2, "broker 2, which is to hold no replicas (spec.drainedBrokers of the Cluster)."),
+        (1, "broker 1, which is cordoned (spec.cordonedBrokers of the Cluster)."),
+        (2, "broker 2, which is drained (spec.drainedBrokers of the Cluster)."),
         (3, "broker 3, which is leaving the Cluster (spec.replicas)."),
-        (4, "broker 4, which is gone: the Cluster has 4 brokers."),
+        (4, "broker 4, which was removed: the Cluster has 4 brokers."),
     ],
 )
 def test_every_kind_of_assignment_is_refused(broker_id: int, why: str) -> None:

@@ -100,7 +100,7 @@ def test_made_up_salts_stay_when_the_file_changes(written: Written) -> None:
 def test_clear_passwords_are_warned_about(written: Written, caplog: pytest.LogCaptureFixture) -> None:
     written.write("users: {alice: {password: geheim}}")
     assert opened(written).current.find("alice", SHA_256).credential.verifies("geheim")
-    assert "holds 1 clear passwords" in caplog.text
+    assert "holds clear-text passwords (1)" in caplog.text
     assert "geheim" not in caplog.text
 
 

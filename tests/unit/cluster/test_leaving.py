@@ -78,11 +78,11 @@ def test_how_long_a_retired_broker_takes_no_role(
     [
         (0, True, False, ""),
         (0, False, False, ""),
-        (1, True, False, "takes no new replicas (spec.cordonedBrokers of the Cluster)"),
+        (1, True, False, "is cordoned (spec.cordonedBrokers of the Cluster)"),
         (1, True, True, ""),
-        (2, True, True, "is to hold no replicas (spec.drainedBrokers of the Cluster)"),
+        (2, True, True, "is drained (spec.drainedBrokers of the Cluster)"),
         (4, True, False, ""),
-        (4, False, False, "is gone: the Cluster has 4 brokers"),
+        (4, False, False, "was removed: the Cluster has 4 brokers"),
         (5, True, True, "is leaving the Cluster (spec.replicas)"),
     ],
 )

@@ -82,7 +82,7 @@ def test_who_needs_rights_is_said_as_in_kafka(tmp_path: Path) -> None:
     )
     with pytest.raises(ConfigError, match="is not a principal; write User:alice"):
         load_with(on, "super.users=alice")
-    with pytest.raises(ConfigError, match="the only one there is"):
+    with pytest.raises(ConfigError, match="the only authorizer"):
         load_with("authorizer.class.name=com.example.Authorizer")
 
 

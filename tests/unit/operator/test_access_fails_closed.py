@@ -94,7 +94,7 @@ def test_a_full_secret_affects_only_new_users(world, monkeypatch):
     world.apply("c", Spec("carol"))
     world.run()
     assert world.ready("b").startswith("True")
-    assert world.ready("c").startswith("False RequestRefused: the cluster has as many users as fit")
+    assert world.ready("c").startswith("False RequestRefused: the cluster has reached its limit of users")
     world.delete("a")
     world.run()
     assert world.password_holder("alice") is None

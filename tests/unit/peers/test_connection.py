@@ -309,7 +309,7 @@ def test_two_requests_at_once_are_our_bug() -> None:
     async def scenario() -> None:
         connection, stream = connected()
         task = await asking(connection)
-        with pytest.raises(RuntimeError, match="under way already"):
+        with pytest.raises(RuntimeError, match="already in flight"):
             await connection.request(FETCH, VERSION, b"")
         stream.arrive(response(1, b"fine"))
         assert bytes(await task) == b"fine"
