@@ -2,8 +2,8 @@
 
     annotation on the Cluster --any broker--> UPLOADING --> VERIFYING --> RECORDING --> COMPLETE
 
-`FlushState` is an annotation on ClusterState, and changes only by compare-and-swap. Each broker answers a phase with a
-`FlushReport` in its Lease. A report has a constant size, because it identifies its partitions by a digest.
+`FlushState` is an annotation on ClusterState, and changes only by compare-and-swap. Each broker reports its progress in
+its Lease. A `FlushReport` has a constant size, because it identifies the broker's partitions by a digest.
 """
 
 from __future__ import annotations
@@ -54,7 +54,8 @@ class FlushState(NamedTuple):
     """The newest flush. `id` is random, so no report of an earlier flush applies to it. Times are informational.
 
     `contents` is the digest of the uploaded data. `quiescent` means that nothing was written during the flush, and
-    `written_after` that a broker has seen a write since. `opted_out` has the first of `opted_out_count` topics.
+    `written_after` that a broker has seen a write since. `opted_out_count` topics are not uploaded, and `opted_out`
+    names up to `MAX_OPTED_OUT` of them.
     """
 
     id: str = ""
@@ -228,7 +229,7 @@ def describe(reason: str, partitions: Iterable[tuple[str, int]]) -> str:
 def problems(
     flush: FlushState, leases: Mapping[int, BrokerLease], assigned: Mapping[int, list[Duty]]
 ) -> list[str]:
-    """Return what keeps an unfinished flush from completing. Uploads that are making progress are not problems."""
+    """Return the problems that block an unfinished flush. Uploads that are making progress are not problems."""
     found = [] if assigned else ["the cluster has no partitions yet, because its brokers have not started"]
     if NO_LEADER in assigned:
         found.append(describe("offline", _names(assigned[NO_LEADER])))

@@ -216,7 +216,7 @@ class Resource:
 
 
 class Namespace(NamedTuple):
-    """The name and labels of a Namespace. It belongs to no Cluster, so a view of the Cluster "" holds it."""
+    """The name and labels of a Namespace. It belongs to no Cluster, so only a view with an empty name holds it."""
 
     name: str
     labels: dict[str, str]
@@ -726,7 +726,7 @@ def _ref_object(ref: ReplicaRef) -> dict[str, int]:
 
 
 class TopicOwner(NamedTuple):
-    """The tenant that owns a topic, the name of its Topic object if it has declared one, and the tenants that may read."""
+    """The tenant that owns a topic, the name of that tenant's Topic object if any, and the tenants with read access."""
 
     namespace: str
     topic: str = ""

@@ -1,4 +1,4 @@
-"""What a Cluster requests in `spec.bootstrap`, and the progress of its restore (design 7.7). Pure.
+"""A Cluster's `spec.bootstrap`, and the progress of its restore (design 7.7). Pure.
 
 The progress is a JSON annotation on the ClusterState, in the shape of `Cluster.status.restore`.
 """
@@ -62,7 +62,7 @@ class RestoreStatus(NamedTuple):
 
     @property
     def source_cluster_id(self) -> str:
-        """The source, once the copy has begun. It never changes after that."""
+        """The id of the source cluster. It is set when the copy begins, and never changes."""
         return str(self.fields.get("sourceClusterId", ""))
 
 

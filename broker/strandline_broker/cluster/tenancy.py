@@ -51,8 +51,8 @@ Labels = Mapping[str, str]
 class Tenant(NamedTuple):
     """A namespace with its prefix. `limits` has the shape of the manifest.
 
-    A tenant with an empty prefix is trusted with every topic that is not another tenant's, and has no Users. It takes over
-    the topics of the namespaces in `transfer_from`, as any other tenant does.
+    A tenant with an empty prefix is *trusted*: it may manage every topic that no other tenant owns, and it has no Users.
+    Any tenant may take over the topics of the namespaces in `transfer_from`.
     """
 
     namespace: str
@@ -84,9 +84,9 @@ class Usage(NamedTuple):
 class Tenancy:
     """The tenants of a Cluster.
 
-    `granted` is what the ClusterState should record, and `tenants` is the part of it that is recorded and thus in effect.
-    `rejected` has the reason for each namespace that is requested but not granted. While there is an `obstacle`, the
-    tenants keep what they have and gain nothing.
+    `granted` holds the grants that the ClusterState should record. `tenants` holds those that are already recorded and
+    thus in effect. `rejected` has the reason for each namespace that is requested but not granted. `obstacle` is the reason
+    why the Cluster cannot confine tenants now. Existing grants then remain, but no new prefix or share is granted.
     """
 
     tenants: Tenants = field(default_factory=dict)
@@ -96,7 +96,7 @@ class Tenancy:
 
 
 class Confinement(NamedTuple):
-    """What limits the Users of one tenant. `shared` names the topics of other tenants that they may read."""
+    """The restrictions on a tenant's Users. `shared` names the topics of other tenants that these Users may read."""
 
     tenant: Tenant
     shared: frozenset[str] = frozenset()
@@ -209,14 +209,14 @@ def obstacle_of(cluster: Cluster, format_version: int = TENANTS_VERSION) -> str:
 def _requests(
     cluster: Cluster, recorded: Tenants, namespaces: Mapping[str, Labels] | None
 ) -> dict[str, tuple[Tenant, bool]]:
-    """Return the requested tenants in order of precedence, and whether an entry names each. Raises `MALFORMED`."""
+    """Return the requested tenants by precedence, each with True unless a selector chose it. Raises `MALFORMED`."""
     entries = cluster.spec.get("tenants") or ()
     found: dict[str, tuple[Tenant, bool]] = {}
     for entry in entries:
         if "namespace" in entry:
             found.setdefault(entry["namespace"], (_tenant(entry["namespace"], entry), True))
     for entry in (candidate for candidate in entries if "namespace" not in candidate):
-        if namespaces is None:  # Absence proves nothing, so the recorded tenants are assumed to match.
+        if namespaces is None:  # The labels are unknown, so assume that recorded tenants still match.
             names = [name for name, old in recorded.items() if _tenant(name, entry).prefix == old.prefix]
         else:
             names = [name for name in namespaces if matches(entry["namespaceSelector"], namespaces[name])]
@@ -340,7 +340,7 @@ def managing_topic(tenants: Tenants, topics: Iterable[Topic], owner: TopicOwner 
 def next_owner(
     tenancy: Tenancy, name: str, owner: TopicOwner | None, manager: Topic | None, listed: Collection[str]
 ) -> TopicOwner | None:
-    """Return the owner to record for a topic. `listed` are the tenants whose Topics are known.
+    """Return the owner to record for a topic. `listed` holds the namespaces whose Topics have been listed.
 
     The namespace stays recorded after it has ceased to be a tenant, so that no other namespace inherits the topic.
     """
@@ -465,7 +465,7 @@ def _excessive_retention(tenant: Tenant, config: Mapping[str, str]) -> dict[str,
 def retention_rejection(tenant: Tenant, config: Mapping[str, str], *, allow_unlimited: bool = False) -> str:
     """Reject a topic's own settings above the limits.
 
-    Kafka Streams creates its repartition topics with unlimited retention and cannot be told otherwise. With
+    Kafka Streams creates its repartition topics with unlimited retention and offers no setting for it. With
     `allow_unlimited`, such a setting is accepted and means the limit.
     """
     for name, limit in _excessive_retention(tenant, config).items():

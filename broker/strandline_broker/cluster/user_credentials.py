@@ -198,9 +198,9 @@ def _operations(data: Mapping[str, str], changes: Mapping[str, UserEntry | None]
 
 
 async def announce_credentials(store: ClusterStore, cluster: str) -> None:
-    """Make sure that brokers are told of the Secret's current version. Raises StoreError.
+    """Notify the brokers of the Secret's current version, unless that has been done. Raises StoreError.
 
-    `change_credentials` does not tell them if the response to its write is lost, or if the announcement itself fails.
+    `change_credentials` does not notify them if the response to its write is lost, or if the notification fails.
     """
     with contextlib.suppress(NotFound):
         version = (await store.get(SECRET, credentials_secret_name(cluster)))["metadata"]["resourceVersion"]

@@ -163,7 +163,7 @@ class GroupLags:
         await asyncio.gather(*(self._count_at(leader, subset) for leader, subset in by_leader.items()))
 
     async def _count_at(self, leader: int, positions: list[_Position]) -> None:
-        # A count that fails also takes its turn, so that it does not keep others waiting.
+        # Record the round before counting, so that a position whose count fails does not starve the others.
         for entry in positions:
             last = self._counted.get(entry, _Counted(entry.offset, 0, entry.offset, 0))
             self._counted[entry] = last._replace(round=self._round)

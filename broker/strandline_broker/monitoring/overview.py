@@ -59,6 +59,7 @@ _T = TypeVar("_T")
 
 CONDITIONS_S: Final = 5.0
 _INTERVAL_PER_LIST_TIME: Final = 100
+"""Objects are listed again after this multiple of the time that the last list took, if that exceeds `CONDITIONS_S`."""
 REQUEST_TIMEOUT_S: Final = 2.0
 """Timeout for fetching another broker's share."""
 UNRESPONSIVE_TIMEOUT_S: Final = 0.5

@@ -64,7 +64,7 @@ _PAGE = mmap.PAGESIZE
 _FIRST_RECV_BYTES = 16 * 1024
 _SHORT_RECV_BYTES = 1024
 _GATHERED_FRAME_BYTES = 256 * 1024
-"""Largest frame for which a partial copy costs less than handling each frame in a burst of its own."""
+"""After a frame up to this size, the next recv fills the shared buffer. Batching then saves more than copying costs."""
 _TYPICAL_REQUEST_BYTES = 1024 * 1024 + 64 * 1024
 """The largest size class that uses the reserved memory and the queue for typical produce requests."""
 _EMPTY = memoryview(b"")

@@ -915,7 +915,8 @@ class Hub:
         """Memory used by the unsent responses of all connections, in bytes."""
         self.max_unsent = limits.output_backlog_bytes
         """Unsent bytes above which a connection pauses. It is 0 while response memory is exhausted."""
-        # One read must not take a pool from below `short` to `full`, which would stop all of its connections.
+        # Half of a pool's limit for kept bytes lies between `short` and `full`. The receive buffer must not exceed that
+        # headroom, or one read could fill the pool and pause all of its connections.
         headroom = max(min(limits.request_memory_bytes // 16, before_login // 2), 4 * SMALL_FRAME_BYTES)
         self.receive_buffer = ReceiveBuffer(min(limits.receive_buffer_bytes, headroom))
         # Used as an ordered set.

@@ -46,6 +46,7 @@ class Deadline:
         self._timer, self._timer_at, self.at = None, inf, inf
 
     def _on_timer(self) -> None:
+        # Compare with the timer's own time, because the loop may run a timer slightly before its clock reaches that time.
         is_due = self.at <= self._timer_at
         self._timer, self._timer_at = None, inf
         if is_due:

@@ -155,10 +155,10 @@ class TierUpdate(NamedTuple):
 
 
 class CompactionOffsets(NamedTuple):
-    """What compaction has removed from a log. A leader sends it to its followers (design section 6.2)."""
+    """The progress of compaction in a log. A leader sends it to its followers (design section 6.2)."""
 
     compacted_below: int
-    """Records may be missing because of later records or markers below this offset."""
+    """Compaction may have removed records that a later record or marker below this offset superseded."""
     removed_below: int
     """Tombstones and transaction markers below this offset may be missing."""
     removals: int

@@ -74,7 +74,7 @@ class ProduceRequest:
 
 
 class Rejection(NamedTuple):
-    """What a response adds to the error code of a rejected batch."""
+    """The error details of a rejected batch."""
 
     message: str | None = None
     record_errors: Sequence[tuple[int, str | None]] = ()
@@ -294,9 +294,9 @@ def _encode_flexible(
 
 @lru_cache(maxsize=1024)
 def _single_partition_layout(version: int, key: TopicKey) -> tuple[Callable[..., bytes], int, bytes]:
-    """Return the packer, the length prefix and the topic's fields of a flexible response for one accepted batch.
+    """Return the packer, the length prefix and the topic's fields of a flexible response with one plain row.
 
-    librdkafka sends each batch in a request of its own, so most responses have this shape.
+    A plain row has no `Rejection`. librdkafka sends each batch in its own request, so most responses have this shape.
     """
     topic = b"\x02" + _encode_key(version, key) + b"\x02"  # compact arrays of one topic and one partition
     layout = struct.Struct(f">iix{len(topic)}sihqqq3sxix")  # each x is an empty block of tagged fields
