@@ -75,6 +75,7 @@ class _Metered:
     """The meters of one connection. Valid until the quotas, the principal or the client id change."""
 
     __slots__ = (
+        "checked_limits",
         "client_id",
         "fetch",
         "generation",
@@ -83,7 +84,6 @@ class _Metered:
         "principal",
         "produce",
         "request",
-        "waited",
     )
 
     def __init__(self, registry: QuotaRegistry, generation: object, connection: Connection) -> None:
@@ -99,7 +99,7 @@ class _Metered:
         self.request = registry.meter(Limit.REQUEST, user, client_id, aliases)
         self.mutation = registry.bucket(user, client_id, aliases)
         self.pause_s = 0.0
-        self.waited: set[Limit] = set()
+        self.checked_limits: set[Limit] = set()
 
     def share(self, registry: QuotaRegistry, tenant: Tenant) -> None:
         """Add the meters that the connection shares with the other users of its tenant."""
@@ -179,9 +179,9 @@ class ClientQuotas:
         If so, the caller returns `HOLD`, and the connection resumes when the pause ends.
         """
         metered = self._metered(connection)
-        if limit in metered.waited:
+        if limit in metered.checked_limits:
             return False
-        metered.waited.add(limit)
+        metered.checked_limits.add(limit)
         shared = {Limit.PRODUCE: metered.produce, Limit.REQUEST: metered.request}.get(limit, metered.mutation)
         if shared is None or (delay_s := shared.paused_until - self._now()) <= 0:
             return False

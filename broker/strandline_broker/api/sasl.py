@@ -274,7 +274,7 @@ class SaslGate:
             connection.mark_authenticated()
             connection.max_frame_bytes = self._max_frame_bytes
             connection.principal = f"User:{session.name}"
-            if session.endless:
+            if session.never_expires:
                 connection.context = None
             logger.debug("%r is %s by %s", connection, connection.principal, session.mechanism)
         return encode(result)

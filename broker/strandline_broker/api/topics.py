@@ -171,14 +171,14 @@ def check_tenant_limits(
     if tenant is None or not tenant.limits:
         return
     sizes = [
-        one.partition_count
-        for one in view.topics.values()
-        if (found := one.slices[0].owner) is not None and found.namespace == tenant.namespace
+        other.partition_count
+        for other in view.topics.values()
+        if (found := other.slices[0].owner) is not None and found.namespace == tenant.namespace
     ]
     sizes += (
-        one.partitions
-        for one in planned
-        if one.name.startswith(tenant.prefix) and one.name not in view.topics
+        other.partitions
+        for other in planned
+        if other.name.startswith(tenant.prefix) and other.name not in view.topics
     )
     used, more = tenancy.Usage(len(sizes), sum(sizes)), tenancy.Usage(int(topic is None), partitions)
     reason = tenancy.size_rejection(tenant, used, more) or tenancy.retention_rejection(
@@ -199,14 +199,14 @@ def check_admin(view: ClusterCache, what: str) -> None:
         )
 
 
-def is_open(view: ClusterCache) -> bool:
+def may_change_all(view: ClusterCache) -> bool:
     """Return whether Kafka clients may change every topic."""
     return kafka_admin(view) == "All"
 
 
 def check_brokers(view: ClusterCache) -> None:
     """Raise KafkaError(POLICY_VIOLATION) if Kafka clients may not change dynamic broker settings."""
-    if not is_open(view):
+    if not may_change_all(view):
         policy = kafka_admin(view)
         raise KafkaError(
             ErrorCode.POLICY_VIOLATION,
@@ -216,7 +216,7 @@ def check_brokers(view: ClusterCache) -> None:
 
 def check_rules(view: ClusterCache, what: str = "ACLs") -> None:
     """Raise KafkaError(POLICY_VIOLATION) if Kafka clients may not change ACLs or quotas."""
-    if not is_open(view):
+    if not may_change_all(view):
         policy = kafka_admin(view)
         raise KafkaError(
             ErrorCode.POLICY_VIOLATION,
@@ -373,19 +373,19 @@ def plan_topic(
 
 def remaining_capacity(view: ClusterCache) -> PartitionCapacity:
     """Return the remaining partition capacity. Create one per request, because checks consume it."""
-    room = PartitionCapacity(view.cluster, len(view.leases))
-    room.add(view.partition_count, view.replica_count)
-    return room
+    capacity = PartitionCapacity(view.cluster, len(view.leases))
+    capacity.add(view.partition_count, view.replica_count)
+    return capacity
 
 
-def check_room(room: PartitionCapacity, partitions: int, factor: int) -> None:
+def reserve_partitions(capacity: PartitionCapacity, partitions: int, factor: int) -> None:
     """Reserve capacity for new partitions, or raise KafkaError(POLICY_VIOLATION)."""
-    _raise_if_exceeded(room.take(partitions, factor))
+    _raise_if_exceeded(capacity.take(partitions, factor))
 
 
-def reserve_replica_capacity(room: PartitionCapacity, replicas: int) -> None:
+def reserve_replica_capacity(capacity: PartitionCapacity, replicas: int) -> None:
     """Reserve capacity for additional replicas, or raise KafkaError(POLICY_VIOLATION)."""
-    _raise_if_exceeded(room.reserve_replicas(replicas))
+    _raise_if_exceeded(capacity.reserve_replicas(replicas))
 
 
 def _raise_if_exceeded(reason: str) -> None:
@@ -450,7 +450,7 @@ def _check_assignments(
         )
     for index, brokers in assignments.items():
         check_live_replica(index, brokers, live)
-    check_text(assignments)
+    check_assignment_size(assignments)
     return factor
 
 
@@ -464,7 +464,7 @@ def check_live_replica(index: int, brokers: Iterable[int], live: Collection[int]
         )
 
 
-def check_text(assignments: Mapping[int, Sequence[int]]) -> None:
+def check_assignment_size(assignments: Mapping[int, Sequence[int]]) -> None:
     """Raise KafkaError if an assignment is too large for the Topic's annotation."""
     if len(format_assignment(assignments)) > MAX_TEXT:
         raise KafkaError(
@@ -482,13 +482,13 @@ def assignment_problem(
     """
     if not brokers:
         return "an empty replica list."
-    cluster, state, known = view.cluster, view.state, view.leases
+    cluster, state, leases = view.cluster, view.state, view.leases
     for broker in brokers:
         if brokers.count(broker) > 1:
             return f"the broker {broker} more than once."
-        if broker not in known:
+        if broker not in leases:
             return f"broker {broker}, but no such broker is registered."
-        why = placement_obstacle(broker, cluster, state, known[broker], holds=broker in held)
+        why = placement_obstacle(broker, cluster, state, leases[broker], holds=broker in held)
         if why:
             return f"broker {broker}, which {why}."
     if factor and len(brokers) != factor:
@@ -586,4 +586,4 @@ def _check_new_assignments(
             )
         check_live_replica(current, brokers, live)
         current += 1
-    check_text(dict(enumerate(assignments)))
+    check_assignment_size(dict(enumerate(assignments)))

@@ -34,7 +34,7 @@ _METADATA_KEY = "key"
 
 ENVIRONMENT_PREFIX = "STRANDLINE_"
 # Options of other `strandline` commands, which share their environment with brokers.
-_OF_CLIENTS = ("SERVER", "PROPERTIES", "DEV_HOST")
+_CLIENT_OPTIONS = ("SERVER", "PROPERTIES", "DEV_HOST")
 # Kubernetes sets such variables in every container for a Service whose name begins with `strandline`.
 _SERVICE_VARIABLE = re.compile(r".*_SERVICE_(HOST|PORT)(_.*)?|.*_PORT_[0-9]+_(TCP|UDP|SCTP)(_.*)?")
 _SERVICE_ADDRESS = re.compile(r"(tcp|udp|sctp)://.*")
@@ -903,7 +903,7 @@ def _integer(name: str, spec: KeySpec, text: str) -> int:
     return value
 
 
-def _known() -> dict[str, str]:
+def _key_spellings() -> dict[str, str]:
     """Map every accepted spelling to its field name."""
     known = {entry.name: entry.name for entry in fields(BrokerConfig)}
     for entry in fields(BrokerConfig):
@@ -914,7 +914,7 @@ def _known() -> dict[str, str]:
     return known
 
 
-KNOWN_KEYS: Mapping[str, str] = _known()
+KNOWN_KEYS: Mapping[str, str] = _key_spellings()
 """Every accepted spelling, with underscores, of every key."""
 _FIELDS = {entry.name: entry for entry in fields(BrokerConfig)}
 
@@ -982,7 +982,7 @@ def from_environment(environment: Mapping[str, str]) -> dict[str, object]:
         name = variable.removeprefix(ENVIRONMENT_PREFIX)
         if (
             name == variable
-            or name in _OF_CLIENTS
+            or name in _CLIENT_OPTIONS
             or _SERVICE_VARIABLE.fullmatch(variable)
             or _SERVICE_ADDRESS.fullmatch(text)
         ):

@@ -111,7 +111,7 @@ class SaslSession:
         """The authenticated user's name. Re-authentication cannot change it."""
 
     @property
-    def endless(self) -> bool:
+    def never_expires(self) -> bool:
         """Whether the client is authenticated for as long as the connection lasts."""
         return self.state is SessionState.AUTHENTICATED and self._expires_at == math.inf
 

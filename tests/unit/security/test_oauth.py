@@ -158,7 +158,7 @@ def test_the_session_ends_with_the_token() -> None:
     answer = machine.token(first(token()), now=100.0)
     assert isinstance(answer, TokenResult)
     assert answer.session_lifetime_ms == 600_000
-    assert not machine.endless
+    assert not machine.never_expires
     assert not machine.expired(699.0)
     assert machine.expired(701.0)
     machine.handshake("OAUTHBEARER", version=1, now=650.0)

@@ -48,7 +48,7 @@ def test_a_login() -> None:
     assert (answer.error, tuple(answer.mechanisms), answer.closing) == (ErrorCode.NONE, MECHANISMS, None)
     assert machine.state is SessionState.TOKENS
     assert scram(machine, "alice", "secret").token.startswith(b"v=")
-    assert (machine.state, machine.name, machine.endless) == (SessionState.AUTHENTICATED, "alice", True)
+    assert (machine.state, machine.name, machine.never_expires) == (SessionState.AUTHENTICATED, "alice", True)
     assert not machine.expired(1e12)
 
 
@@ -112,7 +112,7 @@ def authenticated(mechanism: str = "PLAIN") -> SaslSession:
     machine.handshake(mechanism, version=1, now=0.0)
     answer = plain(machine) if mechanism == "PLAIN" else scram(machine, "alice", "secret")
     assert answer.session_lifetime_ms == 10_000
-    assert not machine.endless
+    assert not machine.never_expires
     return machine
 
 

@@ -21,7 +21,7 @@ from strandline_broker.api.authorization import ALTER_TOPIC
 from strandline_broker.api.changes import check_topic, find_capacity, wait_until_done, write_topic
 from strandline_broker.api.client_quotas import FIRST_STRICT_VERSION
 from strandline_broker.api.context import BrokerApi, Request
-from strandline_broker.api.topics import check_room
+from strandline_broker.api.topics import reserve_partitions
 from strandline_broker.cluster.cluster_settings import PartitionCapacity
 from strandline_broker.cluster.model import NO_LEADER, Topic
 from strandline_broker.cluster.store import Operation
@@ -84,7 +84,7 @@ async def _grow(
     topic = topics.check_partition_count(broker.view, item.name, item.count, assignments)
     first = topic.partition(0)
     assert first is not None, "a topic has partitions"
-    check_room(capacity, item.count - topic.partition_count, len(first.replicas))
+    reserve_partitions(capacity, item.count - topic.partition_count, len(first.replicas))
 
     def decide(found: Topic) -> list[Operation]:
         return topics.operations(found, topic, item.count, assignments)

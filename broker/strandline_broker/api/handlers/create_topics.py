@@ -27,7 +27,7 @@ from strandline_broker.api.changes import create_topic, find_capacity
 from strandline_broker.api.client_quotas import FIRST_STRICT_VERSION
 from strandline_broker.api.configs import topic_entries
 from strandline_broker.api.context import BrokerApi, Request
-from strandline_broker.api.topics import NewTopic, check_room, plan_topic
+from strandline_broker.api.topics import NewTopic, plan_topic, reserve_partitions
 from strandline_broker.cluster.cluster_settings import PartitionCapacity, config_defaults
 from strandline_broker.errors import ErrorCode, KafkaError
 from strandline_broker.wire.apis import ApiKey
@@ -61,18 +61,18 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
     allowed = []
     for item in request.body.topics:
         if occurrences[item.name] == 1:
-            refusal = None if creates_all else access.denial(connection, CREATE_TOPIC, item.name)
-            if refusal is None:
+            denial = None if creates_all else access.denial(connection, CREATE_TOPIC, item.name)
+            if denial is None:
                 allowed.append(item)
             else:
-                rows.append(_error_row(item.name, refusal))
+                rows.append(_error_row(item.name, denial))
     if allowed:
         gate = asyncio.Semaphore(_MAX_CONCURRENCY)
         sizes = (max(item.num_partitions, len(item.assignments), 1) for item in allowed)
-        room = await find_capacity(broker, sum(sizes))
+        capacity = await find_capacity(broker, sum(sizes))
         planned: list[NewTopic] = []
         rows += await asyncio.gather(
-            *(_create(broker, request, item, room, planned, gate, deadline) for item in allowed)
+            *(_create(broker, request, item, capacity, planned, gate, deadline) for item in allowed)
         )
     return {"topics": rows, "throttle_time": broker.quotas.apply_mutation_throttle(request.connection)}
 
@@ -81,7 +81,7 @@ async def _create(
     broker: BrokerApi,
     request: Request,
     item: Any,
-    room: PartitionCapacity,
+    capacity: PartitionCapacity,
     planned: list[NewTopic],
     gate: asyncio.Semaphore,
     deadline: float,
@@ -90,7 +90,7 @@ async def _create(
         async with gate:
             await asyncio.sleep(0)  # yield to other connections between topics
             plan = _plan(broker, request, item, planned)
-            check_room(room, plan.partitions, plan.replicas)
+            reserve_partitions(capacity, plan.partitions, plan.replicas)
             planned.append(plan)
         topic_id = None
         if not request.body.validate_only:
@@ -98,13 +98,13 @@ async def _create(
                 request.connection, plan.partitions, strict=request.version >= FIRST_STRICT_VERSION[KEY]
             )
             topic_id = (await create_topic(broker, plan, deadline, gate)).topic_id
-    except KafkaError as refusal:
-        return _error_row(item.name, refusal)
-    made = {"name": plan.name, "topic_id": topic_id, "error_code": ErrorCode.NONE, "error_message": None}
+    except KafkaError as error:
+        return _error_row(item.name, error)
+    created = {"name": plan.name, "topic_id": topic_id, "error_code": ErrorCode.NONE, "error_message": None}
     if not broker.access.may(request.connection, DESCRIBE_TOPIC_CONFIGS, plan.name):
-        return {**made, "topic_config_error_code": ErrorCode.TOPIC_AUTHORIZATION_FAILED, "configs": []}
+        return {**created, "topic_config_error_code": ErrorCode.TOPIC_AUTHORIZATION_FAILED, "configs": []}
     return {
-        **made,
+        **created,
         "num_partitions": plan.partitions,
         "replication_factor": plan.replicas,
         "configs": [
@@ -142,11 +142,11 @@ def _plan(broker: BrokerApi, request: Request, item: Any, planned: list[NewTopic
     )
 
 
-def _error_row(name: str, refusal: KafkaError) -> dict[str, Any]:
+def _error_row(name: str, error: KafkaError) -> dict[str, Any]:
     return {
         "name": name,
         "topic_id": None,
-        "error_code": refusal.code,
-        "error_message": refusal.message or None,
+        "error_code": error.code,
+        "error_message": error.message or None,
         "configs": [],
     }

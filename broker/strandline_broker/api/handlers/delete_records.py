@@ -49,7 +49,7 @@ async def handle(broker: BrokerApi, request: Request) -> Mapping[str, Any]:
 async def _policy_error(broker: BrokerApi, topic: str) -> KafkaError | None:
     """Return the error if `kafkaAdmin` does not let clients delete records of this topic, or None."""
     view = broker.view
-    if topics.is_open(view) or view.topic_by_name(topic) is None:
+    if topics.may_change_all(view) or view.topic_by_name(topic) is None:
         return None
     try:
         topics.check_change(view, await find_topic(broker.store, view.cluster_name, topic))

@@ -55,12 +55,12 @@ class ReplicaFeed:
         "_full_scan_at",
         "_joining_scan_at",
         "_respond",
+        "changed",
         "deadline",
-        "held_back",
-        "news",
-        "outside",
+        "joinable",
         "parked",
         "session",
+        "throttled",
         "watched",
     )
 
@@ -75,11 +75,11 @@ class ReplicaFeed:
         self.parked: ReplicaFetchOperation | None = None
         """The follower's parked fetch, if any."""
         self.deadline = Deadline(loop, self._expired)
-        self.held_back: Container[TargetKey] = ()
+        self.throttled: Container[TargetKey] = ()
         """Partitions that are throttled while the fetch is parked. Their new records do not wake it."""
-        self.news: dict[TargetKey, None] = {}
+        self.changed: dict[TargetKey, None] = {}
         """Partitions with changes or records to send, oldest first."""
-        self.outside: dict[TargetKey, None] = {}
+        self.joinable: dict[TargetKey, None] = {}
         """Partitions whose ISR the follower may join. Every fetch scans them, unless there are over `MANY_JOINING`."""
 
     def _expired(self) -> None:
@@ -90,20 +90,20 @@ class ReplicaFeed:
 
     def data_arrived(self, key: TargetKey) -> None:
         """Wake the parked fetch, because a partition has new records or a new role."""
-        self.news[key] = None
+        self.changed[key] = None
         parked = self.parked
-        if parked is not None and not parked.is_ready and key not in self.held_back:
+        if parked is not None and not parked.is_ready and key not in self.throttled:
             parked.respond_soon()
 
     def high_watermark_moved(self, key: TargetKey) -> None:
         """Shorten the parked fetch's wait. Records that arrive in the meantime deliver the high watermark sooner."""
-        self.news[key] = None
+        self.changed[key] = None
         if self.parked is not None:
             self.parked.shorten_wait()
 
     # -- selecting the partitions to scan ------------------------------------------------------------------------------
 
-    def due(
+    def targets_to_scan(
         self,
         request: FetchRequest,
         session: FetchSession | None,
@@ -120,24 +120,24 @@ class ReplicaFeed:
         ):
             self.session = session
             self._full_scan_at = self._joining_scan_at = now
-            self.outside.clear()
+            self.joinable.clear()
             for key in self.watched.keys() - {target.name for target in targets}:
                 self.watch(key, None)
             return targets
-        keys = dict(self.news)
-        if len(self.outside) <= MANY_JOINING or now - self._joining_scan_at >= JOINING_SCAN_INTERVAL_S:
+        keys = dict(self.changed)
+        if len(self.joinable) <= MANY_JOINING or now - self._joining_scan_at >= JOINING_SCAN_INTERVAL_S:
             self._joining_scan_at = now
-            keys |= self.outside
+            keys |= self.joinable
         for topic, entries in request.topics:
             for entry in entries:
                 keys[topic, entry[0]] = None
         return self._targets(session, keys)
 
-    def new_since(self, operation: ReplicaFetchOperation) -> Collection[FetchTarget]:
+    def changed_targets(self, operation: ReplicaFetchOperation) -> Collection[FetchTarget]:
         """Return the partitions that a parked fetch must scan before it responds."""
         if operation.session is None:
             return operation.targets
-        return self._targets(operation.session, self.news)
+        return self._targets(operation.session, self.changed)
 
     @staticmethod
     def _targets(session: FetchSession, keys: Iterable[TargetKey]) -> list[FetchTarget]:
@@ -163,8 +163,8 @@ class ReplicaFeed:
         self.parked = None
         self.deadline.close()
         self.watched.clear()
-        self.news.clear()
-        self.outside.clear()
+        self.changed.clear()
+        self.joinable.clear()
 
 
 HIGH_WATERMARK_DELAY_MS = 50
@@ -191,9 +191,9 @@ class ReplicaFetchOperation(Pending):
         "correlation_id",
         "feed",
         "is_ready",
+        "is_shortened",
         "request",
         "session",
-        "short",
         "targets",
         "version",
     )
@@ -218,7 +218,7 @@ class ReplicaFetchOperation(Pending):
         self.session = session
         self.targets = targets
         self.is_ready = False
-        self.short = False
+        self.is_shortened = False
         """Whether the wait has already been shortened to `HIGH_WATERMARK_DELAY_MS`."""
 
     def respond_soon(self) -> None:
@@ -228,15 +228,15 @@ class ReplicaFetchOperation(Pending):
 
     def shorten_wait(self) -> None:
         """Schedule the response within `HIGH_WATERMARK_DELAY_MS`."""
-        if not self.short:
-            self.short = True
-            self._handler.hurry(self)
+        if not self.is_shortened:
+            self.is_shortened = True
+            self._handler.shorten_wait(self)
 
 
 class _ReadResult:
     """The partial result of one fetch."""
 
-    __slots__ = ("byte_count", "held_back", "left", "must_respond", "topics")
+    __slots__ = ("byte_count", "left", "must_respond", "throttled", "topics")
 
     def __init__(self, left: int) -> None:
         self.left = left
@@ -245,7 +245,7 @@ class _ReadResult:
         self.topics: dict[TopicKey, list[Row]] = {}
         self.must_respond = False
         """Whether an error or a diverging log requires an immediate response."""
-        self.held_back: dict[tuple[TopicKey, int], float] = {}
+        self.throttled: dict[tuple[TopicKey, int], float] = {}
         """The remaining delay in seconds of each throttled partition."""
 
     def add(self, target: FetchTarget, row: Row) -> None:
@@ -297,24 +297,26 @@ class ReplicaFetchHandler:
         if feed is None:
             feed = self._feeds[connection] = ReplicaFeed(self._loop, self._respond)
         full_scan_interval_s = max(self._full_scan_interval_s, len(targets) * SCAN_INTERVAL_PER_PARTITION_S)
-        due = feed.due(
+        due = feed.targets_to_scan(
             request, session, targets, now, min(full_scan_interval_s, self._full_scan_interval_max_s)
         )
         reading = self._read(feed, request, session, due, arrived=True)
-        topics, held_back = reading.topics, reading.held_back
+        topics, throttled = reading.topics, reading.throttled
         if reading.byte_count or reading.must_respond or request.max_wait_ms <= 0 or not targets:
             return encode_rows(self._view, connection, version, correlation_id, session, topics)
         for topic, rows in topics.items():
             for row in rows:
-                feed.news[(topic, cast("int", row[0]))] = None  # this row is not sent now, so keep it pending
+                feed.changed[topic, cast("int", row[0])] = None  # not sent now, so keep it pending
         operation = ReplicaFetchOperation(self, connection, feed, header, request, session, targets)
-        operation.short = bool(topics) or self._lacks_targets(operation)
+        operation.is_shortened = bool(topics) or self._lacks_targets(operation)
         feed.parked = operation
-        feed.held_back = held_back
+        feed.throttled = throttled
         wait_ms = (
-            min(request.max_wait_ms, HIGH_WATERMARK_DELAY_MS) if operation.short else request.max_wait_ms
+            min(request.max_wait_ms, HIGH_WATERMARK_DELAY_MS)
+            if operation.is_shortened
+            else request.max_wait_ms
         )
-        wait_s = min(wait_ms / 1000, *held_back.values()) if held_back else wait_ms / 1000
+        wait_s = min(wait_ms / 1000, *throttled.values()) if throttled else wait_ms / 1000
         feed.deadline.set(self._loop.time() + wait_s)
         return operation
 
@@ -337,7 +339,7 @@ class ReplicaFetchHandler:
             self._loop.call_soon(self._respond_to_ready)
         self._ready.append(operation)
 
-    def hurry(self, operation: ReplicaFetchOperation) -> None:
+    def shorten_wait(self, operation: ReplicaFetchOperation) -> None:
         """Shorten the fetch's remaining wait to at most `HIGH_WATERMARK_DELAY_MS`."""
         at, deadline = self._loop.time() + HIGH_WATERMARK_DELAY_MS / 1000, operation.feed.deadline
         if at < deadline.at:
@@ -352,9 +354,9 @@ class ReplicaFetchHandler:
         feed = operation.feed
         if feed.parked is not operation:
             return
-        feed.parked, feed.held_back = None, ()
+        feed.parked, feed.throttled = None, ()
         feed.deadline.clear()
-        due = feed.new_since(operation)
+        due = feed.changed_targets(operation)
         topics = self._read(feed, operation.request, operation.session, due, arrived=False).topics
         operation.complete_now(
             encode_rows(
@@ -389,8 +391,8 @@ class ReplicaFetchHandler:
         reading = _ReadResult(min(request.max_bytes, self._max_bytes))
         incremental = session is not None and request.session_epoch > 0
         now = self._clock.monotonic()
-        news, watched, replica_id = feed.news, feed.watched, request.replica_id
-        news.clear()
+        changed, watched, replica_id = feed.changed, feed.watched, request.replica_id
+        changed.clear()
         joining = []
         for target in targets:
             key = target.name
@@ -407,10 +409,10 @@ class ReplicaFetchHandler:
                     continue
                 if arrived:
                     if _record_progress(partition, request, target, now):
-                        feed.outside[key] = None
+                        feed.joinable[key] = None
                         joining.append(key)
-                    elif feed.outside:
-                        feed.outside.pop(key, None)
+                    elif feed.joinable:
+                        feed.joinable.pop(key, None)
                 is_behind = target.fetch_offset != partition.log.end_offset
                 found = self._records(reading, partition, target, replica_id, now) if is_behind else None
             except KafkaError as error:
@@ -421,9 +423,9 @@ class ReplicaFetchHandler:
             row = _row(partition, target, found, self._clock, incremental=incremental)
             if row is not None:
                 reading.add(target, row)
-                news.pop(key, None)  # including changes that this follower's progress caused
+                changed.pop(key, None)  # including changes that this follower's progress caused
             elif is_behind:
-                news[key] = None  # the response is full, or the partition is throttled
+                changed[key] = None  # the response is full, or the partition is throttled
         if joining:
             self._may_join(joining)
         return reading
@@ -434,7 +436,7 @@ class ReplicaFetchHandler:
         """Return the records that the follower lacks, within the size limits and the throttle. Raises KafkaError."""
         wait_s = self._throttled_s(partition, replica_id, now)
         if wait_s > 0:
-            reading.held_back[target.name] = wait_s
+            reading.throttled[target.name] = wait_s
             return None
         if reading.left <= 0:
             return None

@@ -52,6 +52,6 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
         join.group_id,
         ticket,
         lambda shard, now_ms: shard.join_group(ticket, join, now_ms),
-        lambda room, shard: room.reserve_member(shard, join),
+        lambda limits, shard: limits.reserve_member(shard, join),
     )
     return ticket

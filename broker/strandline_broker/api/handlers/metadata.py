@@ -33,12 +33,12 @@ from strandline_broker.api.changes import create_topic, rejection_of
 from strandline_broker.api.context import BrokerApi
 from strandline_broker.api.topics import (
     NewTopic,
-    check_room,
     find_topic,
     is_internal,
     is_valid,
     plan_topic,
     remaining_capacity,
+    reserve_partitions,
 )
 from strandline_broker.cluster.cluster_settings import (
     AUTO_CREATE_TOPICS,
@@ -159,7 +159,7 @@ class AutoCreation:
             return code
         try:
             plan = plan_topic(self._broker.view, self._broker.config, name)
-            check_room(self._remaining_capacity(), plan.partitions, plan.replicas)
+            reserve_partitions(self._remaining_capacity(), plan.partitions, plan.replicas)
         except KafkaError as rejection:
             if rejection.code in (ErrorCode.INVALID_TOPIC_EXCEPTION, ErrorCode.INVALID_REPLICATION_FACTOR):
                 return rejection.code

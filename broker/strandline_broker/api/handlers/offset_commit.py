@@ -52,7 +52,7 @@ def handle(broker: BrokerApi, request: Request) -> PendingGroupRequest:
             commit.group_id,
             ticket,
             lambda shard, now_ms: shard.commit_offsets(ticket, commit, now_ms),
-            lambda room, shard: room.reserve_offsets(shard, commit),
+            lambda limits, shard: limits.reserve_offsets(shard, commit),
         )
     return ticket
 

@@ -78,7 +78,7 @@ async def _commit(broker: BrokerApi, request: Request, commit: CommitRequest) ->
         commit.group_id,
         ticket,
         lambda shard, now_ms: shard.commit_transactional_offsets(ticket, commit, producer, now_ms),
-        lambda room, shard: room.reserve_offsets(shard, commit),
+        lambda limits, shard: limits.reserve_offsets(shard, commit),
         verification,
     )
     return await ticket
