@@ -45,6 +45,9 @@ def test_the_guide_runs(tmp_path):
             if "sharedWith" in command.line:
                 wait_for(lambda: str(stored(data_dir, ACCESS_RULES)).count("shop.orders") == 2)
 
+        for words in ("topic shop.orders", "shop.orders"):
+            assert "sharedWith" in run(tmp_path, f"strandline describe {words} -n shop").stdout
+
         outsider = "sed 's/shop/other/g' examples/tenants/shop.yaml"
         assert run(tmp_path, f"{outsider} | strandline apply -f -").returncode == 0
         wait_for(lambda: reasons(data_dir, "other") == {"NamespaceNotAllowed"})

@@ -11,6 +11,7 @@ import contextlib
 import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import Any
 
 import click
 
@@ -77,10 +78,15 @@ class _AllKinds(Kinds):
         generic = {"get": _get, "describe": _describe, "delete": _delete}[str(self.name)](kind)
         return generic if own is None else _UsersCommand(generic, own)
 
+    def _default_params(self, ctx: click.Context, args: Sequence[str]) -> Mapping[str, Any]:
+        params = super()._default_params(ctx, args)
+        return {"words": params["names"] or (), **params} if ctx.meta.get(_IN_NAMESPACE) else params
+
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Treat the only name in `describe users` as a topic's if there may be such a topic."""
         ctx.meta[_IN_NAMESPACE] = any(word.partition("=")[0] in ("-n", "--namespace") for word in args)
-        if self._default and not ctx.resilient_parsing and not set(args) & set(ctx.help_option_names):
+        is_ambiguous = self._default and not ctx.meta[_IN_NAMESPACE]
+        if is_ambiguous and not ctx.resilient_parsing and not set(args) & set(ctx.help_option_names):
             params = self._default_params(ctx, args)
             words: Sequence[str] = params["words"] or []
             if len(words) == 1 and self.meant(words[0]) not in (None, *self._table):
