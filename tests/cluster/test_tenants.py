@@ -320,11 +320,12 @@ async def test_deleting_a_namespace_follows_the_policies_and_ends_access(site):
 
 @with_tenants("shop")
 async def test_a_removed_tenant_loses_access_but_no_records(site):
-    site.topic("shop", "shop.orders", deletionPolicy="Delete")
+    site.topic("shop", "shop.orders", deletionPolicy="Delete", sharedWith=["billing"])
     site.user("shop")
     await site.settle()
     site.set_tenants()
     await site.settle()
+    assert not site.served("shop.orders").owner.shared_with
     assert not site.may(SHOP, "Read", "shop.orders")
     assert site.condition(USER, "shop", "app").startswith("NamespaceNotAllowed")
     site.delete(TOPIC, "shop", "shop.orders")

@@ -348,12 +348,16 @@ def next_owner(
     tenant = tenant_of_topic(tenancy.tenants, name, owner)
     if declaring is not None:
         tenant = tenancy.tenants[declaring.meta.namespace]
+    # Shares end with the tenant. Otherwise they would return with it, before its Topics have been read again.
+    former = owner and owner._replace(shared_with=())
     if tenant is None:
         # The Cluster's author takes the topic of a former tenant back by declaring it.
         is_reclaimed = manager is not None and not manager.is_generated
         is_awaited = tenancy.obstacle or tenant_of_topic(tenancy.granted, name, owner)
-        return None if is_reclaimed and not is_awaited else owner
-    if not tenant.may_own(owner) or (owner is not None and tenant.namespace not in listed):
+        return None if is_reclaimed and not is_awaited else former
+    if not tenant.may_own(owner):
+        return former
+    if owner is not None and tenant.namespace not in listed:
         return owner
     readers = declaring.shared_with if declaring is not None and not declaring.deleting else ()
     if tenancy.obstacle:
