@@ -36,7 +36,7 @@ class Probes:
     @contextlib.contextmanager
     def installed(self) -> Iterator[None]:
         """Watch all partitions of this process's brokers."""
-        lead, cut, start_over = Partition.lead, Partition.cut, Partition.start_over
+        lead, cut, start_over = Partition.lead, Partition.truncate_to, Partition.start_over
         mark_clean_stop = Volume.mark_clean_stop
 
         def watched_lead(partition: Partition, *args: Any, **kwargs: Any) -> None:
@@ -60,7 +60,7 @@ class Probes:
             if node is not None:
                 self.stopped_clean(node)
 
-        watched = {"lead": watched_lead, "cut": watched_cut, "start_over": watched_start_over}
+        watched = {"lead": watched_lead, "truncate_to": watched_cut, "start_over": watched_start_over}
         for name, method in watched.items():
             setattr(Partition, name, method)
         setattr(Volume, "mark_clean_stop", watched_mark)  # noqa: B010 - mypy would not have it assigned
@@ -68,7 +68,7 @@ class Probes:
             yield
         finally:
             setattr(Volume, "mark_clean_stop", mark_clean_stop)  # noqa: B010
-            for name, original in {"lead": lead, "cut": cut, "start_over": start_over}.items():
+            for name, original in {"lead": lead, "truncate_to": cut, "start_over": start_over}.items():
                 setattr(Partition, name, original)
 
     def stopped_clean(self, node: Node) -> None:
