@@ -125,7 +125,7 @@ class Limit:
     def max_fetch_bytes(self, partition: Partition, broker_id: int, usual: int) -> int:
         return usual
 
-    def passed(self, partition: Partition, broker_id: int, byte_count: int, now: float) -> None:
+    def count_bytes(self, partition: Partition, broker_id: int, byte_count: int, now: float) -> None:
         """Take note."""
 
 
