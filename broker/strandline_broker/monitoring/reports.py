@@ -23,6 +23,8 @@ if TYPE_CHECKING:
     from strandline_broker.tiering.bucket import Tiering, TierProblem, TierStats
 
 _UNKNOWN = -1
+_PROBLEMS_KEY = "troubles"
+"""The JSON key of a list of problems. Operators of earlier versions read it under this name."""
 MAX_TOPIC_PROBLEMS = 5
 """Maximum number of problems reported per topic."""
 
@@ -188,7 +190,7 @@ def _tier(partition: Partition, tiering: Tiering | None) -> dict[str, Any]:
             "unprotectedBytes": stats.unprotected_bytes,
             "unprotectedAgeMs": stats.unprotected_age_ms,
             **({"problem": stats.problem} if stats.problem else {}),
-            **({"troubles": [problem.row() for problem in stats.problems]} if stats.problems else {}),
+            **({_PROBLEMS_KEY: [problem.row() for problem in stats.problems]} if stats.problems else {}),
         }
     return shown
 
@@ -244,7 +246,7 @@ class TopicTier:
             "storedBytes": self.object_bytes,
             "unprotectedBytes": self.unprotected_bytes,
             "unprotectedAgeMs": round(self.unprotected_age_s * 1000),
-            **({"troubles": [problem.row() for problem in self.problems]} if self.problems else {}),
+            **({_PROBLEMS_KEY: [problem.row() for problem in self.problems]} if self.problems else {}),
         }
 
 
@@ -300,7 +302,7 @@ class TierReport:
         for key, problems in self._hanging.items():
             row = tiered.get(key, untiered.get(key))
             if row is not None:
-                row["troubles"] = [*row.get("troubles", ()), *problems][:MAX_TOPIC_PROBLEMS]
+                row[_PROBLEMS_KEY] = [*row.get(_PROBLEMS_KEY, ()), *problems][:MAX_TOPIC_PROBLEMS]
         return {
             "broker": self._broker_id,
             "topics": _by_name(tiered),
