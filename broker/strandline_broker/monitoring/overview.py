@@ -95,7 +95,7 @@ _SUMMARIES = ("Ready", "Reconciling", "Stalled")
 NEXT_STEPS: Final[Mapping[str, str]] = {
     "Applying": "Wait: the operator is applying the change.",
     "ClusterNotFound": "Create the Cluster that the Topic names, or correct clusterRef.",
-    "NamespaceNotAllowed": "Add the User's namespace to allowedNamespaces of its Cluster.",
+    "NamespaceNotAllowed": "Add the namespace to its Cluster's tenants, or, for trusted Users, to allowedNamespaces.",
     "Creating": "Wait: it is being created.",
     "Deleting": "Wait: it is being deleted.",
     "DiskPressure": "Delete a topic, lower a retention, or add space.",
