@@ -103,6 +103,18 @@ def test_the_record_follows_revocations_but_survives_the_deletion_of_the_namespa
             await asyncio.sleep(ABSENCE_S)
             assert not (await recorded(place)).access_rules
 
+            # Each vanished object has its own period.
+            first = await store.create(ACCESS_RULES, rules("a"))
+            second = await store.create(
+                ACCESS_RULES, rules("b") | {"metadata": rules("b")["metadata"] | {"name": "late"}}
+            )
+            await recorded(place)
+            for gone, pause_s in ((first, 0.75 * ABSENCE_S), (second, 0.5 * ABSENCE_S)):
+                await store.delete_if(ACCESS_RULES, gone["metadata"]["name"], uid=gone["metadata"]["uid"])
+                await asyncio.sleep(pause_s)
+            assert list((await recorded(place)).access_rules) == ["late"]
+            await asyncio.sleep(ABSENCE_S)
+
             obj = await store.create(ACCESS_RULES, rules("a"))
             assert await recorded(place) == contents
             await store.delete_if(ACCESS_RULES, name, uid=obj["metadata"]["uid"])

@@ -59,11 +59,14 @@ async def _has_claim(store: ObjectStore, cluster_id: UUID) -> bool:
     return False
 
 
-async def register_restore(store: ObjectStore, record: ClusterRecord) -> None:
-    """Write the record that marks a cluster as incomplete. Call it before the first copy. Raises Rejected, Unavailable."""
+async def register_restore(store: ObjectStore, record: ClusterRecord, attempt: int | None = None) -> None:
+    """Write the record that marks a cluster as incomplete. Call it before the first copy. Raises Rejected, Unavailable.
+
+    The record of a later `attempt` replaces those of earlier attempts.
+    """
     assert record.contents is None, "only a broker completes a cluster"
     data = encode_record(record)
-    # The name depends on the content, so a repeated restore never overwrites a key with other bytes (invariant 4).
-    name = RecordName(0, crc32c(data) & MAX_SEQUENCE)
+    # Without an attempt the name depends on the content, so that no key is overwritten with other bytes (invariant 4).
+    name = RecordName(0, crc32c(data) & MAX_SEQUENCE if attempt is None else attempt)
     await store.put(name.key(record.cluster_id), (data,))
     await collect_records(store, record.cluster_id, name)

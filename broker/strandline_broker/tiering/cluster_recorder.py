@@ -66,6 +66,8 @@ SETTLE_S = 0.5
 """Delay before writing, so that a burst of changes causes one write."""
 TOPICS_INTERVAL_S = 10.0
 """Minimum interval between two lists of Topics, which are large while a client creates thousands."""
+_CREDENTIALS = "/credentials"
+"""Stands for the Secret of the credentials among the names of AccessRules objects, which contain no slash."""
 
 
 class ClusterRecorder:
@@ -96,7 +98,8 @@ class ClusterRecorder:
         self._sequence = itertools.count(1)
         self._epoch: int | None = None
         self._refresh_at = 0.0
-        self._absent_since: float | None = None
+        # When each vanished AccessRules object, or the Secret of the credentials, was first missed.
+        self._absent_since: dict[str, float] = {}
         self._client_topics: set[str] = set()
         # When to list the Topics again, or None if no topic was created since the last list.
         self._topics_due_at: float | None = None
@@ -127,9 +130,7 @@ class ClusterRecorder:
     def _idle_s(self) -> float | None:
         if self.epoch is None:
             return None
-        due_at = self._refresh_at
-        if self._absent_since is not None:
-            due_at = min(due_at, self._absent_since + ABSENCE_S)
+        due_at = min([self._refresh_at, *(since + ABSENCE_S for since in self._absent_since.values())])
         if self._topics_due_at is not None:
             due_at = min(due_at, self._topics_due_at)
         return max(due_at - self._clock.monotonic(), SETTLE_S)
@@ -169,7 +170,7 @@ class ClusterRecorder:
                 raise Unavailable(f"there is no Cluster {self._config.cluster_name}")
             if epoch != self._epoch:
                 self.stored = await self._load()
-                self._epoch, self._refresh_at, self._absent_since = epoch, 0.0, None
+                self._epoch, self._refresh_at, self._absent_since = epoch, 0.0, {}
                 self._topics_due_at = 0.0
             wanted = await self._build_record(cluster)
             if self._clock.monotonic() < self._refresh_at and _is_unchanged(wanted, self.stored):
@@ -234,11 +235,11 @@ class ClusterRecorder:
         names = self._client_topics | {
             name for name in former.client_topics if state is None or name in view.topics
         }
-        users_vanished = bool(former.users) and not secret
-        if self._keeps_absent(is_absent=users_vanished or not former.access_rules.keys() <= rules.keys()):
-            rules = {**former.access_rules, **rules}
-            if users_vanished:
-                users, credentials = former.users, dict(former.credentials)
+        vanished = former.access_rules.keys() - rules.keys()
+        kept = self._keep_absent(vanished | {_CREDENTIALS} if former.users and not secret else vanished)
+        rules |= {name: former.access_rules[name] for name in kept - {_CREDENTIALS}}
+        if _CREDENTIALS in kept:
+            users, credentials = former.users, dict(former.credentials)
         opted_in = (cluster.spec.get("tiering") or {}).get("scramCredentials") == "Include"
         return Contents(
             authorization=cluster.authorization is not None or self._config.authorization is not None,
@@ -270,18 +271,14 @@ class ClusterRecorder:
             return {}
         return await read_credentials(self._store, self._config.cluster_name)
 
-    def _keeps_absent(self, *, is_absent: bool) -> bool:
-        """Track how long an object has been absent from a live Cluster, and return whether the record keeps it."""
+    def _keep_absent(self, names: set[str]) -> set[str]:
+        """Track how long each of these objects has been absent from a live Cluster, and return those that stay recorded."""
         cluster, now = self._view.cluster, self._clock.monotonic()
-        if not is_absent or cluster is None or cluster.meta.deletion_timestamp is not None:
-            self._absent_since = None
-            return is_absent
-        if self._absent_since is None:
-            self._absent_since = now
-        if now < self._absent_since + ABSENCE_S:
-            return True
-        self._absent_since = None
-        return False
+        if cluster is None or cluster.meta.deletion_timestamp is not None:
+            self._absent_since = {}
+            return names
+        self._absent_since = {name: self._absent_since.get(name, now) for name in names}
+        return {name for name, since in self._absent_since.items() if now < since + ABSENCE_S}
 
 
 def _finished_flush(flush: FlushState) -> Flush | None:

@@ -232,7 +232,7 @@ class Attempt:
         supersedes = superseded_by_restore(own_bucket, identity, source.cluster_id)
         lineage = Lineage(source.cluster_id, self._started_at_ms, supersedes)
         record = ClusterRecord(UUID(self._state.cluster_id), *identity, self._started_at_ms, lineage=lineage)
-        await register_restore(self._platform.bucket, record)
+        await register_restore(self._platform.bucket, record, attempt)
 
     @contextlib.asynccontextmanager
     async def _reporting_progress(self, source: StoredCluster, copy: Copy) -> AsyncIterator[None]:
