@@ -92,7 +92,8 @@ def test_combined_schedules_draw_the_faults_of_all_modes() -> None:
         assert sum(step.kind == "wipe" for step in schedule.steps) <= 1
         kinds.update(step.kind for step in schedule.steps)
     operations = {"delete-topic", "delete-oldest", "move", "scale", "elect-preferred"}
-    assert kinds == {*FAULTS, *TIER_FAULTS, *TRANSACTION_FAULTS, *operations}
+    features = {"change-policy", "flush", "pause-member", "set-acls", "start-members"}
+    assert kinds == {*FAULTS, *TIER_FAULTS, *TRANSACTION_FAULTS, *operations, *features}
 
 
 def test_a_new_feature_leaves_the_other_steps_of_a_seed_unchanged(monkeypatch: pytest.MonkeyPatch) -> None:
