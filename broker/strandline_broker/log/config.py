@@ -13,8 +13,8 @@ from strandline_broker.wire.compression import MAX_DECOMPRESSED_BYTES, Compressi
 
 LONG_MAX = (1 << 63) - 1
 _DAY_MS = 24 * 60 * 60 * 1000
-MIN_DECOMPRESSED_LIMIT_BYTES = 32 << 20
-MAX_DECOMPRESSION_RATIO = 16
+UNPACKED_BYTES_MIN = 32 << 20
+UNPACKED_PER_MESSAGE_BYTE = 16
 """An inspected batch may decompress to this multiple of `max.message.bytes`, or to the minimum above if that is larger."""
 BATCH_RECORDS_MIN = 250_000
 _BYTES_PER_RECORD = 5
@@ -92,7 +92,7 @@ class LogConfig:
     @property
     def max_decompressed_bytes(self) -> int:
         """Maximum decompressed size of a batch that the broker inspects."""
-        wanted = max(MIN_DECOMPRESSED_LIMIT_BYTES, self.max_message_bytes * MAX_DECOMPRESSION_RATIO)
+        wanted = max(UNPACKED_BYTES_MIN, self.max_message_bytes * UNPACKED_PER_MESSAGE_BYTE)
         return max(self.max_message_bytes, min(wanted, MAX_DECOMPRESSED_BYTES))
 
     @property

@@ -6,7 +6,7 @@ import pytest
 from tests.harness.log.support import NOW_MS, make_batch, many_records
 
 from strandline_broker.errors import ErrorCode, KafkaError
-from strandline_broker.log.config import BATCH_RECORDS_MIN, MIN_DECOMPRESSED_LIMIT_BYTES, LogConfig
+from strandline_broker.log.config import BATCH_RECORDS_MIN, UNPACKED_BYTES_MIN, LogConfig
 from strandline_broker.log.validate import (
     DeepValidationRequiredError,
     validate_client_batch,
@@ -205,7 +205,7 @@ def test_a_long_look_is_for_a_thread(config: LogConfig) -> None:
 
 @pytest.mark.parametrize("codec", [Compression.GZIP, Compression.SNAPPY, Compression.LZ4, Compression.ZSTD])
 def test_what_unpacks_to_too_much_is_refused(codec: Compression) -> None:
-    size = MIN_DECOMPRESSED_LIMIT_BYTES + 1
+    size = UNPACKED_BYTES_MIN + 1
     value = encode_varint(size) + bytes(size)
     body = b"\0\0\0\0" + value + b"\0"
     batch = memoryview(many_records(1, codec, record=encode_varint(len(body)) + body))

@@ -84,3 +84,10 @@ def test_every_bound_of_the_network_part_has_a_row() -> None:
         and settings.get(field.name) not in named
     ]
     assert not missing
+
+
+def test_limits_of_the_http_port_keep_their_documented_path() -> None:
+    from strandline_broker.monitoring import http
+    from strandline_broker.server.http import HTTP_IDLE_S, MAX_HTTP_CONNECTIONS
+
+    assert (HTTP_IDLE_S, MAX_HTTP_CONNECTIONS) == (http.HTTP_IDLE_S, http.MAX_HTTP_CONNECTIONS)
