@@ -20,10 +20,10 @@ from strandline_tiered.newest_objects import load_newest_record
 CLOSED = {"type": "simple", "superUsers": ["ANONYMOUS"]}
 
 
-def rules(*topics):
+def rules(*topics, part=0):
     fields = {"principal": "User:bob", "permission": "Allow", "operation": "Read", "resourceType": "Topic"}
     acls = tuple(AclRule.from_object({**fields, "resourceName": topic}) for topic in topics)
-    return AccessRules("test", CREATED_BY_KAFKA_ADMIN, acls).to_object()
+    return AccessRules("test", CREATED_BY_KAFKA_ADMIN, acls, part=part).to_object()
 
 
 async def recorded(place):
@@ -105,14 +105,12 @@ def test_the_record_follows_revocations_but_survives_the_deletion_of_the_namespa
 
             # Each vanished object has its own period.
             first = await store.create(ACCESS_RULES, rules("a"))
-            second = await store.create(
-                ACCESS_RULES, rules("b") | {"metadata": rules("b")["metadata"] | {"name": "late"}}
-            )
+            second = await store.create(ACCESS_RULES, rules("b", part=1))
             await recorded(place)
             for gone, pause_s in ((first, 0.75 * ABSENCE_S), (second, 0.5 * ABSENCE_S)):
                 await store.delete_if(ACCESS_RULES, gone["metadata"]["name"], uid=gone["metadata"]["uid"])
                 await asyncio.sleep(pause_s)
-            assert list((await recorded(place)).access_rules) == ["late"]
+            assert list((await recorded(place)).access_rules) == [second["metadata"]["name"]]
             await asyncio.sleep(ABSENCE_S)
 
             obj = await store.create(ACCESS_RULES, rules("a"))
