@@ -102,12 +102,12 @@ def run(
     timeout_s: float = _TIMEOUT_S,
 ) -> bytes:
     """Run a program, print it and what it said (`pytest -rP` shows that), and return its standard output."""
-    _show("$ " + " ".join(command[shown_from:]))
+    show("$ " + " ".join(command[shown_from:]))
     done = subprocess.run(command, input=stdin, capture_output=True, timeout=timeout_s, check=False)
     said = done.stdout.decode(errors="replace")
-    _show(said[:_SHOWN_BYTES] + (f"... ({len(said)} characters)" if len(said) > _SHOWN_BYTES else ""))
+    show(said[:_SHOWN_BYTES] + (f"... ({len(said)} characters)" if len(said) > _SHOWN_BYTES else ""))
     complaint = done.stderr.decode(errors="replace")
-    _show(complaint[:_SHOWN_BYTES])
+    show(complaint[:_SHOWN_BYTES])
     if ok:
         assert done.returncode == 0, f"exit status {done.returncode}: {complaint[-2000:]} {said[-2000:]}"
     else:
@@ -115,7 +115,8 @@ def run(
     return done.stdout
 
 
-def _show(text: str) -> None:
+def show(text: str) -> None:
+    """Write text to the test's output, which `pytest -rP` displays."""
     sys.stdout.write(text.rstrip("\n") + "\n" if text.strip() else "")
 
 

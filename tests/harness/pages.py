@@ -61,3 +61,17 @@ def run(directory: Path, line: str) -> subprocess.CompletedProcess[str]:
         check=False,
         start_new_session=True,
     )
+
+
+def code_blocks(page: str, language: str) -> list[str]:
+    """Return the page's code blocks in a language, without the indentation of a list."""
+    text = (ROOT / page).read_text(encoding="utf-8")
+    blocks = re.findall(rf"^ *```{language}\n(.*?)^ *```", text, re.DOTALL | re.MULTILINE)
+    return [textwrap.dedent(block) for block in blocks]
+
+
+def listing(page: str, name: str) -> str:
+    """Return the code block that has a comment line with only `name`, which is usually a file name."""
+    title = re.compile(rf"^(#|--) {re.escape(name)}$", re.MULTILINE)
+    (block,) = filter(title.search, code_blocks(page, r"\w+"))
+    return block

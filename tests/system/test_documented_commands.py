@@ -26,6 +26,8 @@ PAGES = (
     *sorted(str(page.relative_to(ROOT)) for page in ROOT.glob("docs/**/*.md")),
 )
 TUTORIALS = ("README.md", "docs/getting-started.md", "docs/guides/tenants.md", *SECURITY_GUIDES)
+# tests/foreign runs the commands of these pages, which need a second cluster.
+FOREIGN = ("docs/guides/migration.md",)
 OPTIONS = ("--config", "group.initial.rebalance.delay.ms=0", "--config", "offsets.topic.num.partitions=1")
 
 # The beginning of a command, and why it cannot run here.
@@ -41,7 +43,7 @@ CLUSTER_OF_THE_DOCS = "3824a165-bb2e-45ed-9e7e-66ac4fa5a42a"
 
 
 def documented() -> list[Command]:
-    found = (command for page in PAGES if page not in TUTORIALS for command in commands(page))
+    found = (command for page in PAGES if page not in TUTORIALS + FOREIGN for command in commands(page))
     return [command for command in found if re.search(r"(^|[|;&(] *)(\S*/)?strandline ", command.line)]
 
 

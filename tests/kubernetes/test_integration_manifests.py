@@ -1,0 +1,54 @@
+"""An API server accepts the manifests of the guides to MirrorMaker, Kafka Connect and Karapace."""
+
+from __future__ import annotations
+
+import asyncio
+
+import orjson
+import pytest
+import yaml
+from tests.harness.pages import ROOT, code_blocks
+from tests.kubernetes.api import MERGE_PATCH, open_api
+
+pytestmark = pytest.mark.kubernetes
+GUIDES = {"mirrormaker": "migration", "connect": "connect", "karapace": "schema-registry"}
+
+
+def objects_of(tool: str) -> list[dict]:
+    """Return the objects in a tool's directory and in its guide. Excerpts in the guide have no kind."""
+    texts = [path.read_text() for path in (ROOT / "manifests" / "integrations" / tool).iterdir()]
+    texts += code_blocks(f"docs/guides/{GUIDES[tool]}.md", "yaml")
+    return [obj for text in texts for obj in yaml.safe_load_all(text) if "kind" in obj]
+
+
+@pytest.mark.parametrize("tool", GUIDES)
+def test_the_manifests_are_valid_and_their_pods_are_restricted(kubeconfig, namespace, tool):
+    objects = objects_of(tool)
+    assert {"Deployment", "User"} <= {obj["kind"] for obj in objects}
+    # Pod Security admission rejects only Pods, not the Deployments that create them.
+    for template in [obj["spec"]["template"] for obj in objects if obj["kind"] == "Deployment"]:
+        objects.append({**template, "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "pod"}})
+
+    async def scenario():
+        api = open_api(kubeconfig)
+        labels = {"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "restricted"}}}
+        account = {"metadata": {"name": "pod"}}
+        try:
+            path = f"/api/v1/namespaces/{namespace}"
+            await api.request("PATCH", path, body=orjson.dumps(labels), content_type=MERGE_PATCH)
+            await api.request("POST", f"{path}/serviceaccounts", body=orjson.dumps(account))
+            for obj in objects:
+                if obj["kind"] == "Pod":
+                    obj["spec"] = {**obj["spec"], "serviceAccountName": "pod"}
+                group = "api/v1" if obj["apiVersion"] == "v1" else f"apis/{obj['apiVersion']}"
+                plural = f"{obj['kind'].lower()}s".replace("ys", "ies")
+                await api.request(
+                    "POST",
+                    f"/{group}/namespaces/{namespace}/{plural}",
+                    query={"fieldValidation": "Strict", "dryRun": "All"},
+                    body=orjson.dumps(obj),
+                )
+        finally:
+            await api.close()
+
+    asyncio.run(scenario())
