@@ -154,7 +154,7 @@ def dev(
     reserved_ports: dict[int, ExitStack] = {}
     try:
         _lock_and_prepare(layout)
-        stored = read_stored(layout, brokers)
+        stored = _read_cluster(layout, brokers, manifests)
         ports = choose_ports(host, port, stored.brokers, plain_address, reserved=reserved_ports)
         location = choose_bucket(layout, given, stored, force=force_bucket, access=bucket_access(config))
         options = DevOptions(
@@ -199,6 +199,16 @@ def _lock_and_prepare(layout: DataDir) -> None:
     layout.acquire()
     stop_orphans(layout, _note)
     layout.ensure_token()
+
+
+def _read_cluster(layout: DataDir, brokers: int | None, manifests: Path | None) -> Stored:
+    """Return the stored state, or that of a new cluster with the size in its manifest. Raises LayoutError."""
+    if manifests is None or layout.store_file.exists():
+        return read_stored(layout, brokers)
+    from strandline_operator.cli.dev.first_start import declared_brokers
+
+    declared = declared_brokers(manifests)
+    return read_stored(layout, brokers or declared)
 
 
 def _accepted_brokers(brokers: int | None, stored: Stored) -> int | None:
