@@ -414,7 +414,8 @@ async def _get(store: SqliteStore, kind: str, name: str) -> Object:
     try:
         return await store.get(kind, name)
     except NotFound:
-        raise click.ClickException(f"there is no {kind} {name}") from None
+        advice = "; apply its manifest with: strandline apply -f FILE" if kind == CLUSTER else ""
+        raise click.ClickException(f"there is no {kind} {name}{advice}") from None
 
 
 async def read_slices(store: SqliteStore) -> list[PartitionSet]:

@@ -94,9 +94,20 @@ def list_topics(names: Sequence[str], output: str, target: Target) -> None:
         if not print_object(output, one, (f"topic/{name}" for name in every)):
             now_ms = time.time_ns() // 1_000_000
             columns, *rows = summary.topic_table(objects, slices, now_ms, wide=output == WIDE)
+            if not rows and await _is_restoring(store):
+                click.echo(
+                    "no topics until the restore from the bucket ends; see: strandline status", err=True
+                )
+                return
             _print_table(columns, inspect.with_current_readiness(target.folder, columns, rows))
 
     inspect.with_store(target.folder, show)
+
+
+async def _is_restoring(store: SqliteStore) -> bool:
+    from strandline_broker.cluster.model import CLUSTER_STATE, ClusterState
+
+    return any(ClusterState.from_object(obj).restoring for obj in (await store.list(CLUSTER_STATE))[0])
 
 
 def _chosen(
@@ -447,19 +458,32 @@ def delete(names: Sequence[str], target: Target) -> None:
     A topic is hidden immediately, and its records are purged after its deletionGracePeriod (24h by default). Until then,
     `strandline topics undelete` brings it back.
     """
+    if target.server:
+        admin = _admin_for_existing(target, names)
+        _warn([_REMOTE_DELETION.format(names=" ".join(names))])
+        _report_results("deleted", admin.delete_topics(list(names), request_timeout=30))
+        return
+    import asyncio
+
+    from strandline_operator.cli import stalled_topics
+    from strandline_operator.cli.undelete import deletion_warnings
+
+    stalled = asyncio.run(stalled_topics.find(target.folder, names))
+    if existing := [name for name in names if name not in stalled]:
+        admin = _admin_for_existing(target, existing)
+        _warn(asyncio.run(deletion_warnings(target.folder, existing)))
+        _report_results("deleted", admin.delete_topics(existing, request_timeout=30))
+    for name, obj in stalled.items():
+        asyncio.run(stalled_topics.delete(target.folder, obj))
+        click.echo(f"topic/{name} deleted")
+
+
+def _admin_for_existing(target: Target, names: Sequence[str]) -> AdminClient:
+    """Return an admin client. Raises ClickException if any of the topics does not exist."""
     admin = target.admin()
-    # Check every name before deleting any topic.
     for name in names:
         find_topic(admin, name)
-    if target.server:
-        _warn([_REMOTE_DELETION.format(names=" ".join(names))])
-    else:
-        import asyncio
-
-        from strandline_operator.cli.undelete import deletion_warnings
-
-        _warn(asyncio.run(deletion_warnings(target.folder, names)))
-    _report_results("deleted", admin.delete_topics(list(names), request_timeout=30))
+    return admin
 
 
 @topics.command()

@@ -1,0 +1,50 @@
+"""Commands on a cluster whose Topics are stalled, that is being restored, or whose Cluster was deleted."""
+
+import asyncio
+
+import click
+import pytest
+from tests.harness.commands import invoke
+from tests.harness.operator.stored_cluster import StoredCluster
+
+from strandline_broker.cluster.model import CLUSTER, TOPIC, new_object
+from strandline_operator.cli import stalled_topics
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    return StoredCluster(tmp_path, brokers=1)
+
+
+def test_a_topic_that_could_not_be_created_can_be_deleted(cluster):
+    cluster.add_topic("big", partitions=1, replicas=3)
+    assert invoke("delete", "topic", "big", "--data-dir", cluster.path).stdout == "topic/big deleted\n"
+    cluster.settle()
+    assert cluster.objects(TOPIC) == []
+
+
+def test_topics_with_partitions_are_left_to_the_brokers(cluster):
+    cluster.add_topic("orders", partitions=1, replicas=1)
+    cluster.add_topic("second", topicName="orders", partitions=1, replicas=1)
+    assert asyncio.run(stalled_topics.find(cluster.path, ["orders", "second"])) == {}
+
+
+def test_a_stalled_topic_that_has_changed_is_not_deleted(cluster):
+    cluster.add_topic("big", partitions=1, replicas=3)
+    found = asyncio.run(stalled_topics.find(cluster.path, ["big"]))["big"]
+    fix = [{"op": "add", "path": "/spec/replicas", "value": 1}]
+    cluster.use(
+        lambda store: store.patch_if(TOPIC, "big", uid=found["metadata"]["uid"], tests=[], operations=fix)
+    )
+    with pytest.raises(click.ClickException, match="has just changed"):
+        asyncio.run(stalled_topics.delete(cluster.path, found))
+
+
+def test_commands_name_the_next_step_without_a_cluster_and_during_a_restore(cluster):
+    uid = cluster.get(CLUSTER, "demo")["metadata"]["uid"]
+    spec = cluster.spec | {"bootstrap": {"fromBucket": "Required"}}
+    cluster.use(lambda store: store.delete_if(CLUSTER, "demo", uid=uid))
+    assert "strandline apply -f" in invoke("status", "--data-dir", cluster.path).stderr
+    cluster.use(lambda store: store.create(CLUSTER, new_object(CLUSTER, "demo", spec)))
+    cluster.settle()
+    assert "until the restore from the bucket ends" in invoke("topics", "--data-dir", cluster.path).stderr
