@@ -1861,7 +1861,11 @@ spec:
                       type: string
                       format: date-time
                     lastUploadTime:
-                      description: When the source last wrote a partition's manifest.
+                      description: Nothing was uploaded after this time. A leader change or a restart also advances it.
+                      type: string
+                      format: date-time
+                    newestRecordTime:
+                      description: The newest timestamp of a restored record, but no later than lastUploadTime.
                       type: string
                       format: date-time
                     accessStateTime:

@@ -26,6 +26,7 @@ from strandline_operator.cli.layout import INTERNAL_LISTENER
 from strandline_operator.cli.output import plural
 from strandline_operator.controller.conditions import Reason
 from strandline_operator.controller.rebalances import CREATED_BY_OPERATOR, remaining_work
+from strandline_operator.controller.restore import RESTORED
 from strandline_operator.controller.status import (
     DISK_PRESSURE,
     POSITIVE,
@@ -341,7 +342,10 @@ def problems(objects: Iterable[Object]) -> list[str]:
             and c["type"] not in _SUMMARIES
             and c["reason"] not in said
         ]
-        lines += [f"{name}: {c['reason']}: {c['message']}" for c in found]
+        # The reasons of `Restored` describe the source cluster, so they would mislead after this Cluster's name.
+        lines += [
+            f"{name}: {RESTORED if c['type'] == RESTORED else c['reason']}: {c['message']}" for c in found
+        ]
     return lines
 
 

@@ -31,6 +31,8 @@ ELECTION_BATCH_SIZE = 256
 # The number of leaderships that return at once, and the pause before the next batch.
 PREFERRED_BATCH_SIZE = 20
 PAUSE_S = 1.0
+# A notice gives a range instead of more consecutive partition numbers than this.
+_MAX_LISTED = 10
 
 
 class Elections:
@@ -205,7 +207,7 @@ def _notices(slice_: PartitionSet, elections: Mapping[int, transitions.Election]
     for (outcome, leader), numbers in groups.items():
         named = f"{slice_.topic_name}-{numbers[0]}"
         if len(numbers) > 1:
-            named = f"partitions {', '.join(map(str, numbers))} of {slice_.topic_name}"
+            named = f"partitions {_list_numbers(numbers)} of {slice_.topic_name}"
         text = {
             transitions.ElectionResult.OFFLINE: f"no leader for {named}: no in-sync replica is alive",
             transitions.ElectionResult.ELIGIBLE: f"broker {leader} leads {named}: an eligible former in-sync replica",
@@ -225,6 +227,13 @@ def _notices(slice_: PartitionSet, elections: Mapping[int, transitions.Election]
                 transitions.ElectionResult.RESTORED,
             )
             yield Notice(PARTITION_SET, slice_.name, f"Election{outcome}", text, warning=warning)
+
+
+def _list_numbers(numbers: list[int]) -> str:
+    """Return distinct partition numbers as text, with a long consecutive sequence as a range."""
+    if len(numbers) > _MAX_LISTED and max(numbers) - min(numbers) == len(numbers) - 1:
+        return f"{min(numbers)} to {max(numbers)}"
+    return ", ".join(map(str, numbers))
 
 
 def expected_brokers(replicas: int, known: Collection[int], state: ClusterState | None) -> frozenset[int]:

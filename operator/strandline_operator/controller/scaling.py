@@ -33,6 +33,7 @@ from strandline_operator.controller.actions import Action, Delete, Patch
 from strandline_operator.controller.conditions import Problem, Reason, name_brokers
 from strandline_operator.controller.reassignments import blocker
 from strandline_operator.controller.rebalances import Intent, Rebalances, Scaling, change_state
+from strandline_operator.controller.restore import is_restored
 from strandline_operator.controller.shared_machines import shared_machines
 from strandline_operator.controller.slices import patch_slice
 from strandline_operator.controller.world import World, is_paused
@@ -147,10 +148,22 @@ def _decide_leaving(world: World, state: ClusterState, assigned: _Assignments) -
     if spread_over is not None:
         spread_over = spread_over.difference(leaving, world.cluster.drained)
     elif world.gathered and world.usable:
-        spread_over = frozenset(broker.broker_id for broker in world.usable)
+        spread_over = _initially_spread_over(world)
     if (leaving, spread_over) != (state.leaving, state.spread_over):
         new = replace(state, leaving=leaving, spread_over=spread_over)
         yield change_state(state, new, unless_assigned=frozenset(removable))
+
+
+def _initially_spread_over(world: World) -> frozenset[int]:
+    """Return the brokers that need no Rebalance when the cluster first runs.
+
+    A restore places replicas before any broker has reported its rack. If some brokers share a rack and others do not,
+    all brokers count as new, so that the operator's Rebalance separates the replicas.
+    """
+    racks = {broker.rack for broker in world.usable}
+    if is_restored(world.state) and 1 < len(racks) < len(world.usable):
+        return frozenset()
+    return frozenset(broker.broker_id for broker in world.usable)
 
 
 def _may_go(world: World, broker_id: int, entry: Leaving) -> bool:

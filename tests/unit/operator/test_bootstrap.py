@@ -11,9 +11,18 @@ from tests.harness.in_process import run, until
 from tests.harness.tiered.bucket_support import OFFSETS, OLD, ORDERS, put_offsets, put_partition, put_topic
 
 from strandline_broker.cluster import store as cluster_store
-from strandline_broker.cluster.model import ACCESS_RULES, CLUSTER_STATE, PARTITION_SET, TOPIC, new_object
+from strandline_broker.cluster.model import (
+    ACCESS_RULES,
+    CLUSTER,
+    CLUSTER_STATE,
+    PARTITION_SET,
+    TOPIC,
+    new_object,
+)
 from strandline_broker.cluster.user_credentials import UserEntry, client_key, entries_of, read_credentials
+from strandline_operator.cli import summary
 from strandline_operator.cli.bootstrap.runner import run_restore
+from strandline_operator.controller.elections import _list_numbers
 from strandline_tiered.cluster_catalog import read_clusters
 from strandline_tiered.cluster_record import ClusterRecord, Contents, encode_record
 from strandline_tiered.keys import RecordName, TopicKeys
@@ -357,3 +366,59 @@ async def test_never_cancels_a_restore_that_has_not_begun(tmp_path):
         await new.reaches("Stalled")
         await new.change(bootstrap={"fromBucket": "Never"})
         await new.reaches("Skipped")
+
+
+@scenario
+async def test_the_report_dates_the_records_and_not_only_the_manifest(tmp_path):
+    async with site(tmp_path, await lost_cluster()) as new:
+        status = await new.reaches("Completed")
+        times = status["newestRecordTime"], status["lastUploadTime"]
+        assert times == ("2023-11-14T22:13:20Z", "2023-11-14T22:30:00Z")
+        lines = summary.problems([await new.store.get(CLUSTER, "test")])
+        (line,) = (one for one in lines if one.startswith("Cluster test: Restored: "))
+        assert "The newest record is from {}. Nothing was uploaded after {}.".format(*times) in line
+
+
+@scenario
+async def test_restored_replicas_are_separated_across_racks(tmp_path):
+    bucket = Bucket()
+    await put_topic(bucket, ORDERS, 6, replicas=2)
+    await put_record(bucket)
+    racks = "aabb"
+    (tmp_path / "token").write_text("a token for the brokers of this test")
+
+    def start(broker_id):
+        host = new.made.machines.host(broker_id)
+        return new.start_broker(
+            broker_id=broker_id,
+            rack=racks[broker_id],
+            listeners=f"PLAINTEXT://{host}:0,INTERNAL://{host}:0",
+            listener_security_protocol_map="INTERNAL:PLAINTEXT",
+            inter_broker_listener_name="INTERNAL",
+            inter_broker_token_file=tmp_path / "token",
+        )
+
+    def fewest_racks():
+        states = [
+            one
+            for part in new.view.partition_sets()
+            if part.topic_name == "orders"
+            for one in part.partitions
+        ]
+        return min(len({racks[broker] for broker in one.replicas}) for one in states)
+
+    async with site(tmp_path, bucket, replicas=4) as new:
+        await new.reaches("Completed")
+        assert fewest_racks() == 1
+        # The controller must find all brokers at once, because it would rebalance for a late one anyway.
+        await new.made.stop_controller()
+        await asyncio.gather(*map(start, range(4)))
+        await new.made.start_controller()
+        new.view = new.made.controller.view
+        await until(lambda: new.view.state is not None and new.view.state.spread_over == {0, 1, 2, 3})
+        assert fewest_racks() == 2
+
+
+def test_the_event_for_many_restored_partitions_gives_a_range():
+    assert _list_numbers(list(range(50))) == "0 to 49"
+    assert _list_numbers([*range(10), 11]) == "0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 11"

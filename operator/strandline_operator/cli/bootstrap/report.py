@@ -13,6 +13,7 @@ from strandline_operator.validation.quantity import format_time
 from strandline_tiered.cluster_record import ClusterRecord
 from strandline_tiered.flush_digest import contents_digest
 from strandline_tiered.lineage import StoredCluster
+from strandline_tiered.manifest import NO_TIMESTAMP
 from strandline_tiered.restore import Progress
 
 MAX_LISTED = 50
@@ -37,6 +38,9 @@ def report(
     gaps = sorted((one for topic in topics for one in topic.partitions if one.gap), key=lambda one: -one.gap)
     manifests = [one.manifest for topic in copy.found for one in topic.partitions if one.manifest is not None]
     uploaded_at_ms = max((one.written_at_ms for one in manifests if one.end_offset), default=None)
+    # Every new leader rewrites the manifest, so `uploaded_at_ms` is only an upper limit. Producers may set future times.
+    record_times_ms = (min(part.max_timestamp, one.written_at_ms) for one in manifests for part in one.parts)
+    newest_record_ms = max(record_times_ms, default=NO_TIMESTAMP)
     # A leader that uploads a partition writes a claim even if it has no records. Older releases skipped compacted topics.
     uploaded = {topic.keys.topic_id for topic in copy.found if topic.partitions}
     empty = [
@@ -56,6 +60,7 @@ def report(
         "exactlyOnce": is_exactly_once(record, copy),
         "flushTime": format_time(record.flush.requested_at_ms) if record and record.flush else None,
         "lastUploadTime": None if uploaded_at_ms is None else format_time(uploaded_at_ms),
+        "newestRecordTime": None if newest_record_ms < 0 else format_time(newest_record_ms),
         "accessStateTime": format_time(record.written_at_ms) if record and record.contents else None,
         "knownGap": sum(one.gap for one in gaps),
         "gaps": [
@@ -101,11 +106,11 @@ def _summary(source: StoredCluster, fields: dict[str, Any]) -> str:
     more = "; see status.restore.warnings" if fields["warnings"] else ""
     if fields["exactlyOnce"]:
         return f"{restored}, as of the flush at {fields['flushTime']}; exactly-once holds{more}"
-    upload = (
-        f"The last upload was at {fields['lastUploadTime']}"
-        if fields["lastUploadTime"]
-        else "Nothing was uploaded"
-    )
+    upload = "Nothing was uploaded"
+    if fields["lastUploadTime"]:
+        upload += f" after {fields['lastUploadTime']}"
+    if fields["newestRecordTime"]:
+        upload = f"The newest record is from {fields['newestRecordTime']}. {upload}"
     return (
         f"{restored}. {upload}. The known gap is {plural(fields['knownGap'], 'offset')}, and records that were "
         "not uploaded yet are missing too. Exactly-once does not hold, because records and committed offsets are from "
