@@ -94,7 +94,7 @@ from strandline_broker.coordinator import groups
 from strandline_broker.group.config import GroupConfig
 groups.warm_up()
 loaded = set(sys.modules)
-groups._new_shard(GroupConfig(), random.Random(0))
+groups._new_shard(GroupConfig(), random.Random(0), None)
 print(*(set(sys.modules) - loaded))
 """
     assert printed_words(code) == []
