@@ -49,6 +49,12 @@ def test_other_invalid_manifests_do_not_prevent_the_start(start, cluster):
     assert "would start 3 brokers" in start(f"{CLUSTER}{cluster}\n---\n{BAD_TOPIC}")
 
 
+def test_an_invalid_manifest_with_authorization_does_not_start_an_open_cluster(start):
+    assert "it would ignore spec.authorization" in start(
+        CLUSTER + "{replicas: many, authorization: {type: simple}}"
+    )
+
+
 def test_a_new_cluster_starts_with_the_size_in_its_manifest(start):
     assert "would start 1 brokers" in start(CLUSTER + "{replicas: 1}")
     assert "would start 2 brokers" in start(CLUSTER + "{replicas: 1}", "--brokers", 2)
