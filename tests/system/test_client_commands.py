@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import Result
+from confluent_kafka import Consumer
 from tests.harness.commands import PROGRAM, invoke, strandline
 from tests.harness.dev_cluster import DevCluster
 from tests.harness.ports import reserve_ports
@@ -315,3 +316,15 @@ def test_a_server_that_is_away_is_named_with_the_next_step(shell: Shell) -> None
         f"Error: no connection to {server}: Connect to ipv4#{server} failed: Connection refused;"
     )
     assert "check --server" in error
+
+
+def test_a_consumer_that_is_stuck_before_its_first_commit_has_lag(shell: Shell) -> None:
+    shell.out("produce", "poison", text=b"1\n2\n3\n")
+    settings = {"group.id": "stuck", "enable.auto.commit": False, "auto.offset.reset": "earliest"}
+    with contextlib.closing(Consumer({"bootstrap.servers": shell.server, **settings})) as consumer:
+        consumer.subscribe(["poison"])
+        assert consumer.poll(DEADLINE_S) is not None
+        listed = json.loads(shell.out("groups", "stuck", "-o", "json"))
+        assert (listed["lag"], listed["topics"]) == (3, ["poison"])
+        assert json.loads(shell.out("describe", "poison", "-o", "json"))["consumers"][0]["lag"] == 3
+        assert shell.out("groups", "describe", "stuck").split()[-3:] == ["3", "rdkafka", "127.0.0.1"]

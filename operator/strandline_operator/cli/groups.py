@@ -21,7 +21,15 @@ from strandline_operator.cli.client import (
 )
 from strandline_operator.cli.counting import locate
 from strandline_operator.cli.denials import needs
-from strandline_operator.cli.output import WIDE, output_option, plural, print_object, print_table, printable
+from strandline_operator.cli.output import (
+    WIDE,
+    output_option,
+    plural,
+    print_object,
+    print_table,
+    printable,
+    warn,
+)
 from strandline_operator.cli.positions import (
     Partition,
     Position,
@@ -53,14 +61,19 @@ def list_groups(names: Sequence[str], output: str, target: Target) -> None:
         if name not in known:
             raise queries.no_group(name, known)
     chosen = sorted(names or known)
-    lags = queries.topic_lags(target, admin, queries.committed_offsets(admin, chosen))
+    described = queries.describe_groups(admin, chosen, skip_denied=not names)
+    if denied := len(chosen) - len(described):
+        warn(
+            f"the lag of {plural(denied, 'group')} is omitted, because it needs the permission Describe on the group"
+        )
+    lags = queries.topic_lags(target, admin, described)
     found: list[dict[str, Any]] = [
         {
             "group": name,
             "type": known[name].type,
             "state": known[name].state,
-            "topics": list(lags[name]),
-            "lag": sum(lags[name].values()),
+            "topics": list(lags.get(name, ())),
+            "lag": sum(lags[name].values()) if name in lags else None,
         }
         for name in chosen
     ]
@@ -71,14 +84,15 @@ def list_groups(names: Sequence[str], output: str, target: Target) -> None:
         click.echo("no groups; a consumer creates one: strandline consume TOPIC --group NAME", err=True)
         return
     columns = ["GROUP", "STATE", "LAG", "TOPICS"]
-    more: dict[str, tuple[str, ...]] = {}
+    more: dict[str, tuple[str | None, ...]] = {}
     if output == WIDE:
         columns += ["MEMBERS", "COORDINATOR", "TYPE"]
-        for name, group in queries.describe_groups(admin, chosen).items():
+        more = {name: (None, None, known[name].type) for name in chosen}
+        for name, group in described.items():
             coordinator = "" if group.coordinator is None else str(group.coordinator)
             more[name] = str(len(group.members)), coordinator, group.type
     rows = [
-        (one["group"], one["state"], str(one["lag"]), ",".join(one["topics"]), *more.get(one["group"], ()))
+        (one["group"], one["state"], one["lag"], ",".join(one["topics"]), *more.get(one["group"], ()))
         for one in found
     ]
     print_table(columns, rows)
@@ -98,8 +112,10 @@ def describe(names: Sequence[str], output: str, target: Target) -> None:
         return
     for one in found:
         click.echo(f"group {printable(one['group'])}: {one['state']}, {plural(one['members'], 'member')}")
+        # Kafka reports a host in Java's notation, as in `/10.0.0.1`.
         rows = [
-            ["-" if value is None else str(value) for value in part.values()] for part in one["partitions"]
+            {**part, "host": part["host"] and part["host"].removeprefix("/")}.values()
+            for part in one["partitions"]
         ]
         if rows:
             print_table(("TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "CLIENT", "HOST"), rows)

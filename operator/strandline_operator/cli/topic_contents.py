@@ -63,22 +63,18 @@ def _consumers(target: Target, admin: AdminClient, names: Sequence[str]) -> dict
     for error in errors:
         warn(f"some consumers may be missing: {error}")
     known = groups.describe_groups(admin, sorted(listed)[:_MAX_GROUPS], skip_denied=True)
-    committed = {
-        group: {partition: offset for partition, offset in offsets.items() if partition[0] in names}
-        for group, offsets in groups.committed_offsets(admin, known).items()
-    }
-    lags = groups.topic_lags(target, admin, committed)
+    lags = groups.topic_lags(target, admin, known, names)
     found: dict[str, list[Json]] = {name: [] for name in names}
     for group in sorted(known):
         for name in names:
             members = sum(any(topic == name for topic, _ in one.partitions) for one in known[group].members)
-            if members or name in lags[group]:
+            if name in lags[group]:
                 found[name].append(
                     {
                         "group": group,
                         "state": known[group].state,
                         "members": members,
-                        "lag": lags[group].get(name),
+                        "lag": lags[group][name],
                     }
                 )
     return found

@@ -144,14 +144,22 @@ def committed_offsets(admin: AdminClient, names: Iterable[str]) -> dict[str, Off
 
 
 def topic_lags(
-    target: Target, admin: AdminClient, committed: Mapping[str, Offsets]
+    target: Target, admin: AdminClient, groups: Mapping[str, Group], topics: Collection[str] | None = None
 ) -> dict[str, dict[str, int]]:
-    """Return each group's lag by topic, summed over the online partitions in which it has committed an offset."""
-    positions = {position for offsets in committed.values() for position in offsets.items()}
+    """Return each group's lag in `topics`, or in all its topics. Each lag is the sum of what `partition_lags` reports."""
+    by_group = {
+        name: {
+            partition: offset
+            for partition, offset in _read_positions(groups[name], committed).items()
+            if topics is None or partition[0] in topics
+        }
+        for name, committed in committed_offsets(admin, groups).items()
+    }
+    positions = {position for offsets in by_group.values() for position in offsets.items()}
     ends = _end_offsets(admin, {partition for partition, _ in positions})
     behind = lags(target, admin, positions, ends)
-    found: dict[str, dict[str, int]] = {name: {} for name in committed}
-    for name, offsets in committed.items():
+    found: dict[str, dict[str, int]] = {name: {} for name in groups}
+    for name, offsets in by_group.items():
         for partition, offset in sorted(offsets.items()):
             found[name][partition[0]] = found[name].get(partition[0], 0) + behind.get((partition, offset), 0)
     return found
@@ -161,19 +169,28 @@ def partition_lags(target: Target, admin: AdminClient, group: Group) -> list[Par
     """Return a group's progress in each partition that has a committed offset or is assigned to a member."""
     committed = committed_offsets(admin, [group.name])[group.name]
     readers = {partition: member for member in group.members for partition in member.partitions}
-    partitions = sorted(committed.keys() | readers.keys())
-    ends = _end_offsets(admin, partitions)
-    behind = lags(target, admin, [(one, committed.get(one, 0)) for one in ends], ends)
+    positions = _read_positions(group, committed)
+    ends = _end_offsets(admin, positions)
+    behind = lags(target, admin, positions.items(), ends)
     return [
         PartitionLag(
             *one,
             committed.get(one),
             ends.get(one),
-            behind.get((one, committed.get(one, 0))),
+            behind.get((one, positions[one])),
             readers.get(one),
         )
-        for one in partitions
+        for one in sorted(positions)
     ]
+
+
+def _read_positions(group: Group, committed: Offsets) -> Offsets:
+    """Return the offsets that lag is measured from.
+
+    An assigned partition without a committed offset counts from its beginning. Otherwise a consumer that is stuck on its
+    first record would have no lag.
+    """
+    return {partition: 0 for member in group.members for partition in member.partitions} | committed
 
 
 def _end_offsets(admin: AdminClient, partitions: Collection[Partition]) -> Offsets:

@@ -168,7 +168,7 @@ class Queries:
         target, admin = self.connect()
         listed, errors = groups.list_groups(admin)
         described = groups.describe_groups(admin, sorted(listed)[:MAX_GROUPS], skip_denied=True)
-        by_topic = groups.topic_lags(target, admin, groups.committed_offsets(admin, described))
+        by_topic = groups.topic_lags(target, admin, described)
         try:
             listed |= {one.name: one for one in groups.list_other_groups(admin, listed)}
         except click.ClickException as error:
@@ -177,8 +177,7 @@ class Queries:
         for name, listing in sorted(listed.items()):
             row: Json = {"name": name, "type": listing.type, "state": listing.state}
             if group := described.get(name):
-                assigned = {topic: None for member in group.members for topic, _ in member.partitions}
-                row |= {"members": len(group.members), "lags": {**assigned, **by_topic[name]}}
+                row |= {"members": len(group.members), "lags": by_topic[name]}
             rows.append(row)
         return {"groups": rows, "errors": errors}
 
