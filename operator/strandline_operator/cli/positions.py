@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import datetime, time
 from enum import Enum
+from time import time_ns
 from typing import TYPE_CHECKING, Any, Literal
 
 import click
@@ -29,7 +31,7 @@ _WORDS = {
 }
 _USAGE = (
     "write beginning, end, an offset such as 42, -10 for the last ten of each partition, a time such as "
-    "2026-12-24T18:00, or 15m for 15 minutes ago"
+    "18:00 or 2026-12-24T18:00, or 15m for 15 minutes ago"
 )
 
 
@@ -51,7 +53,7 @@ class Position:
 
 
 def parse(text: str, now_ms: int) -> Position:
-    """Parse a position. A time without a zone is local time. Raises ValueError."""
+    """Parse a position. A time without a zone is local time, and a time without a date is today. Raises ValueError."""
     word = text.strip().lower()
     if word in _WORDS:
         return Position(Kind(_WORDS[word]))
@@ -62,13 +64,21 @@ def parse(text: str, now_ms: int) -> Position:
     if re.fullmatch(r"@\d{1,15}", word, re.ASCII):
         return Position(Kind.TIME, int(word[1:]))
     try:
-        return Position(Kind.TIME, now_ms - parse_duration_ms(word))
-    except ValueError:
-        pass
-    try:
-        return Position(Kind.TIME, round(datetime.fromisoformat(text.strip()).timestamp() * 1000))
+        # ListOffsets gives negative timestamps special meanings. East of Greenwich, even 1970-01-01 is negative.
+        return Position(Kind.TIME, max(_timestamp_ms(text.strip(), now_ms), 0))
     except (ValueError, OverflowError):
         raise ValueError(f"{text!r} is not a valid position: {_USAGE}") from None
+
+
+def _timestamp_ms(text: str, now_ms: int) -> int:
+    with contextlib.suppress(ValueError):
+        return now_ms - parse_duration_ms(text.lower())
+    if re.match(r"\d\d?:", text):
+        clock = time.fromisoformat(text if text[2:3] == ":" else f"0{text}")
+        moment = datetime.combine(datetime.fromtimestamp(now_ms / 1000, clock.tzinfo), clock)
+    else:
+        moment = datetime.fromisoformat(text)
+    return round(moment.timestamp() * 1000)
 
 
 class PositionType(click.ParamType[Position]):
@@ -78,12 +88,10 @@ class PositionType(click.ParamType[Position]):
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Position:
         """Parse the option's value."""
-        import time
-
         if isinstance(value, Position):
             return value
         try:
-            return parse(value, time.time_ns() // 1_000_000)
+            return parse(value, time_ns() // 1_000_000)
         except ValueError as error:
             self.fail(str(error), param, ctx)
 

@@ -85,6 +85,10 @@ def test_a_json_value_that_is_no_text_is_sent_as_json() -> None:
         ("42", Position(Kind.OFFSET, 42)),
         ("-10", Position(Kind.OFFSET, -10)),
         ("1h30m", Position(Kind.TIME, 10_000_000 - 5_400_000)),
+        ("2:30Z", Position(Kind.TIME, 9_000_000)),
+        ("03:00:07+03:00", Position(Kind.TIME, 7000)),
+        ("1970-01-01T00:00+01:00", Position(Kind.TIME, 0)),
+        ("24h", Position(Kind.TIME, 0)),
         ("@5", Position(Kind.TIME, 5)),
         ("1970-01-01T00:00:07Z", Position(Kind.TIME, 7000)),
         ("1970-01-01 01:00:07+01:00", Position(Kind.TIME, 7000)),
@@ -94,7 +98,7 @@ def test_places_are_read_as_people_write_them(text: str, position: Position) -> 
     assert parse(text, 10_000_000) == position
 
 
-@pytest.mark.parametrize("text", ["yesterday", "01/02/2024", "", "1.5"])
+@pytest.mark.parametrize("text", ["yesterday", "01/02/2024", "", "1.5", "25:00", "6:00 pm"])
 def test_a_place_that_could_be_another_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match="write beginning, end"):
         parse(text, 0)

@@ -30,7 +30,7 @@ from strandline_operator.cli.client import (
     permitted_topics,
 )
 from strandline_operator.cli.console import payloads
-from strandline_operator.cli.positions import Kind, Position, list_offsets
+from strandline_operator.cli.positions import Position, list_offsets
 
 if TYPE_CHECKING:
     from confluent_kafka import Consumer, Message
@@ -105,9 +105,6 @@ def parse_search(topic: str, body: Any, now_ms: int) -> Search:
     if not all(type(offset) is int for offset in (*cursor.values(), *floor.values())):
         raise ValueError("cursor and floor must map partitions to offsets")
     position = positions.parse(body.get("from", "end"), now_ms)
-    if position.kind is Kind.TIME:
-        # ListOffsets gives negative timestamps special meanings.
-        position = Position(Kind.TIME, max(position.number, 0))
     key = body["key"].encode() if "key" in body else None
     text = body.get("text", "").encode()
     return Search(

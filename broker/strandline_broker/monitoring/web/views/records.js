@@ -40,9 +40,15 @@ export function recordsTab(summary, topic, params) {
   );
 }
 
+/** Parse a date, a time of today, or both. The browser does this, because the console may run in another time zone. */
+function parseLocalTime(text) {
+  if (/^\d{4}-\d\d-\d\d/.test(text)) return Date.parse(text.length === 10 ? `${text}T00:00` : text.replace(" ", "T"));
+  const clock = /^([01]?\d|2[0-3]):([0-5]\d)(?::([0-5]\d)(?:\.(\d{3}))?)?$/.exec(text);
+  return clock && new Date().setHours(...clock.slice(1).map((part) => Number(part ?? 0)));
+}
+
 function queryOf({ start, at, partition, key, text }) {
-  // The browser converts a local time, because the console may run in another time zone.
-  const localTime = /^\d{4}-\d\d-\d\d/.test(at) && Date.parse(at.length === 10 ? `${at}T00:00` : at.replace(" ", "T"));
+  const localTime = parseLocalTime(at);
   const from = { oldest: "beginning", offset: at.replaceAll(",", ""), time: localTime ? `@${localTime}` : at.replace(/^\d+$/, "@$&") }[start];
   return {
     from: from ?? "end",
@@ -82,7 +88,7 @@ function searchForm(partitions) {
     "form.toolbar.search",
     { onsubmit: submit },
     select("start", "Start from", Object.entries(STARTS)),
-    needsPosition(draft) && field(STARTS[draft.start], input("at", draft.start === "time" ? "15m or 2026-12-24 18:00" : "42", { required: true }), "grow"),
+    needsPosition(draft) && field(STARTS[draft.start], input("at", draft.start === "time" ? "18:00 or 15m" : "42", { required: true }), "grow"),
     select("partition", "Partition", [["", "All"], ...Array.from({ length: partitions }, (_, index) => [String(index), index])]),
     field("Key", input("key", "Exact key"), "grow"),
     field("Contains", input("text", "Any text", { type: "search" }), "grow-more"),
