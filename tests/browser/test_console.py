@@ -111,6 +111,8 @@ def test_the_live_tail_shows_committed_records_and_the_partitions_show_an_open_t
     expect(keys(console)).to_have_text(["paid"])
     console.get_by_role("link", name="Partitions").click()
     expect(rows(console, "Partitions").first).to_contain_text("from offset 4")
+    visit(console, "topics/payments/records?key=open")
+    expect(console.get_by_text("A transaction is open in partition 0 from offset 4.")).to_be_visible()
     producer.abort_transaction(60)
 
 
@@ -159,6 +161,8 @@ def test_a_group_of_the_new_protocol_shows_its_type_and_members(console: Page, c
 
 
 def test_settings_acls_users_and_tenants_have_views(console: Page) -> None:
+    visit(console, "topics/payments/settings")
+    expect(rows(console, "Settings").filter(has_text="remote.storage.enable")).to_contain_text("is uploaded")
     visit(console, "topics/orders/settings")
     expect(rows(console, "Settings").first).to_contain_text("retention.msnot default3 days")
     console.get_by_role("navigation", name="Parts of this topic").get_by_role("link", name="ACLs").click()

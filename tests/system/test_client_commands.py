@@ -121,6 +121,7 @@ def test_records_are_found_by_key_header_and_place(shell: Shell) -> None:
     assert shell.out("consume", "mixed", "--key", "a") == "1\n3\n"
     assert shell.out("consume", "mixed", "--header", "unit") == "4\n"
     assert shell.out("consume", "mixed", "--header", "unit=km") == ""
+    assert "no record matches" in shell.run("consume", "mixed", "--key", "A").stderr
     assert shell.out("consume", "mixed", "--from", "1", "--to", "3", "--show", "offset") == "1\t2\n2\t3\n"
 
 

@@ -178,7 +178,10 @@ def consume(
                 reader.join(topic, blocked)
             else:
                 reader.assign(first, ends)
-            if reader.run(count) != count and blocked:
+            printed = reader.run(count)
+            if not printed and (key is not None or headers):
+                click.echo("no record matches; keys and headers must match exactly", err=True)
+            if printed != count and blocked:
                 click.echo(_open_transactions(blocked), err=True)
         except KeyboardInterrupt:
             if not follow:

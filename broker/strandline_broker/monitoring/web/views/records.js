@@ -1,7 +1,7 @@
 // The record browser. The URL holds the search, so a result can be reloaded and shared.
 
 import { h, refresh } from "../lib/dom.js";
-import { number, plural, sentence } from "../lib/format.js";
+import { isKnown, number, plural, sentence } from "../lib/format.js";
 import { onNavigate, setParams } from "../lib/router.js";
 import { MAX_RECORDS, Search } from "../lib/search.js";
 import { recordItem } from "../parts/record.js";
@@ -34,6 +34,7 @@ export function recordsTab(summary, topic, params) {
     searchForm(summary.leaders.length),
     search.error && notice("bad", sentence(search.error.message), "."),
     search.offline.length > 0 && notice("warn", `These partitions have no leader and were not searched: ${search.offline.join(", ")}.`),
+    !search.records.length && search.remaining === 0 && openTransactionNotice(topic),
     statusBar(search),
     search.records.length ? recordList(search, context) : search.remaining === 0 && noRecords(values, search),
     search.remaining > 0 && h("footer.pager", moreButton(search)),
@@ -94,6 +95,13 @@ function searchForm(partitions) {
     field("Contains", input("text", "Any text", { type: "search" }), "grow-more"),
     h("button.primary", { type: "submit" }, "Search"),
   );
+}
+
+function openTransactionNotice(topic) {
+  const [first, ...others] = topic?.partitions.filter((one) => isKnown(one.stable) && one.stable < one.end) ?? [];
+  if (!first) return null;
+  const more = others.length ? `, and in ${plural(others.length, "more partition")}` : "";
+  return notice("warn", `A transaction is open in partition ${first.partition} from offset ${number(first.stable)}${more}. With read_committed, the default here, records from there on are hidden.`);
 }
 
 function statusBar(search) {

@@ -25,7 +25,7 @@ export function topicView(app) {
     records: () => (app.isConsole ? recordsTab(summary, details.data, app.route.params) : card(null, consoleHint("Records"))),
     partitions: () => loaded(details, (topic) => partitionsTab(topic, app.isConsole)),
     consumers: () => loaded(watchGroups(app), ({ groups }) => consumersTab(name, groups, app.isConsole)),
-    settings: () => loaded(details, settingsTab),
+    settings: () => loaded(details, (topic) => settingsTab(topic, app.overview.tiered)),
     acls: () => (app.isConsole ? loaded(watch("v1/acls", 10_000), (found) => aclsTab(name, found)) : card(null, consoleHint("ACLs"))),
   };
   const tabLink = ([id, title]) => h("a", { href: href(["topics", name, id]), "aria-current": id === tab && "page" }, title);
@@ -110,9 +110,12 @@ function consumersTab(name, groups, isConsole) {
   );
 }
 
-function settingsTab({ config, defaults }) {
+function settingsTab({ config, defaults }, isTiered) {
   if (!config) return card(null, empty("The settings are hidden", "Your user does not have the permission DescribeConfigs on this topic."));
   const rowsOf = (settings, isOwn) => Object.entries(settings ?? {}).sort().map(([name, value]) => ({ name, value, isOwn }));
+  // Brokers report Kafka's default, false, although they upload a topic that does not have this setting.
+  const isUploadedByDefault = (one) => isTiered && !one.isOwn && one.name === "remote.storage.enable";
+  const valueOf = (one) => (isUploadedByDefault(one) ? "not set, so the topic is uploaded" : (settingInUnits(one.name, one.value) ?? (one.value || muted("none"))));
   return card(
     null,
     h("div.toolbar", filterBox("Filter settings")),
@@ -122,7 +125,7 @@ function settingsTab({ config, defaults }) {
       whenEmpty: empty("All settings have their default values"),
       columns: [
         { title: "Setting", cell: (one) => [h("code", one.name), one.isOwn && defaults && badge("not default", "accent")] },
-        { title: "Value", cell: (one) => settingInUnits(one.name, one.value) ?? (one.value || muted("none")) },
+        { title: "Value", cell: valueOf },
         { title: "Exact value", wide: true, cell: (one) => settingInUnits(one.name, one.value) && muted(one.value) },
       ],
     }),
