@@ -146,7 +146,7 @@ OPERATIONS: Final[Mapping[ResourceType, frozenset[Operation]]] = {
     ResourceType.USER: frozenset({Operation.CREATE_TOKENS, Operation.DESCRIBE_TOKENS}),
 }
 """The operations that each resource type supports, except `ALL`."""
-_IMPLIES: Final[Mapping[Operation, frozenset[Operation]]] = {
+IMPLIED_BY: Final[Mapping[Operation, frozenset[Operation]]] = {
     Operation.DESCRIBE: frozenset(
         {Operation.DESCRIBE, Operation.READ, Operation.WRITE, Operation.DELETE, Operation.ALTER}
     ),
@@ -391,7 +391,7 @@ class Authorizer:
         patterns = self._by_type[resource_type].matching(name)
         if not patterns:
             return self._allow_if_no_rule
-        allowing = _IMPLIES.get(operation, (operation,))
+        allowing = IMPLIED_BY.get(operation, (operation,))
         grantees = (*spellings(principal), WILDCARD_PRINCIPAL)
         allowed = False
         for by_principal in patterns:

@@ -65,7 +65,7 @@ class Selection:
                 permission == acl.permission and acl.principal in (name, "User:*" if wildcards else name)
                 for permission, name in self.principals
             )
-            and _any(acl.operation in (one, "All" if wildcards else one) for one in self.operations)
+            and _any(acl.affects(one) if wildcards else acl.operation == one for one in self.operations)
             and _any(
                 normal_host(acl.host) in (normal_host(one), "*" if wildcards else None) for one in self.hosts
             )
@@ -179,6 +179,15 @@ def list_(selection: Selection, pattern: str, output: str, target: Target) -> No
         _print(found)
     elif every:
         click.echo("no ACL matches; list all with: strandline acls", err=True)
+        if (
+            selection.resources
+            and pattern == "match"
+            and not (selection.principals or selection.operations or selection.hosts)
+        ):
+            click.echo(
+                "without an ACL, only super users have access, unless allowEveryoneIfNoAclFound is set",
+                err=True,
+            )
     else:
         click.echo("no ACLs; if authorization is off, every client may do everything", err=True)
 

@@ -89,3 +89,11 @@ def test_a_token_is_read_from_its_file(tmp_path):
 def test_nothing_is_ready_in_a_stopped_cluster(tmp_path):
     rows = with_current_readiness(tmp_path, ("NAME", "READY", "REASON"), [("orders", "True", "")])
     assert rows == [("orders", "False", "the cluster is not running")]
+
+
+def test_listing_includes_the_allow_rules_that_imply_an_operation():
+    allow, deny = (Acl("User:a", "Topic", "t", "Literal", "Read", one, "*") for one in ("Allow", "Deny"))
+    selection = acls.Selection([], [], ["Describe"], [])
+    assert selection.matches(allow, "match")
+    assert not selection.matches(deny, "match")
+    assert not selection.matches(allow, "literal"), "deletion needs an exact match"

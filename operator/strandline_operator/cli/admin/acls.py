@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from strandline_broker.security import acl
 from strandline_operator.cli import denials
 from strandline_operator.cli.admin.python_client import PythonAdmin, error_of
 from strandline_operator.cli.client import TIMEOUT_S, NoResponseError, result_of
@@ -37,6 +38,13 @@ class Acl:
         if self.pattern_type == "Prefixed":
             return name.startswith(self.resource_name)
         return self.resource_name in (name, "*")
+
+    def affects(self, operation: str) -> bool:
+        """Return whether the ACL allows or denies an operation. Only Allow rules imply other operations."""
+        implying = (
+            acl.IMPLIED_BY.get(acl.Operation.parse(operation), ()) if self.permission == "Allow" else ()
+        )
+        return self.operation in (operation, "All", *(one.text for one in implying))
 
 
 def list_acls(admin: AdminClient) -> list[Acl]:
@@ -131,8 +139,6 @@ def delete_acls(admin: PythonAdmin, acls: Sequence[Acl]) -> dict[Acl, str]:
     """
     from kafka.protocol.admin import DeleteAclsRequest
 
-    from strandline_broker.security.acl import Operation, PatternType, Permission, ResourceType
-
     failures = {
         one: "librdkafka does not know its resource type or operation; use kafka-acls.sh"
         for one in acls
@@ -141,13 +147,13 @@ def delete_acls(admin: PythonAdmin, acls: Sequence[Acl]) -> dict[Acl, str]:
     known = [one for one in acls if one not in failures]
     filters = [
         DeleteAclsRequest.DeleteAclsFilter(
-            resource_type_filter=int(ResourceType.parse(one.resource_type)),
+            resource_type_filter=int(acl.ResourceType.parse(one.resource_type)),
             resource_name_filter=one.resource_name,
-            pattern_type_filter=int(PatternType.parse(one.pattern_type)),
+            pattern_type_filter=int(acl.PatternType.parse(one.pattern_type)),
             principal_filter=one.principal,
             host_filter=one.host,
-            operation=int(Operation.parse(one.operation)),
-            permission_type=int(Permission.parse(one.permission)),
+            operation=int(acl.Operation.parse(one.operation)),
+            permission_type=int(acl.Permission.parse(one.permission)),
         )
         for one in known
     ]
