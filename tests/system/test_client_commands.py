@@ -329,3 +329,10 @@ def test_a_consumer_that_is_stuck_before_its_first_commit_has_lag(shell: Shell) 
         assert (listed["lag"], listed["topics"]) == (3, ["poison"])
         assert json.loads(shell.out("describe", "poison", "-o", "json"))["consumers"][0]["lag"] == 3
         assert shell.out("groups", "describe", "stuck").split()[-3:] == ["3", "rdkafka", "127.0.0.1"]
+
+
+def test_an_error_keeps_the_name_of_its_topic(shell: Shell) -> None:
+    shell.out("topics", "create", "BY_NAME")
+    error = shell.error("topics", "create", "BY_NAME")
+    assert error.startswith("Error: topic BY_NAME: ")
+    assert error.endswith("strandline topics describe BY_NAME")

@@ -277,7 +277,8 @@ def _remote_brokers(target: Target) -> list[_Broker]:
             "leads": leads.get(node.id, 0),
             "controller": cluster.controller is not None and cluster.controller.id == node.id,
         }
-        row = tuple("" if value is None else str(value).lower() for value in one.values())
+        cells = {**one, "rack": node.rack or "", "controller": str(one["controller"]).lower()}
+        row = tuple(map(str, cells.values()))
         found.append(_Broker(one, tuple(map(str.upper, one)), row, len(row) - 1))
     return found
 

@@ -536,7 +536,7 @@ def _report_results(done: str | None, futures: Mapping[str, Future[Any]]) -> Non
         except NoResponseError:
             raise
         except click.ClickException as error:
-            failures.append(f"topic {name}: {error.message}".replace("NAME", name))
+            failures.append(f"topic {name}: {error.message}".replace("describe NAME", f"describe {name}"))
         else:
             if done is not None:
                 click.echo(f"topic/{name} {done}")
