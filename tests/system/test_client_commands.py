@@ -20,6 +20,9 @@ from tests.harness.commands import PROGRAM, invoke, strandline
 from tests.harness.dev_cluster import DevCluster
 from tests.harness.ports import reserve_ports
 
+from strandline_operator.cli.admin import topics as admin_topics
+from strandline_operator.cli.client import UnknownTopicError
+
 DEADLINE_S = 60
 PASSWORD = "geheim =\u00e4"
 
@@ -336,3 +339,19 @@ def test_an_error_keeps_the_name_of_its_topic(shell: Shell) -> None:
     error = shell.error("topics", "create", "BY_NAME")
     assert error.startswith("Error: topic BY_NAME: ")
     assert error.endswith("strandline topics describe BY_NAME")
+
+
+def test_describe_waits_for_a_broker_that_lags_the_store(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shell.out("topics", "create", "fresh", "--partitions", "1")
+    find_topic, errors = admin_topics.find_topic, [UnknownTopicError("there is no topic fresh")] * 2
+
+    def find_topic_late(admin, name):
+        if errors:
+            raise errors.pop()
+        return find_topic(admin, name)
+
+    monkeypatch.setattr(admin_topics, "find_topic", find_topic_late)
+    result = shell.run("describe", "fresh", "--data-dir", str(shell.folder / ".strandline"))
+    assert (result.stderr, result.stdout.splitlines()[0]) == ("", "topic fresh: 1 partition, 0 records")

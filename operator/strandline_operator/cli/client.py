@@ -180,6 +180,10 @@ class NoResponseError(click.ClickException):
     """A broker that the command needs did not respond."""
 
 
+class UnknownTopicError(click.ClickException):
+    """The broker that responded has no topic of this name."""
+
+
 class _NullLogger:
     """Discards librdkafka's log. Relevant failures also reach the error callback."""
 
@@ -500,13 +504,14 @@ def find_topic(admin: AdminClient, name: str) -> Any:
 
 def no_topic(
     client: AdminClient | Producer, name: str, *, advise_creation: bool = False
-) -> click.ClickException:
+) -> UnknownTopicError:
     """Return the error for a topic that does not exist."""
     from strandline_operator.validation.schema import did_you_mean
 
-    known = client.list_topics(timeout=TIMEOUT_S).topics
+    # The topic may have been created since the failed request, and must not be suggested in place of itself.
+    known = client.list_topics(timeout=TIMEOUT_S).topics.keys() - {name}
     creation = f", or create it: strandline topics create {name}" if advise_creation else ""
-    return click.ClickException(
+    return UnknownTopicError(
         f"there is no topic {name}{did_you_mean(name, known)}; list them with: strandline topics{creation}"
     )
 

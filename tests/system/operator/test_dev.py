@@ -371,7 +371,7 @@ def test_apply_describe_and_status(tmp_path: Path) -> None:
         assert code == 0
         assert "Ready=True" in out
         assert "retention.ms=1234" in out
-        assert re.search(r"^1 +0 +0 +0 +0 +[0-] +[0-] +[0-] +- +-$", out, re.MULTILINE), out
+        assert re.search(r"^1 +0 +0 +0 +0 +0 +0 +0 +- +-$", out, re.MULTILINE), out
         code, out, _ = strandline("describe", "topic", "orders", "-o", "json", "--data-dir", data)
         (first, _) = json.loads(out)["partitions"]
         assert (first["leader"], first["replicas"], first["state"]) == (0, [0], [])

@@ -2,12 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+import contextlib
+import time
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from strandline_operator.cli.admin.python_client import PythonAdmin
-from strandline_operator.cli.client import TIMEOUT_S, Target, find_topic, permitted_topics, result_of
+from strandline_operator.cli.client import (
+    TIMEOUT_S,
+    Target,
+    UnknownTopicError,
+    find_topic,
+    permitted_topics,
+    result_of,
+)
 from strandline_operator.cli.counting import lags
 from strandline_operator.cli.positions import Partition, list_offsets
 
@@ -20,6 +29,8 @@ MAX_COUNTED_OFFSETS: Final = 2_000
 _EARLIEST_LOCAL: Final = -4
 _LATEST_TIERED: Final = -5
 _TIERED_VERSION: Final = 9
+_METADATA_WAIT_S: Final = 5.0
+_METADATA_POLL_S: Final = 0.05
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +57,7 @@ class Setting:
 def describe_partitions(admin: AdminClient, topic: str) -> list[PartitionInfo]:
     """Return the partitions of a topic, in order. Raises ClickException if the topic does not exist."""
     found = sorted(find_topic(admin, topic).partitions, key=lambda one: one.id)
-    leaders = {one.id: one.leader.id for one in found if one.leader and one.leader.id >= 0}
+    leaders = _leaders(found)
     # ListOffsets for a partition without a leader would wait until it times out.
     online = [(topic, number) for number in leaders]
     starts, ends = list_offsets(admin, online, "earliest"), list_offsets(admin, online, "latest")
@@ -61,6 +72,24 @@ def describe_partitions(admin: AdminClient, topic: str) -> list[PartitionInfo]:
         )
         for one in found
     ]
+
+
+def wait_for_partitions(admin: AdminClient, partitions: Mapping[str, Collection[int]]) -> None:
+    """Wait a few seconds at most until brokers report a leader for these partitions. Raises ClickException.
+
+    Brokers learn of a new topic or partition shortly after the cluster store has it.
+    """
+    deadline = time.monotonic() + _METADATA_WAIT_S
+    for topic, numbers in partitions.items():
+        while time.monotonic() < deadline:
+            with contextlib.suppress(UnknownTopicError):
+                if _leaders(find_topic(admin, topic).partitions).keys() >= set(numbers):
+                    break
+            time.sleep(_METADATA_POLL_S)
+
+
+def _leaders(partitions: Iterable[Any]) -> dict[int, int]:
+    return {one.id: one.leader.id for one in partitions if one.leader and one.leader.id >= 0}
 
 
 def count_records(
