@@ -355,3 +355,4 @@ def test_describe_waits_for_a_broker_that_lags_the_store(
     monkeypatch.setattr(admin_topics, "find_topic", find_topic_late)
     result = shell.run("describe", "fresh", "--data-dir", str(shell.folder / ".strandline"))
     assert (result.stderr, result.stdout.splitlines()[0]) == ("", "topic fresh: 1 partition, 0 records")
+    assert "retention: 7 days\n" in result.stdout

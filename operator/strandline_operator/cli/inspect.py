@@ -373,7 +373,9 @@ def _describe_object(obj: Object, slices: list[PartitionSet]) -> None:
     for entry in (obj.get("status") or {}).get("conditions") or ():
         line = f"{entry['type']}={entry['status']} {entry['reason']}: {entry['message']}"
         click.echo(printable(line.rstrip(": ")))
-    if slices:
+    if slices and not slices[0].config:
+        click.echo("all settings have Kafka's defaults")
+    elif slices:
         click.echo("configuration in effect (other settings have Kafka's defaults):")
         for key, value in sorted(slices[0].config.items()):
             click.echo(f"  {key}={printable(value)}")

@@ -12,6 +12,7 @@ from strandline_operator.cli.admin import groups, python_client, topics
 from strandline_operator.cli.client import Target
 from strandline_operator.cli.output import plural, print_table, printable, warn
 from strandline_operator.cli.positions import list_offsets
+from strandline_operator.validation.quantity import size
 
 if TYPE_CHECKING:
     from confluent_kafka.admin import AdminClient
@@ -21,10 +22,24 @@ MAX_TOPICS: Final = 20
 """A description of more topics omits their contents, which cost several requests per topic."""
 COLUMNS: Final = ("FIRST", "END", "RECORDS", "IN-BUCKET", "ON-VOLUME")
 _MAX_GROUPS: Final = 1_000
+_TIME_UNITS: Final = (
+    ("day", 86_400_000),
+    ("hour", 3_600_000),
+    ("minute", 60_000),
+    ("second", 1_000),
+    ("millisecond", 1),
+)
+_RETENTION_SETTINGS: Final = (
+    "cleanup.policy",
+    "retention.ms",
+    "retention.bytes",
+    "local.retention.ms",
+    "local.retention.bytes",
+)
 
 
 def add_contents(target: Target, admin: AdminClient, described: Mapping[str, Json]) -> None:
-    """Add `consumers` to each topic's description, and offsets and counts to its `partitions`. Raises ClickException."""
+    """Add `consumers` and `retention` to each topic, and offsets and counts to its `partitions`. Raises ClickException."""
     if len(described) > MAX_TOPICS:
         warn(f"record counts, tiers and consumers are shown for up to {MAX_TOPICS} topics; name the topics")
         return
@@ -57,6 +72,12 @@ def add_contents(target: Target, admin: AdminClient, described: Mapping[str, Jso
                 volumeStart=volume_start,
                 bucketEnd=bucket_end,
             )
+        if settings := topics.describe_settings(admin, name):
+            described[name]["retention"] = {
+                one.name: one.value
+                for one in settings
+                if one.name in _RETENTION_SETTINGS and one.value is not None
+            }
     for name, consumers in _consumers(target, admin, list(described)).items():
         described[name]["consumers"] = consumers
 
@@ -100,8 +121,30 @@ def _offsets(start: int | None, end: int | None) -> str | None:
     return None if start is None or end is None or end <= start else f"{start}-{end - 1}"
 
 
+def describe_retention(settings: Mapping[str, str]) -> str:
+    """Describe how long a topic with these settings keeps its records."""
+    policies = settings.get("cleanup.policy", "delete").split(",")
+    total = _limits(settings, "retention") if "delete" in policies else ""
+    if "compact" in policies:
+        return f"the latest record of each key, for {total}" if total else "the latest record of each key"
+    local = _limits(settings, "local.retention")
+    return (total or "unlimited") + (f"; uploaded records stay on the volumes for {local}" if local else "")
+
+
+def _limits(settings: Mapping[str, str], prefix: str) -> str:
+    """Describe a pair of limits by age and size. A negative value sets no limit of its own."""
+    age_ms, size_bytes = (int(settings.get(f"{prefix}.{unit}", -1)) for unit in ("ms", "bytes"))
+    limits = []
+    if age_ms >= 0:
+        unit, unit_ms = next(one for one in _TIME_UNITS if age_ms % one[1] == 0)
+        limits.append(plural(age_ms // unit_ms, unit))
+    if size_bytes >= 0:
+        limits.append(f"up to {size(size_bytes)} per partition")
+    return " or ".join(limits)
+
+
 def print_contents(name: str, topic: Json, columns: Sequence[str], rows: Sequence[Sequence[object]]) -> None:
-    """Print a topic's headline, its table of partitions, its open transactions and its consumers."""
+    """Print a topic's headline, its table of partitions, its open transactions, its retention and its consumers."""
     counts = [one.get("records") for one in topic["partitions"]]
     records = "" if None in counts else f", {plural(sum(counts), 'record')}"
     click.echo(f"topic {printable(name)}: {plural(len(counts), 'partition')}{records}")
@@ -112,6 +155,8 @@ def print_contents(name: str, topic: Json, columns: Sequence[str], rows: Sequenc
                 f"partition {one['partition']} has an open transaction from offset {one['stable']}; "
                 f"see: strandline transactions --topic {printable(name)}"
             )
+    if "retention" in topic:
+        click.echo(f"retention: {describe_retention(topic['retention'])}")
     if topic.get("consumers"):
         click.echo()
         print_table(("GROUP", "STATE", "MEMBERS", "LAG"), [one.values() for one in topic["consumers"]])

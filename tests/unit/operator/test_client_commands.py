@@ -15,6 +15,7 @@ from strandline_operator.cli import main
 from strandline_operator.cli.client import Target
 from strandline_operator.cli.positions import Kind, Position, parse
 from strandline_operator.cli.produce import InputError, parse_json, read_lines
+from strandline_operator.cli.topic_contents import describe_retention
 
 LINES = [b"high", "F\u00f6hr".encode(), b"mark 3"]
 CLEAN = "high\nF\u00f6hr\nmark 3\n"
@@ -218,3 +219,27 @@ def test_a_broker_that_is_not_where_it_says_is_named() -> None:
         target.failures.append(KafkaError(KafkaError._TRANSPORT, text))
     assert "; broker 0 advertises demo-broker-0.demo:9092, which" in target.unreachable()
     assert "Name or service not known. Kafka clients" in target.unreachable()
+
+
+@pytest.mark.parametrize(
+    ("settings", "text"),
+    [
+        ({"retention.ms": "604800000", "retention.bytes": "-1", "local.retention.ms": "-2"}, "7 days"),
+        ({"retention.ms": "5400000", "retention.bytes": "1024"}, "90 minutes or up to 1.0 KiB per partition"),
+        (
+            {"retention.ms": "-1", "local.retention.ms": "3600000"},
+            "unlimited; uploaded records stay on the volumes for 1 hour",
+        ),
+        ({"cleanup.policy": "", "retention.ms": "1"}, "unlimited"),
+        (
+            {"cleanup.policy": "compact", "retention.ms": "1", "local.retention.ms": "1"},
+            "the latest record of each key",
+        ),
+        (
+            {"cleanup.policy": "compact,delete", "retention.ms": "1000"},
+            "the latest record of each key, for 1 second",
+        ),
+    ],
+)
+def test_retention_is_described(settings: dict[str, str], text: str) -> None:
+    assert describe_retention(settings) == text
