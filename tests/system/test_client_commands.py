@@ -328,7 +328,7 @@ def test_a_consumer_that_is_stuck_before_its_first_commit_has_lag(shell: Shell) 
     with contextlib.closing(Consumer({"bootstrap.servers": shell.server, **settings})) as consumer:
         consumer.subscribe(["poison"])
         assert consumer.poll(DEADLINE_S) is not None
-        listed = json.loads(shell.out("groups", "stuck", "-o", "json"))
+        listed = json.loads(shell.out("groups", "list", "stuck", "-o", "json"))
         assert (listed["lag"], listed["topics"]) == (3, ["poison"])
         assert json.loads(shell.out("describe", "poison", "-o", "json"))["consumers"][0]["lag"] == 3
         assert shell.out("groups", "describe", "stuck").split()[-3:] == ["3", "rdkafka", "127.0.0.1"]
@@ -355,4 +355,5 @@ def test_describe_waits_for_a_broker_that_lags_the_store(
     monkeypatch.setattr(admin_topics, "find_topic", find_topic_late)
     result = shell.run("describe", "fresh", "--data-dir", str(shell.folder / ".strandline"))
     assert (result.stderr, result.stdout.splitlines()[0]) == ("", "topic fresh: 1 partition, 0 records")
+    assert re.search(r"^0 +0 +0 +0 +0 +0 +0 +0 +- +-$", result.stdout, re.MULTILINE), result.stdout
     assert "retention: 7 days\n" in result.stdout

@@ -367,11 +367,12 @@ def test_apply_describe_and_status(tmp_path: Path) -> None:
         assert strandline("apply", "-f", str(file), "--data-dir", data)[:2] == (0, "topic/orders created\n")
         assert strandline("apply", "-f", str(file), "--data-dir", data)[:2] == (0, "topic/orders unchanged\n")
         eventually(dev, lambda: topics(Path(data))["orders"].get("status", {}).get("partitions") == 2)
-        code, out, _ = strandline("describe", "orders", "--data-dir", data)
-        assert code == 0
+        code, out, err = strandline("describe", "orders", "--data-dir", data)
+        # The fake brokers do not serve Kafka's protocol, so the offsets are unknown.
+        assert (code, "this is the stored state, without offsets" in err) == (0, True)
         assert "Ready=True" in out
         assert "retention.ms=1234" in out
-        assert re.search(r"^1 +0 +0 +0 +0 +0 +0 +0 +- +-$", out, re.MULTILINE), out
+        assert re.search(r"^1 +0 +0 +0 +0 +- +- +- +- +-$", out, re.MULTILINE), out
         code, out, _ = strandline("describe", "topic", "orders", "-o", "json", "--data-dir", data)
         (first, _) = json.loads(out)["partitions"]
         assert (first["leader"], first["replicas"], first["state"]) == (0, [0], [])
