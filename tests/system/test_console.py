@@ -11,7 +11,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from aiokafka.record.default_records import DefaultRecordBatchBuilder
-from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka import Consumer, Message, Producer, TopicPartition
 from tests.harness.commands import strandline
 from tests.harness.dev_cluster import DevCluster, is_descendant
 
@@ -91,7 +91,13 @@ def test_a_header_name_that_is_not_utf_8_does_not_crash_a_search() -> None:
         {"bootstrap.servers": f"{broker.host}:{broker.port}", "group.id": "g", "log_level": 0}
     )
     consumer.assign([TopicPartition("t", 0, 0)])
-    record = parse_search("t", {"text": "VAL"}, 0).select(consumer.poll(60))
+    search = parse_search("t", {"text": "VAL"}, 0)
+    # Python specializes a call after a few runs, and then no longer checks its result for a pending exception.
+    for _ in range(100):
+        ordinary = Message(topic="t", partition=0, offset=0, value=b"value")
+        search.select(ordinary)
+        format_text(ordinary, ["headers"], exact=True)
+    record = search.select(consumer.poll(60))
     consumer.assign([TopicPartition("t", 0, 0)])
     again = consumer.poll(60)
     consumer.close()

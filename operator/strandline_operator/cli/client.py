@@ -14,6 +14,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, field, replace
+from operator import methodcaller
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -23,7 +24,7 @@ from strandline_operator.cli import advertised, client_settings, denials
 from strandline_operator.cli.layout import DEFAULT_DATA_DIR, DataDir, open_store
 
 if TYPE_CHECKING:
-    from confluent_kafka import Consumer, KafkaError, Producer
+    from confluent_kafka import Consumer, KafkaError, Message, Producer
     from confluent_kafka.admin import AdminClient
 
 Command = Callable[..., Any]
@@ -466,6 +467,17 @@ def is_end(partition: tuple[str, int], error: KafkaError) -> bool:
     if not error.retriable() and error.code() not in transient_codes:
         raise click.ClickException(f"{partition[0]}-{partition[1]}: {explain(error)}")
     return error.code() == Kafka._PARTITION_EOF
+
+
+def read_headers(message: Message) -> list[tuple[str, bytes | None]] | None:
+    """Return a record's headers. If a header's name is not UTF-8, remove the headers from `message` and return None."""
+    try:
+        # For such a name, confluent-kafka returns a corrupt list and leaves an exception pending. `methodcaller` always
+        # turns that into SystemError, whereas a direct call stops doing so once the interpreter has specialized it.
+        return methodcaller("headers")(message) or []
+    except (UnicodeDecodeError, SystemError):
+        message.set_headers([])  # Reading the cached list would crash the interpreter.
+        return None
 
 
 def permitted_topics(admin: AdminClient, names: Collection[str], operation: str) -> set[str]:

@@ -27,6 +27,7 @@ from strandline_operator.cli.client import (
     find_topic,
     is_end,
     names_of,
+    read_headers,
     topic_argument,
 )
 from strandline_operator.cli.counting import locate
@@ -310,16 +311,13 @@ class _Reader:
 
 
 def _headers(message: Message) -> list[tuple[str, bytes | None]]:
-    try:
-        return message.headers() or []  # type: ignore[return-value]
-    except (UnicodeDecodeError, SystemError):
-        # confluent-kafka has cached a corrupt list, and reading that list would crash the interpreter.
-        message.set_headers([])
+    headers = read_headers(message)
+    if headers is None:
         warn(
             f"the headers of offset {message.offset()} in partition {message.partition()} are omitted, because a "
             "header's name is not UTF-8"
         )
-        return []
+    return headers or []
 
 
 def _header(text: str) -> tuple[str, bytes | None]:

@@ -24,17 +24,6 @@ PREVIEW: Final = Limits(key_bytes=256, value_bytes=2 << 10, headers=8, header_by
 FULL: Final = Limits(key_bytes=64 << 10, value_bytes=1 << 20, headers=200, header_bytes=4 << 10)
 
 
-def headers_of(message: Message) -> Headers | None:
-    """Return a record's headers, or None if a header's name is not UTF-8. Call this only once for a message.
-
-    After such a failure, confluent-kafka caches a corrupt list, and reading that list crashes the interpreter.
-    """
-    try:
-        return message.headers() or []  # type: ignore[return-value]
-    except (UnicodeDecodeError, SystemError):
-        return None
-
-
 def to_json(message: Message, headers: Headers | None, limits: Limits) -> dict[str, Any]:
     """Return a record. `headerCount` is None if the headers cannot be decoded."""
     return {

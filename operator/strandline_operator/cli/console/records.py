@@ -28,6 +28,7 @@ from strandline_operator.cli.client import (
     find_topic,
     is_end,
     permitted_topics,
+    read_headers,
 )
 from strandline_operator.cli.console import payloads
 from strandline_operator.cli.positions import Position, list_offsets
@@ -75,7 +76,7 @@ class Search:
         """Return the preview of a record if it passes the filters."""
         if self.key is not None and message.key() != self.key:
             return None
-        headers = payloads.headers_of(message)
+        headers = read_headers(message)
         if wanted := self.text.lower():
             pairs = (name.encode() + b"=" + (value or b"") for name, value in headers or ())
             if not any(wanted in (data or b"").lower() for data in (message.key(), message.value(), *pairs)):

@@ -23,7 +23,7 @@ from aiohttp import web
 
 from strandline_broker.cluster.store import StoreError
 from strandline_broker.monitoring import assets
-from strandline_operator.cli.client import NoResponseError, explain
+from strandline_operator.cli.client import NoResponseError, explain, read_headers
 from strandline_operator.cli.console import payloads, records
 
 if TYPE_CHECKING:
@@ -191,7 +191,7 @@ class ConsoleServer:
 
     async def _record(self, request: web.Request) -> web.Response:
         message = await self._read_record(request)
-        return _json(orjson.dumps(payloads.to_json(message, payloads.headers_of(message), payloads.FULL)))
+        return _json(orjson.dumps(payloads.to_json(message, read_headers(message), payloads.FULL)))
 
     async def _value(self, request: web.Request) -> web.Response:
         value = (await self._read_record(request)).value() or b""
