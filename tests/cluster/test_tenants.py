@@ -353,6 +353,22 @@ async def test_nothing_changes_while_the_operator_cannot_list(site):
     assert "Namespaces, the Topics of shop" in site.condition(CLUSTER, HOME, "test", "TenantsUnreadable")
 
 
+@with_tenants(
+    {"namespaceSelector": {"matchLabels": {"kafka": "trial"}}, "limits": {"retentionMs": 1000}}, BY_LABEL
+)
+async def test_a_restart_never_gives_a_tenant_the_limits_of_another_selector(site):
+    site.label("shop", kafka="yes")
+    site.user("shop")
+    await site.settle()
+    assert not (await create(await site.client(SHOP), "shop.orders")).error_code
+    await site.settle()
+    before = site.served("shop.orders").config
+    site.forbidden.add(NAMESPACE)
+    await site.restart_operator()
+    assert site.served("shop.orders").config == before
+    assert [tenant["limits"] for tenant in site.controller.tenant_statuses] == [{}]
+
+
 @with_tenants("shop")
 async def test_tenancy_is_suspended_without_authorization_or_with_an_old_broker(site):
     old = BrokerLease(7, "", 1, {}, cluster="test", format_version=3).to_object()

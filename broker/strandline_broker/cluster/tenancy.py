@@ -216,12 +216,15 @@ def _requests(
         if "namespace" in entry:
             found.setdefault(entry["namespace"], (_tenant(entry["namespace"], entry), True))
     for entry in (candidate for candidate in entries if "namespace" not in candidate):
-        if namespaces is None:  # The labels are unknown, so assume that recorded tenants still match.
-            names = [name for name, old in recorded.items() if _tenant(name, entry).prefix == old.prefix]
+        if namespaces is None:
+            # The labels are unknown, as after every start of the operator, so any selector may be the one that matched.
+            # Recorded tenants keep their recorded limits, because another entry's retention could delete records.
+            selected = [old for name, old in recorded.items() if _tenant(name, entry).prefix == old.prefix]
         else:
             names = [name for name in namespaces if matches(entry["namespaceSelector"], namespaces[name])]
-        for name in sorted(names):
-            found.setdefault(name, (_tenant(name, entry)._replace(transfer_from=()), False))
+            selected = [_tenant(name, entry)._replace(transfer_from=()) for name in names]
+        for tenant in sorted(selected, key=lambda tenant: tenant.namespace):
+            found.setdefault(tenant.namespace, (tenant, False))
     found.pop(own_namespace(cluster), None)
     return found
 
